@@ -34,10 +34,10 @@ import numpy as np
 import pyarrow as pa
 
 from benchmarks.measure import median, row
-from edgewater_server.alarms.service import AlarmProcess
+from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import ALARMS
 from lake.commits import open_commits
-from lake.devices.registry import change, registered
+from lake.devices.registry import read_registry, update_registry
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 
@@ -72,10 +72,10 @@ to = "here"
 HERE = '[to.here]\nhttp = "http://127.0.0.1:{}/"\n'
 
 
-class _Judge(AlarmProcess):
+class _Judge(AlarmService):
     """Without a stack around it."""
 
-    def _document(self) -> dict[str, Any]:
+    def _read_stack_status(self) -> dict[str, Any]:
         return {"at": 0.0, "processes": [], "bridges": []}
 
 
@@ -89,7 +89,7 @@ def judged(rules: int, devices: int, readings: int) -> bool:
         random, now = np.random.default_rng(7), datetime.now(UTC)
         with open_commits(folder / "lake", create=True) as lake:
             process = _Judge(file, folder, lake)
-            process.look()
+            process.run_once()
             cpu_s, first_s, hot = 0.0, 0.0, 0
             for first in range(0, readings, BATCH):
                 count = min(BATCH, readings - first)
@@ -98,7 +98,7 @@ def judged(rules: int, devices: int, readings: int) -> bool:
                 hot += int((values > 99).sum())
                 lake.write({"readings": _rows(numbers, values, devices, now)})
                 before_s = time.process_time()
-                process.look()
+                process.run_once()
                 cpu_s += time.process_time() - before_s
                 first_s = first_s or cpu_s
             events = lake.snapshot().query(f"SELECT device, count(*) AS n FROM {ALARMS} GROUP BY ALL").dicts()  # noqa: S608
@@ -137,17 +137,17 @@ def register(devices: int) -> bool:
         Path(name, "run").mkdir()
         rows = _rows(np.arange(devices), np.ones(devices), devices, datetime.now(UTC))
         lake.write({"readings": rows, "readings_1m": partials_from(rows)})
-        change(lake, {f"device-{n}": {"site": f"site-{n % 99}"} for n in range(devices)}, datetime.now(UTC))
+        update_registry(lake, {f"device-{n}": {"site": f"site-{n % 99}"} for n in range(devices)}, datetime.now(UTC))
         command = [sys.executable, "-m", "edgewater.cli.main", "devices", "--dir", name]
         ways = {
-            "a change": lambda: change(lake, {"device-7": {"site": "north"}}, datetime.now(UTC)),
+            "a change": lambda: update_registry(lake, {"device-7": {"site": "north"}}, datetime.now(UTC)),
             "the list in SQL": lambda: lake.snapshot().query("FROM devices"),
             "edgewater devices": lambda: subprocess.run(command, capture_output=True, check=True),
         }
         print(row("devices", *(f"{way}, ms" for way in ways)))
         print(row(*["---"] * 4))
         print(row(devices, *(median(timeit.repeat(way, number=1, repeat=3)) * 1000 for way in ways.values())))
-        return registered(lake.snapshot(), "device-7")["device-7"].values == {"site": "north"}
+        return read_registry(lake.snapshot(), "device-7")["device-7"].values == {"site": "north"}
 
 
 class _Here(HTTPServer):

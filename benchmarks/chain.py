@@ -17,7 +17,7 @@ from typing import Any
 
 import lake
 from edgewater.errors import EdgewaterError
-from edgewater_server.kafka.jars import missing_parts
+from edgewater_server.kafka.jars import missing_prerequisites
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import mosquitto_binary
@@ -42,7 +42,7 @@ def available(kind: str) -> str:
     if kind == "embedded":
         return ""
     missing = [] if mosquitto_binary() else ["mosquitto (apt-get install mosquitto)"]
-    return "; ".join([*missing, *missing_parts()])
+    return "; ".join([*missing, *missing_prerequisites()])
 
 
 class _Log(EmbeddedLog):

@@ -48,7 +48,11 @@ def _readings(count: int) -> tuple[array[int], list[str], array[float]]:
 
 def _message(ts: array[int], names: list[str], values: array[float], compress: bool) -> bytes:
     body = wire.encode_columns(
-        [columns.timestamps("ts", ts), columns.strings("name", names), columns.floats("value", values)]
+        [
+            columns.timestamp_column("ts", ts),
+            columns.string_column("name", names),
+            columns.float_column("value", values),
+        ]
     )
     return wire.encode_batch(
         body, device="dev-1", epoch=_EPOCH, seq=1, rows=len(ts), stream="readings", function="host", compress=compress
@@ -107,7 +111,7 @@ def agent_at_rest(seconds: float) -> None:
         for part, found in pids.items():
             cpu = (sum(usage(pid).cpu_s for pid in found) - before[part]) / seconds * 100
             print(f"  {part:<14} PSS {sum(map(_pss_mb, found)):5.1f} MB   CPU {cpu:.2f} % of a core")
-        stack.supervisor.end(name)
+        stack.supervisor.stop(name)
 
 
 def main() -> int:

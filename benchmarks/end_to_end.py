@@ -33,7 +33,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from benchmarks.chain import KINDS, Chain, available, chain
 from benchmarks.measure import Meter, median, row
 from benchmarks.mqtt_broker import throughput
-from edgewater.protocol.columns import dictionary, floats, timestamps
+from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
@@ -118,9 +118,9 @@ def messages(batches: int) -> Iterator[tuple[str, bytes]]:
     epochs = {device: new_epoch(time_us, generator.getrandbits(32), 0) for device in DEVICES}
     walk = array("d", (round(generator.uniform(-9, 9), 3) for _ in range(ROWS)))
     columns = [
-        timestamps("ts", array("q", range(time_us, time_us + ROWS))),
-        dictionary("name", array("B", (n % 8 for n in range(ROWS))), tuple(f"sensor_{n}" for n in range(8))),
-        floats("value", walk),
+        timestamp_column("ts", array("q", range(time_us, time_us + ROWS))),
+        dictionary_column("name", array("B", (n % 8 for n in range(ROWS))), tuple(f"sensor_{n}" for n in range(8))),
+        float_column("value", walk),
     ]
     body = encode_columns(columns)
     for number in range(batches):

@@ -27,13 +27,13 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import row
-from edge_agent.functions.readings_collector import encoded
+from edge_agent.functions.readings_collector import encode_readings_batch
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
-from edge_agent.uplink.mqtt_connection import Connected, Received
-from edge_agent.uplink.reconnect import Reconnect
-from edge_agent.uplink.send_window import Uplink, UplinkSettings
+from edge_agent.uplink.mqtt_connection import Connected, MessageReceived
+from edge_agent.uplink.reconnect import ReconnectPolicy
+from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import acknowledgements, topics
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.wire import decode_header
@@ -122,21 +122,21 @@ class Device:
         generator = random.Random(1)
         self.spool = Spool(folder, "flash", SpoolSettings(), self.clock, random_32=lambda: generator.getrandbits(32))
         self._sender = Sender(
-            self.spool, Uplink(UplinkSettings(), generator, lambda: _NONCE),
-            Reconnect(parse_endpoints("mqtt://a"), "random", generator),
+            self.spool, SendWindow(SendWindowSettings(), generator, lambda: _NONCE),
+            ReconnectPolicy(parse_endpoints("mqtt://a"), "random", generator),
             connect=lambda url, _deliver: PlayedConnection(url, self._carry), clock=self.clock, answer=self._answered,
             commit_interval_s=profile.commit_interval_s,
         )  # fmt: skip
-        self._sender.turn([])
-        self._connection = self._sender.line.connection
+        self._sender.run_once([])
+        self._connection = self._sender.failover.connection
         assert self._connection is not None
-        self._sender.turn([Connected(self._connection)])
-        self._sender.turn([self._received()])
+        self._sender.run_once([Connected(self._connection)])
+        self._sender.run_once([self._received()])
 
-    def _received(self) -> Received:
+    def _received(self) -> MessageReceived:
         marks = (self._acknowledged,) if self._acknowledged[0] else ()
         assert self._connection is not None
-        return Received(
+        return MessageReceived(
             self._connection, acknowledgements.encode(acknowledgements.make_acknowledgement(_NONCE, marks, 0))
         )
 
@@ -161,20 +161,22 @@ class Device:
         while self.clock.monotonic_s() - start_s < seconds:
             self.clock.advance(0.05)
             now_s = self.clock.monotonic_s() - start_s
-            things: list[Submitted | Received] = []
+            things: list[SubmittedBatch | MessageReceived] = []
             for number in [number for number, at_s in due.items() if at_s <= now_s]:
                 due[number] += every_s
-                things.append(Submitted(None, self._batch(f"function_{number}", rows)))
+                things.append(SubmittedBatch(None, self._batch(f"function_{number}", rows)))
                 made += rows
             if self._answer_at_s is not None and self.clock.monotonic_s() >= self._answer_at_s:
                 self._answer_at_s = None
                 things.append(self._received())
-            self._sender.turn(things)
+            self._sender.run_once(things)
         return made
 
     def _batch(self, function: str, rows: int) -> NewBatch:
         ts = array("q", (self.clock.time_us() + 500_000 * n for n in range(rows)))
-        batch = encoded(ts, ("temperature",), array("B", bytes(rows)), array("d", (20 + n / 7 for n in range(rows))))
+        batch = encode_readings_batch(
+            ts, ("temperature",), array("B", bytes(rows)), array("d", (20 + n / 7 for n in range(rows)))
+        )
         return NewBatch(batch.stream, rows, batch.body, function)
 
 

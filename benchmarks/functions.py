@@ -33,9 +33,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import descendants, usage
 from edge_agent.functions import ipc_messages as frames
-from edge_agent.functions.fork_server_client import WarmParent
-from edge_agent.functions.process_handle import ROOT, Start, start_process
-from edge_agent.functions.supervisor import Source, Supervisor, Token
+from edge_agent.functions.fork_server_client import ForkServerClient
+from edge_agent.functions.process_handle import ROOT, ProcessFactory, start_process
+from edge_agent.functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
 from edgewater.system.clock import SystemClock
 
 _TANK = "from edge_agent import every\n@every({interval})\ndef tank():\n    return {{'level': 1.0, 'flow': 2.0}}\n"
@@ -49,25 +49,30 @@ def memory_mb(pid: int) -> tuple[float, float]:
     return int(fields["Pss"]) * 1024 / 1e6, (int(fields["Private_Clean"]) + int(fields["Private_Dirty"])) * 1024 / 1e6
 
 
-def supervised(folder: Path, start: Start, count: int, interval_s: float) -> Supervisor:
+def supervised(folder: Path, start: ProcessFactory, count: int, interval_s: float) -> FunctionSupervisor:
     """So many functions, running."""
     paths = []
     for number in range(count):
         paths.append(folder / f"tank_{number}.py")
         paths[-1].write_text(_TANK.replace("tank", f"tank_{number}").format(interval=interval_s))
 
-    def submit(token: Token, _function: str, _version: bytes, _batch: frames.Batch) -> None:
-        supervisor.answer(token, "")
+    def submit(token: BatchToken, _function: str, _version: bytes, _batch: frames.FunctionBatch) -> None:
+        supervisor.acknowledge_batch(token, "")
 
-    supervisor = Supervisor(
-        [Source(str(path)) for path in paths], submit, SystemClock(), batch_rows=1000, flush_interval_s=0.2, start=start
+    supervisor = FunctionSupervisor(
+        [FunctionSource(str(path)) for path in paths],
+        submit,
+        SystemClock(),
+        batch_rows=1000,
+        flush_interval_s=0.2,
+        start=start,
     )
     while not all(function.state == "running" for function in supervisor.functions):
         supervisor.poll(0.1)
     return supervisor
 
 
-def poll_for(supervisor: Supervisor, seconds: float) -> None:
+def poll_for(supervisor: FunctionSupervisor, seconds: float) -> None:
     """Serve the functions for some time."""
     end_s = time.monotonic() + seconds
     while time.monotonic() < end_s:
@@ -82,7 +87,7 @@ def memory_table(folder: Path, seconds: float) -> None:
     for count in (1, 10, 20):
         cells = []
         for kind in ("afresh", "warm"):
-            warm = WarmParent()
+            warm = ForkServerClient()
             supervisor = supervised(folder, start_process if kind == "afresh" else warm.start, count, 0.5)
             poll_for(supervisor, seconds)
             pids = [function.process.pid for function in supervisor.functions if function.process is not None]
@@ -95,7 +100,7 @@ def memory_table(folder: Path, seconds: float) -> None:
         print(f"{count:<11}{fresh:>16.1f}{fresh_own:>9.1f}{warmed:>15.1f}{warmed_own:>9.1f}{fresh / warmed:>8.1f}")
 
 
-def start_ms(start: Start, path: Path) -> float:
+def start_ms(start: ProcessFactory, path: Path) -> float:
     """From the request to Loaded."""
     began_s = time.perf_counter()
     process, connection = start()
@@ -113,7 +118,7 @@ def start_table(folder: Path, rounds: int) -> None:
     """A function that imports nothing of its own, and the Flask example."""
     tank = folder / "tank.py"
     tank.write_text(_TANK.format(interval=100))
-    warm = WarmParent()
+    warm = ForkServerClient()
     process, connection = warm.start()
     print(f"\n{'start to ready, ms':<20}{'afresh':>10}{'warm':>10}{'ratio':>8}")
     for name, path in (("plain", tank), ("Flask", _HELLO)):
@@ -130,7 +135,7 @@ def start_table(folder: Path, rounds: int) -> None:
 
 def calls_table(folder: Path, seconds: float) -> None:
     """One function called as often as the smallest interval allows."""
-    warm = WarmParent()
+    warm = ForkServerClient()
     supervisor = supervised(folder, warm.start, 1, 0.001)
     (function,) = supervisor.functions
     assert function.process is not None

@@ -42,8 +42,8 @@ from lake.maintenance import file_deletion
 from lake.stores.storage import DirectoryStorage
 from lake.tables import delta
 from lake.tables.aggregate import partials_from
-from lake.transaction_log.log_state import Parameters
-from stream_jobs.worker.maintenance_thread import UpkeepThread
+from lake.transaction_log.log_state import LakeParameters
+from stream_jobs.worker.maintenance_thread import MaintenanceThread
 
 DEVICES = 10
 START_US = 1_790_000_000_000_000
@@ -208,7 +208,7 @@ def run(directory: Path, arguments: argparse.Namespace) -> list[Tenth]:
     counted = Operations()
     opened = open_commits(directory, create=True)
     with lake.Lake(opened) as here:
-        upkeep = UpkeepThread(opened.maintenance, arguments.share, SystemClock(), print)
+        upkeep = MaintenanceThread(opened.maintenance, arguments.share, SystemClock(), print)
         if not arguments.without:
             upkeep.start()
         print(row(*Tenth.__dataclass_fields__))
@@ -240,8 +240,8 @@ def run(directory: Path, arguments: argparse.Namespace) -> list[Tenth]:
 
 def live_faster(kept_s: int) -> None:
     """What follows from an hour in the product follows from `kept_s` here."""
-    fixed = partial(Parameters, snapshots_kept_s=kept_s)
-    commits.Parameters = lambda *known: Parameters(*known) if known else fixed()  # type: ignore[misc, assignment]
+    fixed = partial(LakeParameters, snapshots_kept_s=kept_s)
+    commits.LakeParameters = lambda *known: LakeParameters(*known) if known else fixed()  # type: ignore[misc, assignment]
     delta._LOG_KEPT_BEYOND_SNAPSHOTS_S = max(1, kept_s // 6)  # noqa: SLF001 - see above
     file_deletion.INTERVAL_S = kept_s / 6
 

@@ -121,7 +121,7 @@ def main() -> int:
         store.make_bucket(BUCKET)
         directory = measured(f"{folder}/lake", transactions, rows)
         remote = measured(f"s3://{BUCKET}/lake", transactions, rows)
-        storage = ObjectStorage(StoreAddress.of(f"s3://{BUCKET}/alone", os.environ))
+        storage = ObjectStorage(StoreAddress.parse(f"s3://{BUCKET}/alone", os.environ))
         size = sum(file.stat().st_size for file in Path(folder, "lake/tables/landed_0").glob("*.parquet"))
         records_s = _rate(100, lambda number: storage.create(f"records/{number}", bytes(1000), "bench"))
         files_s = _rate(LANDINGS, lambda number: _file_put(storage, number, size))

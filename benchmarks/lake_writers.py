@@ -65,10 +65,10 @@ def _chain(place: str, writer: int) -> Transact:
     """What a worker does with a partition: it decides one step while a thread applies what is decided."""
     from edgewater.errors import RetryError
     from lake.commits import open_commits
-    from lake.tables.staging import Link
+    from lake.tables.staging import PositionUpdate
 
     here = open_commits(place)
-    origin = here.chain("benchmark", writer).transaction
+    origin = here.read_position("benchmark", writer).transaction
     decided = threading.Event()
 
     def applying() -> None:
@@ -85,7 +85,7 @@ def _chain(place: str, writer: int) -> Transact:
     def transact(number: int) -> None:
         nonlocal origin
         rows = rows_of(writer, number)
-        link = Link(
+        link = PositionUpdate(
             job="benchmark", partition=writer, origin_transaction=origin, offset=number + 1,
             topic_id="", last_record_crc=None, state=b"x" * 200,
         )  # fmt: skip

@@ -29,7 +29,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import Meter, group_usage, median, percentile, row
-from edgewater_server.kafka.jars import missing_parts
+from edgewater_server.kafka.jars import missing_prerequisites
 from tests.kit.services import EmbeddedLog, Kafka
 
 SMALL, LARGE = 100, 64 * 1024
@@ -319,7 +319,7 @@ def main() -> int:
     arguments = parser.parse_args()
     if arguments.quick:
         arguments.runs, arguments.records, arguments.large, arguments.requests = 1, 2000, 20, 40
-    lacking = [] if arguments.embedded_only else missing_parts()
+    lacking = [] if arguments.embedded_only else missing_prerequisites()
     if lacking:
         print(f"without Kafka: missing is {'; '.join(lacking)}", file=sys.stderr)
     runs: dict[tuple[str, str], list[dict[str, dict[str, float]]]] = {}

@@ -24,10 +24,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from edgewater.system.clock import SystemClock
-from edgewater_server.log_server.group_commit import Durability
-from edgewater_server.log_server.maintenance import Upkeep
+from edgewater_server.log_server.group_commit import GroupCommitter
+from edgewater_server.log_server.maintenance import LogMaintenance
 from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import Store
+from edgewater_server.log_server.store import LogStore
 from tests.kit.services import EmbeddedLog
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
@@ -37,12 +37,12 @@ ROUND_BYTES = 32 * 1024 * 1024
 async def append(directory: Path, size: int, partitions: int, batch_bytes: int) -> None:
     """Append until `size` bytes are there, say how many are synced, and go on until killed."""
     loop = asyncio.get_running_loop()
-    durability = Durability(loop)
+    durability = GroupCommitter(loop)
     settings = LogSettings(dir=directory, message_bytes_max=2 * batch_bytes)
     value = os.urandom(batch_bytes)
-    with Store(settings, durability) as store:
+    with LogStore(settings, durability) as store:
         store.create_topic("t", partitions, {})
-        caring = loop.create_task(Upkeep(store, settings, SystemClock()).run())
+        caring = loop.create_task(LogMaintenance(store, settings, SystemClock()).run())
         number, told = 0, False
         while True:
             since = store.usage.bytes

@@ -36,11 +36,11 @@ from benchmarks.mqtt_broker import Client, packet, text
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_columns
-from stream_jobs.checkpoints.restore import header_of
-from stream_jobs.jobs.arrow_columns import arrow_table, batch_of
+from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.mappings.config import load_mappings
-from stream_jobs.mappings.decode import Decoder
+from stream_jobs.mappings.decode import MessageDecoder
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import mosquitto_binary
@@ -79,7 +79,7 @@ def publish(port: int, root: str, numbers: range, devices: int, window: int) -> 
 
 def decoding_rate(config: Path, messages: int, devices: int) -> float:
     """Messages a second of decoding alone."""
-    decoder = Decoder(load_mappings(config)[0], 65536)
+    decoder = MessageDecoder(load_mappings(config)[0], 65536)
     made = [(f"plant/device-{number % devices}/state", payload_of(number)) for number in range(messages)]
     start = time.perf_counter()
     for topic, payload in made:
@@ -96,12 +96,12 @@ def landed_numbers(servers: str) -> Counter[float]:
         for partition in range(PARTITIONS):
             dedup = PartitionDedup(partition, tables[0].partitions)
             for record in client.read(LOG_BATCHES, partition, *client.offsets(LOG_BATCHES, partition)):
-                header, body = header_of(record.value)
+                header, body = try_decode_header(record.value)
                 verdict = dedup.apply(record.offset, record.append_time_ms, header)
                 if verdict.outcome is Outcome.ACCEPTED and header is not None:
-                    batch = batch_of(header, decode_columns(header, body), 1)
+                    batch = build_batch(header, decode_columns(header, body), 1)
                     types = {column.name: column.type for column in batch.columns}
-                    found.update(arrow_table([batch], types).column("value").to_pylist())
+                    found.update(build_arrow_table([batch], types).column("value").to_pylist())
     return found
 
 

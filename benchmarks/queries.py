@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
 from benchmarks.measure import median, row
-from lake.lazy_imports.deferred_pandas import pandas_later
+from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
 DEVICES = 1000
 DAYS_BEFORE = 70
@@ -116,7 +116,7 @@ def main() -> int:
     fleet = Fleet(DEVICES, max(360, arguments.readings // DEVICES), DAYS_BEFORE)
     if arguments.quick:
         fleet, arguments.runs = Fleet(10, 360, 1), 2
-    pandas_later()
+    defer_pandas_import()
     directory = arguments.dir or Path(tempfile.mkdtemp(prefix="edgewater-bench-"))
     try:
         if not (directory / "lake.json").exists():

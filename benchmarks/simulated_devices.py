@@ -28,12 +28,12 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from edgewater.errors import DecodeError
-from edgewater.protocol.acknowledgements import HeldEpoch, decode_acknowledgement, encode, make_hello
-from edgewater.protocol.columns import dictionary, floats, timestamps
+from edgewater.protocol.acknowledgements import SpooledEpoch, decode_acknowledgement, encode, make_hello
+from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch, encode_columns
-from stream_jobs.mqtt_client.packets import Packets, Publish
+from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
 
 __all__ = ["ROWS", "Device", "device_name", "value_of"]
 
@@ -83,9 +83,9 @@ class Device:
         self.made += 1
         seq = self.made
         columns = [
-            timestamps("ts", array("q", range(time_us, time_us + ROWS))),
-            dictionary("name", _CODES, _NAMES),
-            floats("value", array("d", (value_of(self.number, seq, row) for row in range(ROWS)))),
+            timestamp_column("ts", array("q", range(time_us, time_us + ROWS))),
+            dictionary_column("name", _CODES, _NAMES),
+            float_column("value", array("d", (value_of(self.number, seq, row) for row in range(ROWS)))),
         ]
         message = encode_batch(
             encode_columns(columns), device=self.name, epoch=self.epoch, seq=seq, rows=ROWS, stream="readings"
@@ -98,7 +98,7 @@ class Device:
         """The hello of a new connection (with its nonce), or again; nothing is sent until it is answered."""
         self.nonce = nonce or self.nonce
         self.welcome, self._moved_at_s = False, now_s
-        return encode(make_hello(self.nonce, (HeldEpoch(self.epoch, self.trimmed + 1, True),)))
+        return encode(make_hello(self.nonce, (SpooledEpoch(self.epoch, self.trimmed + 1, True),)))
 
     def to_send(self) -> list[bytes]:
         """The batches to send now."""
@@ -157,7 +157,7 @@ class Connection(asyncio.Protocol):
         self.device = device
         self.answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._packets = Packets()
+        self._packets = PacketBuffer()
         self._packet_id = 0
         self._transport: asyncio.Transport | None = None
         self._batch_topic, self._hello_topic = text(batch_topic(device.name)), text(hello_topic(device.name))
@@ -181,7 +181,7 @@ class Connection(asyncio.Protocol):
         """Whatever came, packet by packet."""
         self._packets.add(data)
         try:
-            while (found := self._packets.next()) is not None:
+            while (found := self._packets.next_packet()) is not None:
                 if isinstance(found, Publish):
                     self._write(b"\x40\x02" + struct.pack("!H", found.packet_id) if found.qos else b"")
                     self.device.answer(found.payload, time.monotonic())

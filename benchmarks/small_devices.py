@@ -35,7 +35,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.measure import Meter, median, row, usage
 from benchmarks.mqtt_broker import Client, packet, text
-from edgewater.protocol.columns import dictionary, floats, timestamps
+from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import batch_topic
 from edgewater.protocol.wire import encode_batch, encode_columns
@@ -97,9 +97,9 @@ def agent_messages(devices: int, readings: int, batch: int) -> Iterator[Message]
     for number in range(readings // batch):
         turn, device = divmod(number, devices)
         columns = [
-            timestamps("ts", array("q", [(START_MS + turn * batch + n) * 1000 for n in range(batch)])),
-            dictionary("name", array("B", [0] * batch), ("temperature",)),
-            floats("value", array("d", [number * batch + n + 0.5 for n in range(batch)])),
+            timestamp_column("ts", array("q", [(START_MS + turn * batch + n) * 1000 for n in range(batch)])),
+            dictionary_column("name", array("B", [0] * batch), ("temperature",)),
+            float_column("value", array("d", [number * batch + n + 0.5 for n in range(batch)])),
         ]
         body = encode_columns(columns)
         yield (

@@ -24,7 +24,7 @@ import duckdb
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import median, row
-from edgewater.file_formats import Plan, plan_of, read_batches
+from edgewater.file_formats import Plan, plan_file, read_batches
 
 START = datetime(2024, 3, 13)  # noqa: DTZ001 - the file says no zone
 VALUES = ("temperature", "humidity", "power")
@@ -43,7 +43,7 @@ def written(path: Path, rows: int) -> None:
 def by_edgewater(path: Path) -> tuple[float, float, float]:
     """CPU seconds of planning and of reading, and the sum of all values."""
     began_s = time.process_time()
-    plan = plan_of(path)
+    plan = plan_file(path)
     planned_s = time.process_time()
     assert isinstance(plan, Plan), "nothing is left open"
     found = [part.values for batch in read_batches(plan, path) for part in batch.numbers]

@@ -39,10 +39,15 @@ def take_out_sync() -> None:
 
 def take_out_acknowledgement() -> None:
     """In the agent and in the bridge."""
-    from edge_agent.uplink.mqtt_connection import Connection, RoomAgain
+    from edge_agent.uplink.mqtt_connection import SendQueueReady, UplinkConnection
     from edge_agent.uplink.sender import Sender
 
-    publish, settle, acknowledged, turn = Connection.publish, Connection._settle, Connection._on_publish, Sender.turn
+    publish, settle, acknowledged, turn = (
+        UplinkConnection.publish,
+        UplinkConnection._apply_pubacks,
+        UplinkConnection._on_publish,
+        Sender.run_once,
+    )
     under_way: dict[int, tuple[int, int]] = {}
     done: deque[tuple[int, int]] = deque()
 
@@ -58,28 +63,28 @@ def take_out_acknowledgement() -> None:
 
     def woken(self: Any, *arguments: Any) -> None:
         acknowledged(self, *arguments)
-        self._deliver(RoomAgain(self))
+        self._deliver(SendQueueReady(self))
 
     def sent(self: Any, held: list[Any], now_s: float) -> bool:
         for each in held:
-            if not self.line.publish(self._batch_topic, each.message):
+            if not self.failover.publish(self._batch_topic, each.message):
                 return False
-            under_way[self.line.connection.last_mid] = (each.epoch, each.seq_last)
-            self.uplink.sent(each.epoch, each.seq_last, len(each.message), now_s)
-            self._count(each)
+            under_way[self.failover.connection.last_mid] = (each.epoch, each.seq_last)
+            self.send_window.on_sent(each.epoch, each.seq_last, len(each.message), now_s)
+            self._count_sent(each)
         return True
 
     def turned(self: Any, things: Any) -> None:
-        if self.line.connection is not None:
-            self.line.connection._settle()
+        if self.failover.connection is not None:
+            self.failover.connection._apply_pubacks()
         while done:
             number, seq = done.popleft()
-            self.uplink._acknowledge(self.uplink._epochs[number], seq, self._clock.monotonic_s())
-            self._trimming.acknowledged[number] = seq
+            self.send_window._acknowledge(self.send_window._epochs[number], seq, self._clock.monotonic_s())
+            self._trimmer.acknowledged[number] = seq
         turn(self, things)
 
-    Connection.publish, Connection._settle, Connection._on_publish = published, settled, woken
-    Sender._send_held, Sender.turn = sent, turned
+    UplinkConnection.publish, UplinkConnection._apply_pubacks, UplinkConnection._on_publish = published, settled, woken
+    Sender._publish_messages, Sender.run_once = sent, turned
 
 
 def take_out_acknowledgement_of_the_bridge() -> None:
@@ -88,7 +93,7 @@ def take_out_acknowledgement_of_the_bridge() -> None:
 
     def forgotten(self: Any) -> None:
         for partition in range(self._bridge_log.partition_count):
-            bridge = self._bridge_log.bridge(partition)
+            bridge = self._bridge_log.get_partition_state(partition)
             if bridge is not None:
                 bridge.progressed.clear()
 

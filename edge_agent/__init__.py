@@ -29,9 +29,9 @@ __all__ = ["FunctionKit", "Message", "Readings", "every", "on_stream", "on_topic
 def __getattr__(name: str) -> Any:
     """Import the public names lazily, because most of the agent's processes do not need them."""
     if name not in __all__:
-        from edgewater.import_guard import no_attribute
+        from edgewater.import_guard import missing_attribute_error
 
-        raise no_attribute(__name__, name)
+        raise missing_attribute_error(__name__, name)
     if name == "FunctionKit":
         from .testing import FunctionKit
 

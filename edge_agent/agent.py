@@ -29,14 +29,14 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from edge_agent.calls.handler import Answering
-from edge_agent.clock.system_clock import Machine
-from edge_agent.enrollment.renewal import IdentityUpkeep
-from edge_agent.functions.fork_server_client import WarmParent
-from edge_agent.functions.ipc_messages import Batch
-from edge_agent.uplink.mqtt_connection import Connection, Event, Take, no_function
-from edge_agent.uplink.send_window import Uplink, UplinkSettings
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.calls.handler import CallHandler
+from edge_agent.clock.system_clock import LinuxClocks
+from edge_agent.enrollment.renewal import CertificateRenewer
+from edge_agent.functions.fork_server_client import ForkServerClient
+from edge_agent.functions.ipc_messages import FunctionBatch
+from edge_agent.uplink.mqtt_connection import ConnectionEvent, MessageCallback, UplinkConnection, ignore_message
+from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.protocol import acknowledgements, topics
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
@@ -46,15 +46,15 @@ from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
 from edgewater.tls.identity import client_context
 
-from .clock.correction import keeper_for
+from .clock.correction import create_clock_corrector
 from .functions.http_ports import HttpSettings
 from .functions.loader import check_syntax
-from .functions.supervisor import Source, Supervisor, Token
-from .settings import PRIORITY_DEFAULT, AgentSettings, checked, device_of
+from .functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
+from .settings import PRIORITY_DEFAULT, AgentSettings, resolve_device_name, validate_agent_settings
 from .spool.spool import NewBatch, Spool, SpoolSettings
-from .stream_names import StreamNames
-from .systemd_notify import Notifier
-from .uplink.reconnect import Reconnect
+from .stream_names import StreamNameChecker
+from .systemd_notify import SystemdNotifier
+from .uplink.reconnect import ReconnectPolicy
 from .uplink.sender import Sender
 
 __all__ = ["Agent"]
@@ -68,7 +68,7 @@ _STATUS_INTERVAL_S = 0.5
 log = logging.getLogger("edgewater.agent")
 
 
-def sources_of(files: Sequence[str], builtins: str) -> list[Source]:
+def resolve_sources(files: Sequence[str], builtins: str) -> list[FunctionSource]:
     """Return the sources to run: the files in order, then the built-in functions. The default is `host`.
 
     Raise SettingsError for an unknown built-in function, and StopError for a file that is unreadable or does not
@@ -82,10 +82,12 @@ def sources_of(files: Sequence[str], builtins: str) -> list[Source]:
         check_syntax(Path(file))
     if not files and not names:
         names = [BUILTINS[0]]
-    return [Source(str(Path(file).resolve())) for file in files] + [Source(name, builtin=True) for name in names]
+    return [FunctionSource(str(Path(file).resolve())) for file in files] + [
+        FunctionSource(name, builtin=True) for name in names
+    ]
 
 
-def _content(source: Source) -> int:
+def _hash_source(source: FunctionSource) -> int:
     return hash(locate(Path(source.path)).read_bytes())
 
 
@@ -95,39 +97,39 @@ class Agent:
     def __init__(self, settings: AgentSettings, files: Sequence[str]) -> None:
         """Validate the settings and open the spool. Raise StopError if the user must fix something."""
         self._settings = settings
-        self._priorities: Mapping[str, int] = checked(settings)
-        self.device = device_of(settings)
-        self._stream_names = StreamNames(self.device, self._priorities)
+        self._priorities: Mapping[str, int] = validate_agent_settings(settings)
+        self.device = resolve_device_name(settings)
+        self._stream_names = StreamNameChecker(self.device, self._priorities)
         self._clock = SystemClock()
-        self._connect = Connector(settings, self.device)
-        sources = sources_of(files, settings.functions)
+        self._connect = AgentConnectionFactory(settings, self.device)
+        sources = resolve_sources(files, settings.functions)
         rng = random.SystemRandom()
-        self._identity = IdentityUpkeep(Path(settings.identity), self._clock, rng) if settings.identity else None
+        self._identity = CertificateRenewer(Path(settings.identity), self._clock, rng) if settings.identity else None
         endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")
-        reconnect = Reconnect(endpoints, settings.balancing, rng, settings.broker_return_s)
+        reconnect = ReconnectPolicy(endpoints, settings.balancing, rng, settings.broker_return_s)
         spool_settings = SpoolSettings(
             settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger
         )
         self._spool = Spool(
             settings.dir, self.device, spool_settings, self._clock, random_32=lambda: secrets.randbits(32)
         )
-        uplink = Uplink(
-            UplinkSettings(settings.unacked_bytes_max, settings.stall_s),
+        uplink = SendWindow(
+            SendWindowSettings(settings.unacked_bytes_max, settings.stall_s),
             rng,
             lambda: secrets.token_bytes(acknowledgements.NONCE_BYTES),
         )
-        self._warm = WarmParent()
-        self._supervisor = Supervisor(
+        self._fork_server = ForkServerClient()
+        self._supervisor = FunctionSupervisor(
             sources,
             self._submit,
             self._clock,
             batch_rows=settings.batch_rows,
             flush_interval_s=settings.flush_interval_s,
-            want=lambda filters: self._calls.want(filters),  # noqa: PLW0108 - there is no sender yet
+            want=lambda filters: self._calls.set_function_filters(filters),  # noqa: PLW0108 - there is no sender yet
             http=HttpSettings(
                 settings.http_host, settings.http_port, settings.http_body_bytes_max, settings.http_connections_max
             ),
-            start=self._warm.start,
+            start=self._fork_server.start,
         )
         self.sender = Sender(
             self._spool,
@@ -135,22 +137,22 @@ class Agent:
             reconnect,
             connect=self._connect,
             clock=self._clock,
-            answer=self._supervisor.answer,
-            subscribed=self._supervisor.subscribed,
+            answer=self._supervisor.acknowledge_batch,
+            subscribed=self._supervisor.on_subscription_result,
             commit_interval_s=settings.spool_commit_interval_s,
-            clock_keeper=keeper_for(self._spool, Machine(), settings.clock_wait_s),
+            clock_keeper=create_clock_corrector(self._spool, LinuxClocks(), settings.clock_wait_s),
         )
-        self._calls = Answering(settings, self._supervisor, self.sender, lambda: self.status_fields("running"))
-        self._connect.take = self._calls.take
-        self._files = {source: _content(source) for source in sources if not source.builtin}
+        self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
+        self._connect.on_message = self._calls.on_message
+        self._source_hashes = {source: _hash_source(source) for source in sources if not source.builtin}
         self._renew = False
         self._status = StatusFile(settings.run_dir or None, f"agent-{self.device}")
         self._status_at_s = 0.0
-        self._notifier = Notifier()
-        self._turns = 0
-        self._signals = 0
+        self._notifier = SystemdNotifier()
+        self._sender_iterations = 0
+        self._stop_signal_count = 0
 
-    def _submit(self, token: Token, function: str, version: bytes, batch: Batch) -> None:
+    def _submit(self, token: BatchToken, function: str, version: bytes, batch: FunctionBatch) -> None:
         new_batch = NewBatch(
             batch.stream,
             batch.rows,
@@ -160,96 +162,99 @@ class Agent:
             self._priorities.get(batch.stream, PRIORITY_DEFAULT),
             batch.trace,
         )
-        self.sender.submit(Submitted(token, new_batch))
+        self.sender.submit(SubmittedBatch(token, new_batch))
 
     # -- running -----------------------------------------------------------------------------------------------
 
     def run(self) -> int:
         """Run until a signal arrives, and return the exit status."""
-        self._take_signals()
+        self._install_signal_handlers()
         self.sender.start()
         log.info("agent %s runs, spool in %s", self.device, self._settings.dir)
         try:
-            self._poll_while(lambda: self._signals == 0, "running")
-            self._notifier.stopping()
-            self.sender.hurry()
+            self._poll_while(lambda: self._stop_signal_count == 0, "running")
+            self._notifier.notify_stopping()
+            self.sender.disable_commit_delay()
             self._supervisor.stop()
-            self._poll_while(lambda: not self._supervisor.ended, "stopping")
+            self._poll_while(lambda: not self._supervisor.has_stopped, "stopping")
             return self._drain() if self.sender.failure is None else EXIT_FAILED
         finally:
             self._supervisor.close()
-            self._warm.close()
+            self._fork_server.close()
             self.sender.stop()
-            self._supervisor.tell_lost()
+            self._supervisor.record_shutdown_losses()
             self._write_status("stopped")
             self._notifier.close()
             if self.sender.failure is not None:
-                raise _as_stop(self.sender.failure)
+                raise _to_exit_error(self.sender.failure)
 
-    def _take_signals(self) -> None:
+    def _install_signal_handlers(self) -> None:
         def count_stop_signal(_number: int, _frame: FrameType | None) -> None:
-            self._signals += 1
+            self._stop_signal_count += 1
 
         signal.set_wakeup_fd(self._supervisor.wake_descriptor, warn_on_full_buffer=False)
         signal.signal(signal.SIGTERM, count_stop_signal)
         signal.signal(signal.SIGINT, count_stop_signal)
         signal.signal(signal.SIGUSR1, lambda *_: setattr(self, "_renew", True))
 
-    def _renew_changed(self) -> None:
+    def _reload_changed_files(self) -> None:
         self._renew = False
-        for source, previous_hash in self._files.items():
+        for source, previous_hash in self._source_hashes.items():
             try:
                 check_syntax(Path(source.path))
-                self._files[source] = _content(source)
+                self._source_hashes[source] = _hash_source(source)
             except (EdgewaterError, OSError) as error:
                 log.warning("%s; the previous version keeps running", error)
-            if self._files[source] != previous_hash:
-                self._supervisor.renew(source)
+            if self._source_hashes[source] != previous_hash:
+                self._supervisor.reload_source(source)
 
     def _poll_while(self, condition: Callable[[], bool], state: str) -> None:
         while condition() and self.sender.failure is None:
             if self._renew:
-                self._renew_changed()
-            self._supervisor.poll(max(0.0, min(self._status_at_s - self._clock.monotonic_s(), self._calls.pause_s)))
-            self._calls.turn()
-            if self._supervisor.deserted:
-                self._warm.close()
-            if self._supervisor.unloadable:
-                raise StopError(f"no function could be loaded: {self._supervisor.unloadable}")
+                self._reload_changed_files()
+            self._supervisor.poll(
+                max(0.0, min(self._status_at_s - self._clock.monotonic_s(), self._calls.time_to_next_deadline_s))
+            )
+            self._calls.dispatch()
+            if self._supervisor.all_functions_stopped:
+                self._fork_server.close()
+            if self._supervisor.fatal_load_error:
+                raise StopError(f"no function could be loaded: {self._supervisor.fatal_load_error}")
             now_s = self._clock.monotonic_s()
             if now_s >= self._status_at_s:
                 self._status_at_s = now_s + _STATUS_INTERVAL_S
                 if self._identity is not None and self._identity.poll(bool(self.sender.status.connected_url)):
-                    self._connect.come_anew()
-                    self.sender.connect_anew()
-                self._calls.listen()
+                    self._connect.rotate_client_id()
+                    self.sender.request_reconnect()
+                self._calls.update_subscriptions()
                 self._write_status(state)
-                self._notify(now_s)
+                self._notify_systemd(now_s)
 
-    def _notify(self, now_s: float) -> None:
+    def _notify_systemd(self, now_s: float) -> None:
         """Report readiness, liveness and status to systemd.
 
         The sender's loop runs at least once a second unless it is blocked on the disk or a lock, so its progress feeds
         the watchdog.
         """
-        if self._supervisor.settled:
-            self._notifier.ready()
-        if self.sender.turns != self._turns:
-            self._turns = self.sender.turns
-            self._notifier.alive(now_s)
+        if self._supervisor.has_started:
+            self._notifier.notify_ready()
+        if self.sender.iterations != self._sender_iterations:
+            self._sender_iterations = self.sender.iterations
+            self._notifier.ping_watchdog(now_s)
         sender = self.sender.status
         bridge_state = "a bridge answers" if sender.session_answered else "no bridge has answered yet"
         text = f"connected to {sender.connected_url}, {bridge_state}" if sender.connected_url else "not connected"
         problem = sender.last_error or self._supervisor.problem
-        self._notifier.status(f"{self.device}: {text}" + (f"; {problem}" if problem else ""), now_s)
+        self._notifier.notify_status(f"{self.device}: {text}" + (f"; {problem}" if problem else ""), now_s)
 
     def _drain(self) -> int:
         if self._settings.drain_timeout_s <= 0:
             return EXIT_OK
         end_s = self._clock.monotonic_s() + self._settings.drain_timeout_s
-        signals = self._signals
+        signals = self._stop_signal_count
         self._poll_while(
-            lambda: not self.sender.idle and self._clock.monotonic_s() < end_s and self._signals == signals, "draining"
+            lambda: not self.sender.idle and self._clock.monotonic_s() < end_s and self._stop_signal_count == signals,
+            "draining",
         )
         if self.sender.idle:
             log.info("drained: everything accepted is durable in the log")
@@ -265,15 +270,15 @@ class Agent:
 
     def _write_status(self, state: str) -> None:
         certificate_problem = "" if self._identity is None else self._identity.problem
-        self.sender.reporting.other_problem = certificate_problem or self._supervisor.problem
-        self._status.write(**self.status_fields(state))
+        self.sender.health_reporter.other_problem = certificate_problem or self._supervisor.problem
+        self._status.write(**self.get_status_fields(state))
 
-    def status_fields(self, state: str) -> dict[str, Any]:
+    def get_status_fields(self, state: str) -> dict[str, Any]:
         """Return the fields of the status file. Counters start with the process, except for the spool's contents."""
         counts = self._spool.counts
         sender = self.sender.status
-        uplink = self.sender.uplink
-        clock_corrector = self.sender.clock_keeper
+        uplink = self.sender.send_window
+        clock_corrector = self.sender.clock_corrector
         return {
             "state": state,
             "device": self.device,
@@ -302,21 +307,21 @@ class Agent:
             "last_error": sender.last_error,
             "function_rows_lost": self._supervisor.losses.rows,
             "function_messages_lost": self._supervisor.losses.messages,
-            "functions": self._supervisor.states(),
+            "functions": self._supervisor.describe_functions(),
             "warnings": self._stream_names.check(
                 (function.name, function.declaration) for function in self._supervisor.functions
             ),
-            **self._identity_fields(),
+            **self._get_identity_fields(),
         }
 
-    def _identity_fields(self) -> dict[str, Any]:
+    def _get_identity_fields(self) -> dict[str, Any]:
         if self._identity is None:
             return {}
         problem = self._identity.problem
         return {"identity": self._identity.status(), "alarms": [problem] if problem else []}
 
 
-class Connector:
+class AgentConnectionFactory:
     """Creates the agent's MQTT connections.
 
     The connections share one client id per certificate and one TLS context, which is loaded only if a URL needs it.
@@ -324,9 +329,9 @@ class Connector:
 
     def __init__(self, settings: AgentSettings, device: str) -> None:
         self._device = device
-        self.come_anew()
+        self.rotate_client_id()
         self._settings = settings
-        self.take: Take = no_function
+        self.on_message: MessageCallback = ignore_message
         """The callback that receives messages for functions."""
         self._topic = topics.ack_topic(device)
         self._tls: ssl.SSLContext | None = None
@@ -334,25 +339,25 @@ class Connector:
         if any(parse_mqtt_url(url).tls for url in urls):
             self._tls = client_context(Path(settings.identity)) if settings.identity else ssl.create_default_context()
 
-    def come_anew(self) -> None:
+    def rotate_client_id(self) -> None:
         """Choose a new client id, so that the broker lets the next connection coexist with the current one."""
         # The id is random so that a device and its clone, whose spools do not conflict, do not disconnect each other.
         self._client_id = f"edgewater-{self._device}-{secrets.token_hex(4)}"
 
-    def __call__(self, url: str, deliver: Callable[[Event], None]) -> Connection:
-        return Connection(
+    def __call__(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:
+        return UplinkConnection(
             url,
             client_id=self._client_id,
             topic=self._topic,
             deliver=deliver,
-            take=self.take,
+            take=self.on_message,
             tls=self._tls,
             queued_bytes_max=self._settings.unacked_bytes_max,
             version=self._settings.mqtt_version,
         )
 
 
-def _as_stop(failure: BaseException) -> BaseException:
+def _to_exit_error(failure: BaseException) -> BaseException:
     """Return the exception with which the process exits.
 
     The exit status is 1 if the user must fix something and 70 for a bug (see `edgewater/cli/error_messages.py`).

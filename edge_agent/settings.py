@@ -12,17 +12,24 @@ from pathlib import Path
 
 from edge_agent.spool.sessions import PRIORITIES
 from edgewater import limits
-from edgewater.errors import RejectError, SettingsError, quoted
+from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.protocol.load_balancing import STRATEGIES
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT, parse_mqtt_endpoints, parse_mqtt_url
-from edgewater.protocol.names import check_device, check_stream, device_name
+from edgewater.protocol.names import check_device, check_stream, sanitize_device_name
 from edgewater.settings.loading import setting
 from edgewater.system.listen_addresses import is_loopback
-from edgewater.tls.identity import holder_of
+from edgewater.tls.identity import read_certificate_info
 
 from .spool.overflow import POLICIES
 
-__all__ = ["AgentSettings", "checked", "default_device", "device_of", "parse_priorities", "takes_calls"]
+__all__ = [
+    "AgentSettings",
+    "accepts_gateway_calls",
+    "default_device_name",
+    "parse_priorities",
+    "resolve_device_name",
+    "validate_agent_settings",
+]
 
 PRIORITY_DEFAULT = 1
 
@@ -124,7 +131,7 @@ class AgentSettings:
     )
 
 
-def takes_calls(settings: AgentSettings) -> bool:
+def accepts_gateway_calls(settings: AgentSettings) -> bool:
     """Return True if the agent accepts gateway calls.
 
     With `calls = "auto"`, calls are rejected if any broker might let a stranger pose as a gateway.
@@ -134,19 +141,20 @@ def takes_calls(settings: AgentSettings) -> bool:
     return trusted if settings.calls == "auto" else settings.calls == "on"
 
 
-def default_device() -> str:
+def default_device_name() -> str:
     """Return the device name that is derived from the hostname."""
-    return device_name(socket.gethostname())
+    return sanitize_device_name(socket.gethostname())
 
 
-def device_of(settings: AgentSettings) -> str:
+def resolve_device_name(settings: AgentSettings) -> str:
     """Return the device's name. Raise SettingsError if the `device` setting contradicts the certificate."""
     if not settings.identity:
-        return settings.device or default_device()
-    name = holder_of(Path(settings.identity)).name
+        return settings.device or default_device_name()
+    name = read_certificate_info(Path(settings.identity)).name
     if settings.device and settings.device != name:
         raise SettingsError(
-            f"device is {quoted(settings.device)}, but the certificate in {settings.identity} is for {quoted(name)}; "
+            f"device is {quote_value(settings.device)}, "
+            f"but the certificate in {settings.identity} is for {quote_value(name)}; "
             "leave device empty, or enroll under its name"
         )
     return name
@@ -158,7 +166,7 @@ def parse_priorities(text: str) -> dict[str, int]:
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         stream, _, number = part.partition("=")
         if not (number.isdecimal() and int(number) < PRIORITIES):
-            raise SettingsError(f"stream_priorities has {quoted(part)}; write stream=0 to stream={PRIORITIES - 1}")
+            raise SettingsError(f"stream_priorities has {quote_value(part)}; write stream=0 to stream={PRIORITIES - 1}")
         try:
             priorities[check_stream(stream.strip())] = int(number)
         except RejectError as error:
@@ -166,7 +174,7 @@ def parse_priorities(text: str) -> dict[str, int]:
     return priorities
 
 
-def checked(settings: AgentSettings) -> Mapping[str, int]:
+def validate_agent_settings(settings: AgentSettings) -> Mapping[str, int]:
     """Check the constraints between settings, and return the priorities by stream.
 
     Raise SettingsError on a violation.
@@ -174,10 +182,11 @@ def checked(settings: AgentSettings) -> Mapping[str, int]:
     urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
     if settings.identity and not all(parse_mqtt_url(url).tls for url in urls):
         raise SettingsError(
-            f"mqtt is {quoted(settings.mqtt)}, which cannot present a certificate; use mqtts:// when identity is set"
+            f"mqtt is {quote_value(settings.mqtt)}, which cannot present a certificate; "
+            "use mqtts:// when identity is set"
         )
     try:
-        check_device(device_of(settings))
+        check_device(resolve_device_name(settings))
     except RejectError as error:
         raise SettingsError(f"device: {error}") from None
     if settings.spool_bytes_max < 2 * settings.unacked_bytes_max:

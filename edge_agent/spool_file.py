@@ -22,8 +22,8 @@ import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
 
-from edge_agent.spool.wal_recovery import last_commit
-from edgewater.errors import EdgewaterError, RetryError, StopError, quoted
+from edge_agent.spool.wal_recovery import find_last_commit_frame
+from edgewater.errors import EdgewaterError, RetryError, StopError, quote_value
 from edgewater.system.durable_folders import make_folder
 
 __all__ = ["FILE_NAME", "SpoolFile", "read_ledger", "spool_path"]
@@ -37,7 +37,7 @@ CACHE_KIB = 1024
 PAGE_BYTES = 1024
 _CHECKPOINT_BYTES = 4_096_000
 _MAGIC = b"SQLite format 3\0"
-_TRANSIENT = {
+_TRANSIENT_ERROR_ADVICE = {
     sqlite3.SQLITE_FULL: "free space on its disk",
     sqlite3.SQLITE_IOERR: "free space on its disk, or check it",
     sqlite3.SQLITE_BUSY: "stop the other program that has it open",
@@ -69,7 +69,7 @@ def spool_path(path: Path) -> Path:
     return path / FILE_NAME if path.is_dir() else path
 
 
-def _locked(path: Path) -> int:
+def _acquire_lock(path: Path) -> int:
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -101,22 +101,24 @@ class SpoolFile:
         self.path = directory / FILE_NAME
         try:
             make_folder(directory)
-            self._lock = _locked(directory / LOCK_NAME)
+            self._lock = _acquire_lock(directory / LOCK_NAME)
         except OSError as error:
             raise StopError(f"spool {directory} cannot be used: {error.strerror}; give another --dir") from None
         try:
             _check_magic(self.path)
-            frames_written = last_commit(self.path)
+            frames_written = find_last_commit_frame(self.path)
             self.database = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, timeout=0.0)
             try:
                 self._prepare(device)
-                self.damage = self._behind_damage(frames_written)
+                self.damage = self._describe_wal_damage(frames_written)
             except BaseException:
                 self.database.close()
                 raise
         except (sqlite3.Error, OSError, ValueError) as error:
             os.close(self._lock)
-            raise StopError(f"spool {self.path} cannot be opened: {error}; {_to_open(error, self.path)}") from None
+            raise StopError(
+                f"spool {self.path} cannot be opened: {error}; {_get_open_advice(error, self.path)}"
+            ) from None
         except BaseException:
             os.close(self._lock)
             raise
@@ -149,7 +151,7 @@ class SpoolFile:
             )
         self._check_owner(device)
 
-    def _behind_damage(self, frames_written: int) -> str:
+    def _describe_wal_damage(self, frames_written: int) -> str:
         """Return a warning if the write-ahead log had commits after a damaged frame, or else an empty string."""
         _, frames_recovered, _ = self.database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
         if frames_written <= frames_recovered:
@@ -166,7 +168,7 @@ class SpoolFile:
             self.database.execute("INSERT INTO properties VALUES ('device', ?)", (device,))
         elif owner_row[0] != device:
             raise StopError(
-                f"spool {self.path} belongs to device {quoted(owner_row[0])}, not {quoted(device)}; "
+                f"spool {self.path} belongs to device {quote_value(owner_row[0])}, not {quote_value(device)}; "
                 f"give --device {owner_row[0]}, or another --dir"
             )
 
@@ -187,16 +189,16 @@ class SpoolFile:
                     self.database.execute("ROLLBACK")
                 raise
         except sqlite3.Error as error:
-            raise self.classified(error) from None
+            raise self.classify_error(error) from None
 
-    def classified(self, error: sqlite3.Error) -> EdgewaterError:
+    def classify_error(self, error: sqlite3.Error) -> EdgewaterError:
         """Convert an SQLite error to RetryError if it is transient, and to StopError otherwise."""
-        advice = _transient_step(error)
-        return RetryError(f"spool {self.path}: {error}; {advice}") if advice else self.damaged(str(error))
+        advice = _get_transient_advice(error)
+        return RetryError(f"spool {self.path}: {error}; {advice}") if advice else self.corruption_error(str(error))
 
-    def damaged(self, how: str) -> StopError:
+    def corruption_error(self, how: str) -> StopError:
         """Return the error to raise when the file is no longer usable."""
-        return StopError(f"spool {self.path}: {how}; {_repair(self.path)}")
+        return StopError(f"spool {self.path}: {how}; {_get_repair_advice(self.path)}")
 
     def close(self) -> None:
         """Close the database, then release the folder's lock. A second call does nothing."""
@@ -206,25 +208,25 @@ class SpoolFile:
             os.close(lock)
 
 
-def _transient_step(error: Exception) -> str | None:
+def _get_transient_advice(error: Exception) -> str | None:
     """Return the advice for a transient error, or None if the file may be corrupt."""
-    return _TRANSIENT.get(_code(error))
+    return _TRANSIENT_ERROR_ADVICE.get(_get_primary_error_code(error))
 
 
-def _code(error: Exception) -> int:
+def _get_primary_error_code(error: Exception) -> int:
     # Extended codes hold the primary one in their low byte.
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
-def _to_open(error: Exception, path: Path) -> str:
+def _get_open_advice(error: Exception, path: Path) -> str:
     """Return the advice for a failure to open the spool. It suggests an empty spool only if the file may be corrupt."""
-    if isinstance(error, OSError) or _code(error) == sqlite3.SQLITE_CANTOPEN:
+    if isinstance(error, OSError) or _get_primary_error_code(error) == sqlite3.SQLITE_CANTOPEN:
         return "check its folder, its owner and the disk, then start"
-    advice = _transient_step(error)
-    return f"{advice}, then start" if advice else _repair(path)
+    advice = _get_transient_advice(error)
+    return f"{advice}, then start" if advice else _get_repair_advice(path)
 
 
-def _repair(path: Path) -> str:
+def _get_repair_advice(path: Path) -> str:
     return f"check the disk; `sqlite3 {path} .recover` salvages readable data; remove the file to start empty"
 
 

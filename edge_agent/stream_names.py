@@ -13,23 +13,23 @@ from dataclasses import asdict
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
 
-from .functions.api import Declaration
+from .functions.api import FunctionDeclaration
 
-__all__ = ["StreamNames"]
+__all__ = ["StreamNameChecker"]
 
 _log = logging.getLogger("edgewater.agent")
 
 
-class StreamNames:
+class StreamNameChecker:
     """Compares the streams that settings and functions name with the streams that functions write."""
 
     def __init__(self, device: str, prioritized: Collection[str]) -> None:
         self._device = device
         self._prioritized = prioritized
-        self._functions: list[tuple[str, Declaration]] = []
+        self._functions: list[tuple[str, FunctionDeclaration]] = []
         self._warnings: list[UnmatchedName] | None = None
 
-    def check(self, functions: Iterable[tuple[str, Declaration | None]]) -> list[dict[str, str]] | None:
+    def check(self, functions: Iterable[tuple[str, FunctionDeclaration | None]]) -> list[dict[str, str]] | None:
         """Return the warnings for the status file, and log new ones. While a function loads, the last result stays."""
         functions = list(functions)
         loaded = [(name, declaration) for name, declaration in functions if declaration is not None]

@@ -12,7 +12,7 @@ import os
 import socket
 from collections.abc import MutableMapping
 
-__all__ = ["Notifier"]
+__all__ = ["SystemdNotifier"]
 
 STATUS_INTERVAL_S = 5.0
 _STATUS_CHARACTERS_MAX = 500
@@ -20,7 +20,7 @@ _STATUS_CHARACTERS_MAX = 500
 log = logging.getLogger("edgewater.agent")
 
 
-class Notifier:
+class SystemdNotifier:
     def __init__(self, environment: MutableMapping[str, str] | None = None) -> None:
         """Remove systemd's variables from the environment, so that no child process can report for the agent."""
         environment = os.environ if environment is None else environment
@@ -51,26 +51,26 @@ class Notifier:
         else:
             self._failing = False
 
-    def ready(self) -> None:
+    def notify_ready(self) -> None:
         """Report that startup is complete. Only the first call sends a message."""
         if not self._ready:
             self._ready = True
             self._send("READY=1")
 
-    def alive(self, now_s: float) -> None:
+    def ping_watchdog(self, now_s: float) -> None:
         """Ping the watchdog. Call this only after progress was made, so that systemd restarts an agent that hangs."""
         if self._interval_s and now_s >= self._alive_at_s + self._interval_s:
             self._alive_at_s = now_s
             self._send("WATCHDOG=1")
 
-    def status(self, text: str, now_s: float) -> None:
+    def notify_status(self, text: str, now_s: float) -> None:
         """Update the line that `systemctl status` shows, if it has changed."""
         if text != self._status and now_s >= self._status_at_s + STATUS_INTERVAL_S:
             self._status = text
             self._status_at_s = now_s
             self._send("STATUS=" + text.replace("\n", " ")[:_STATUS_CHARACTERS_MAX])
 
-    def stopping(self) -> None:
+    def notify_stopping(self) -> None:
         self._send("STOPPING=1")
 
     def close(self) -> None:

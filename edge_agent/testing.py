@@ -18,15 +18,15 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Self
 
-from edge_agent.functions.child_main import line_of, place_of, text_of
-from edge_agent.functions.cycle_check import cycle_text
-from edge_agent.functions.invocation import Work
-from edge_agent.functions.ipc_messages import Batch, Deliver, Rows
-from edgewater.errors import RejectError, StopError, quoted
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edge_agent.functions.child_main import format_user_error, locate_error, locate_function
+from edge_agent.functions.cycle_check import describe_cycle
+from edge_agent.functions.invocation import FunctionInvoker
+from edge_agent.functions.ipc_messages import FunctionBatch, StreamInput, TopicInput
+from edgewater.errors import RejectError, StopError, quote_value
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
 
-from .functions.loader import Declared, load_file, load_module
+from .functions.loader import DeclaredFunction, load_file, load_module
 from .functions.topic_filter import check_topic, matches
 
 __all__ = ["FunctionKit"]
@@ -75,14 +75,14 @@ class FunctionKit:
         if not sources:
             raise RejectError('FunctionKit needs a function file or a module, as FunctionKit("boiler.py")')
         self._clock = ManualClock(start_us)
-        self._works: dict[str, Work] = {}
-        self._lines: dict[str, tuple[str, str]] = {}
+        self._works: dict[str, FunctionInvoker] = {}
+        self._locations: dict[str, tuple[str, str]] = {}
         self._rows: dict[str, list[dict[str, Any]]] = {}
         self.app: Callable[..., Any] | None = None
         """The WSGI application of the first source that has one."""
         for source in sources:
             self._load(source, batch_rows)
-        if cycle := cycle_text({name: invoker.declaration for name, invoker in self._works.items()}):
+        if cycle := describe_cycle({name: invoker.declaration for name, invoker in self._works.items()}):
             raise RejectError(cycle)
 
     def _load(self, source: Source, batch_rows: int) -> None:
@@ -94,11 +94,11 @@ class FunctionKit:
                 continue
             if name in self._works:
                 raise RejectError(f"two files have a function {name}; rename one of them")
-            self._works[name] = self._work(name, declared, batch_rows)
-            self._lines[name] = path, line_of(path, declared.call)
+            self._works[name] = self._create_invoker(name, declared, batch_rows)
+            self._locations[name] = path, locate_function(path, declared.call)
 
-    def _work(self, name: str, declared: Declared, batch_rows: int) -> Work:
-        return Work(name, declared, self._clock, batch_rows=batch_rows, flush_interval_s=FLUSH_INTERVAL_S)
+    def _create_invoker(self, name: str, declared: DeclaredFunction, batch_rows: int) -> FunctionInvoker:
+        return FunctionInvoker(name, declared, self._clock, batch_rows=batch_rows, flush_interval_s=FLUSH_INTERVAL_S)
 
     # -- time --------------------------------------------------------------------------------------------------
 
@@ -126,7 +126,7 @@ class FunctionKit:
             Exception: Anything that a function raises.
         """
         if not seconds >= 0:
-            raise RejectError(f"advance({quoted(seconds)}): the time must not be negative")
+            raise RejectError(f"advance({quote_value(seconds)}): the time must not be negative")
         end_s = self._clock.monotonic_s() + seconds
         while (due_s := min((invoker.due_s for invoker in self._works.values()), default=end_s)) <= end_s:
             self._clock.advance(max(0.0, due_s - self._clock.monotonic_s()))
@@ -139,11 +139,11 @@ class FunctionKit:
         for invoker in self._works.values():
             if now_s >= invoker.next_call_s:
                 try:
-                    self._attempt(invoker, invoker.call)
+                    self._invoke(invoker, invoker.call_on_timer)
                 finally:
-                    invoker.called()
+                    invoker.schedule_next_call()
             if now_s >= invoker.flush_at_s:
-                self._send(invoker, invoker.flush())
+                self._deliver_batches(invoker, invoker.flush())
 
     # -- messages and rows -------------------------------------------------------------------------------------
 
@@ -162,14 +162,14 @@ class FunctionKit:
             StopError: The payload cannot be encoded as JSON.
             Exception: Anything that a function raises.
         """
-        message = Deliver(check_topic(topic), _payload(payload), self._clock.time_us(), retained)
+        message = TopicInput(check_topic(topic), _encode_payload(payload), self._clock.time_us(), retained)
         subscribers = [
             invoker
             for invoker in self._works.values()
             if invoker.declaration.topic and matches(invoker.declaration.topic, message.topic)
         ]
         for invoker in subscribers:
-            self._attempt(invoker, partial(invoker.take, message))
+            self._invoke(invoker, partial(invoker.call_with_input, message))
         self._flush()
         return len(subscribers)
 
@@ -203,30 +203,30 @@ class FunctionKit:
         """Flush all buffered rows, including those that `on_stream` functions produce as a result."""
         while unflushed := [invoker for invoker in self._works.values() if invoker.flush_at_s < float("inf")]:
             for invoker in unflushed:
-                self._send(invoker, invoker.flush())
+                self._deliver_batches(invoker, invoker.flush())
 
-    def _attempt(self, invoker: Work, call: Callable[[], Iterator[Batch]]) -> None:
+    def _invoke(self, invoker: FunctionInvoker, call: Callable[[], Iterator[FunctionBatch]]) -> None:
         try:
             batches = list(call())
         except Exception as error:
-            path, line = self._lines[invoker.name]
-            location = place_of(error, path, line)
-            error.add_note(f"the agent would say: function {invoker.name}: {text_of(error)} ({location})")
+            path, line = self._locations[invoker.name]
+            location = locate_error(error, path, line)
+            error.add_note(f"the agent would say: function {invoker.name}: {format_user_error(error)} ({location})")
             raise
-        self._send(invoker, batches)
+        self._deliver_batches(invoker, batches)
 
-    def _send(self, invoker: Work, batches: Iterable[Batch]) -> None:
+    def _deliver_batches(self, invoker: FunctionInvoker, batches: Iterable[FunctionBatch]) -> None:
         for batch in batches:
-            self._rows.setdefault(batch.stream, []).extend(rows_of_body(batch.body, batch.rows))
+            self._rows.setdefault(batch.stream, []).extend(decode_rows(batch.body, batch.rows))
             for reader in self._works.values():
                 if reader.declaration.reads == batch.stream:
-                    rows = Rows(batch.stream, batch.rows, batch.body)
-                    self._attempt(reader, partial(reader.take, rows))
-        for text in invoker.notes.take():
-            warnings.warn(f"function {invoker.name}: {text} ({self._lines[invoker.name][1]})", stacklevel=2)
+                    rows = StreamInput(batch.stream, batch.rows, batch.body)
+                    self._invoke(reader, partial(reader.call_with_input, rows))
+        for text in invoker.value_warnings.pop_pending():
+            warnings.warn(f"function {invoker.name}: {text} ({self._locations[invoker.name][1]})", stacklevel=2)
 
 
-def _payload(payload: object) -> bytes:
+def _encode_payload(payload: object) -> bytes:
     if isinstance(payload, bytes):
         return payload
     if isinstance(payload, str):
@@ -237,5 +237,5 @@ def _payload(payload: object) -> bytes:
         return json.dumps(payload).encode()
     except (TypeError, ValueError) as error:
         raise StopError(
-            f"payload {quoted(payload)} is not JSON serializable: {error}; pass bytes or a string"
+            f"payload {quote_value(payload)} is not JSON serializable: {error}; pass bytes or a string"
         ) from None

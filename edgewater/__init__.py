@@ -28,13 +28,13 @@ _EXTRAS = {"Job": "stream", "open": "lake"}
 def __getattr__(name: str) -> object:
     from importlib import import_module
 
-    from .import_guard import load_ours, no_attribute
+    from .import_guard import import_own_package, missing_attribute_error
 
     if name not in _MODULES:
-        raise no_attribute(__name__, name)
+        raise missing_attribute_error(__name__, name)
     if name == "testing":
         return import_module("edgewater.testing")
-    load_ours(_MODULES[name].partition(".")[0])
+    import_own_package(_MODULES[name].partition(".")[0])
     try:
         value: object = getattr(import_module(_MODULES[name]), name)
     except ModuleNotFoundError as error:

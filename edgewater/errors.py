@@ -25,8 +25,8 @@ __all__ = [
     "RetryError",
     "SettingsError",
     "StopError",
-    "quoted",
-    "redacted",
+    "quote_value",
+    "redact_url",
 ]
 
 _QUOTED_CHARACTERS_MAX = 200
@@ -37,22 +37,22 @@ _CREDENTIALS = re.compile(r"://(?!\[user:password@\])(?:(?!://).)*@", re.DOTALL)
 _NO_PORT = re.compile(r"(://[^/\s:@,\[\]'\"]+):(?!(?:[0-9]+|port)(?:[^\w]|$)|\*)[^\s'\"]+")
 
 
-def _redacted(text: str) -> str:
+def _mask_credentials(text: str) -> str:
     return _NO_PORT.sub(r"\1:***", _CREDENTIALS.sub("://***@", text))
 
 
-def redacted(url: str) -> str:
+def redact_url(url: str) -> str:
     """Replace the user names and passwords in one or more URLs with ***, for messages, logs and status files."""
     before, mark, rest = url.partition("://")
     if "@" in before:
         before = "***@" + before.rpartition("@")[2]
-    return _redacted(before + mark + rest)
+    return _mask_credentials(before + mark + rest)
 
 
-def quoted(value: object) -> str:
+def quote_value(value: object) -> str:
     """Return `repr(value)` for use in a message: at most 200 characters, with credentials in URLs redacted."""
     try:
-        text = _redacted(repr(value))
+        text = _mask_credentials(repr(value))
     # Python refuses to format an integer of more than 4300 digits, which TOML can hold in hexadecimal.
     except ValueError:
         text = f"({type(value).__name__} with a number of thousands of digits)"

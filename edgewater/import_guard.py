@@ -13,7 +13,7 @@ from importlib import import_module
 
 from .errors import StopError
 
-__all__ = ["NameTakenError", "load_ours", "no_attribute"]
+__all__ = ["NameTakenError", "import_own_package", "missing_attribute_error"]
 
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 
@@ -26,7 +26,7 @@ class NameTakenError(StopError, ImportError):
         super().__init__(text)
 
 
-def load_ours(package: str) -> None:
+def import_own_package(package: str) -> None:
     """Import Edgewater's top-level `package`, even if another module of that name comes first on the import path.
 
     Raises:
@@ -43,7 +43,7 @@ def load_ours(package: str) -> None:
         raise NameTakenError(package, loaded.__file__ or package)
 
 
-def no_attribute(package: str, name: str) -> Exception:
+def missing_attribute_error(package: str, name: str) -> Exception:
     """Return the error for the `__getattr__` of our `package` to raise when it has no attribute `name`.
 
     It names a user's file with the package's name, if there is one, because the user may have meant that file. It is

@@ -21,11 +21,11 @@ _MODULES = {"FunctionKit": "edge_agent.testing", "JobKit": "stream_jobs.testing"
 def __getattr__(name: str) -> object:
     from importlib import import_module
 
-    from .import_guard import load_ours
+    from .import_guard import import_own_package
 
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    load_ours(_MODULES[name].partition(".")[0])
+    import_own_package(_MODULES[name].partition(".")[0])
     return getattr(import_module(_MODULES[name]), name)
 
 

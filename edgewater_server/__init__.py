@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from edgewater.import_guard import load_ours
+from edgewater.import_guard import import_own_package
 
 for _package in ("edge_agent", "lake", "stream_jobs"):
-    load_ours(_package)
+    import_own_package(_package)

@@ -14,23 +14,23 @@ from typing import Any
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from edgewater.system.listen_addresses import cannot_listen
+from edgewater.system.listen_addresses import listen_error
 
-__all__ = ["WebServer", "listening"]
+__all__ = ["WebServer", "open_listener"]
 
 
-def listening(host: str, port: int) -> socket.socket:
+def open_listener(host: str, port: int) -> socket.socket:
     """Return a listening TCP socket. Raise StopError if the address cannot be bound."""
     try:
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
-        raise cannot_listen(host, port, error) from None
+        raise listen_error(host, port, error) from None
     # Accepted connections inherit this option. Without it, a response body is sent 40 ms after its headers.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
 
 
-class _Protocol(H11Protocol):
+class _ClientCertificateProtocol(H11Protocol):
     """uvicorn's HTTP/1.1 protocol, extended to pass the name in the client certificate to the app."""
 
     def connection_made(self, transport: Any) -> None:
@@ -47,7 +47,7 @@ class WebServer(uvicorn.Server):
         config = uvicorn.Config(
             app,
             loop="asyncio",
-            http=_Protocol,
+            http=_ClientCertificateProtocol,
             ws="none",
             lifespan="off",
             log_config=None,
@@ -66,7 +66,7 @@ class WebServer(uvicorn.Server):
         """Install no signal handlers, because the calling service has its own."""
         yield
 
-    def part_with_all(self) -> None:
+    def close_connections(self) -> None:
         """Close every connection as soon as its current response is complete."""
         for connection in list(self.server_state.connections):
             connection.shutdown()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from edgewater.import_guard import no_attribute
+from edgewater.import_guard import missing_attribute_error
 
 if TYPE_CHECKING:
     from lake.api import Lake, open  # noqa: A004 - read as `lake.open`, as in the standard library
@@ -41,5 +41,5 @@ _MODULES = {
 
 def __getattr__(name: str) -> Any:
     if name not in _MODULES:
-        raise no_attribute(__name__, name)
+        raise missing_attribute_error(__name__, name)
     return getattr(import_module(f"lake.{_MODULES[name]}"), name)

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Lake", "open"]
 
-_CONFLICTS_S = 30.0
+_CONFLICT_TIMEOUT_S = 30.0
 
 
 def open(  # noqa: A001 - read as `lake.open`, as in the standard library
@@ -136,7 +136,7 @@ class Lake:
         """
         return self._commits.snapshot(at)
 
-    def transaction(self, *, timeout_s: float = _CONFLICTS_S) -> Transaction:
+    def transaction(self, *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
         """Return a transaction for a `with` block. Its changes become visible together when the block ends.
 
         Args:
@@ -150,7 +150,7 @@ class Lake:
 
         return Transaction(self._commits, timeout_s)
 
-    def transact(self, work: Callable[[Transaction], None], *, timeout_s: float = _CONFLICTS_S) -> Transaction:
+    def transact(self, work: Callable[[Transaction], None], *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
         """Call `work` in a transaction, retry it after each conflict, and return the transaction that committed.
 
         Args:

@@ -22,22 +22,22 @@ import pyarrow.parquet as pq
 
 from edgewater.errors import RetryError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
-from lake.doctor.table_checks import looked_at, table_findings
+from lake.doctor.table_checks import check_tables, get_expected_tables
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage, Storage
-from lake.tables.delta_log_cleanup import checkpoints_in
+from lake.tables.delta_log_cleanup import parse_checkpoint_versions
 from lake.tables.staging import read_blob
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
 from lake.transaction_log.coordinator import Coordinator
-from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Blob, Decision
 
-__all__ = ["CopiedFiles", "EarlierCopy", "GoneError", "Pinned", "find_damage"]
+__all__ = ["CopiedFiles", "EarlierCopy", "FileGoneError", "PinnedLake", "find_damage"]
 
 _CHECK_BATCH_ROWS = 8192
 
 
-class GoneError(RetryError):
+class FileGoneError(RetryError):
     """A file was deleted before it could be copied. Pin the lake again and start over."""
 
 
@@ -58,7 +58,7 @@ class CopiedFiles:
 
 
 @dataclass(frozen=True, slots=True)
-class Pinned:
+class PinnedLake:
     """A lake's state at one point in time, ready to be copied.
 
     `number` is its last log record. `offsets` maps (job, partition) to the next offset to read.
@@ -75,11 +75,11 @@ class Pinned:
     _versions: Mapping[str, int]
 
     @classmethod
-    def of(cls, storage: Storage, coordinator: Coordinator) -> Pinned:
+    def capture(cls, storage: Storage, coordinator: Coordinator) -> PinnedLake:
         """Capture the lake's current state. Raise RetryError if the storage fails."""
         identity = storage.read(paths.IDENTITY)
         assert identity is not None, "an open lake has one"
-        return coordinator.view(lambda log_state: _pinned(storage, coordinator, identity, log_state))
+        return coordinator.read_state(lambda log_state: _pin_log_state(storage, coordinator, identity, log_state))
 
     def copy_states(self, target: Path) -> None:
         """Create `target` and copy the jobs' state files. Call this first, because running jobs delete their old state
@@ -99,7 +99,7 @@ class Pinned:
         """
         # The Delta logs come first, because their old versions may be cleaned up while the data files are copied.
         for table, version in self._versions.items():
-            for path in self._delta_log(table, version):
+            for path in self._list_delta_log_files(table, version):
                 self._copy(path, target)
         copied = CopiedFiles()
         for path in self._files:
@@ -114,16 +114,18 @@ class Pinned:
                 os.fsync(file.fileno())
         return copied
 
-    def _delta_log(self, table: str, version: int) -> Iterator[str]:
+    def _list_delta_log_files(self, table: str, version: int) -> Iterator[str]:
         """Yield the paths of the newest Delta checkpoint at or before `version`, and of the commits from there to
         `version`.
         """
         folder = f"{paths.table_folder(table)}/_delta_log"
         names = self._storage.list(folder)
-        first = max((number for number in checkpoints_in(names) if number <= version), default=0)
+        first = max((number for number in parse_checkpoint_versions(names) if number <= version), default=0)
         if first:
             yield f"{folder}/{first:020d}.checkpoint.parquet"
-        yield from (f"{folder}/{number:020d}.json" for number in paths.numbers_in(names) if first <= number <= version)
+        yield from (
+            f"{folder}/{number:020d}.json" for number in paths.parse_record_numbers(names) if first <= number <= version
+        )
 
     def _link_or_copy(
         self, path: str, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]
@@ -160,7 +162,7 @@ class Pinned:
     def _is_live(self, path: str) -> bool:
         """Return True if the lake still lists this data file. Maintenance may have replaced it since it was pinned."""
         _, table, name = path.split("/", 2)
-        return self._coordinator.view(lambda log_state: name in log_state.tables[table].files)
+        return self._coordinator.read_state(lambda log_state: name in log_state.tables[table].files)
 
     def _has_changed(self, path: str, expected: Checksum) -> bool:
         """Return True if the lake's own data file, which must never change, differs from `expected`."""
@@ -184,7 +186,7 @@ class Pinned:
                 file.flush()
                 os.fsync(file.fileno())
         except FileNotFoundError:
-            raise GoneError(f"{location} is missing") from None
+            raise FileGoneError(f"{location} is missing") from None
 
 
 def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[str]:
@@ -194,35 +196,35 @@ def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[st
     those in `only` if it is given.
     """
     storage = DirectoryStorage(folder)
-    number = max(paths.numbers_in(storage.list(paths.CHECKPOINTS)), default=0)
+    number = max(paths.parse_record_numbers(storage.list(paths.CHECKPOINTS)), default=0)
     try:
         content = storage.read(paths.checkpoint_path(number))
         if content is None:
             raise StopError(f"the checkpoint in {paths.CHECKPOINTS} is missing")
-        state = decode_checkpoint(content, number, Parameters())
+        state = decode_checkpoint(content, number, LakeParameters())
     except StopError as error:
-        yield _without_advice(error)
+        yield _strip_advice(error)
         return
-    for blob in _state_blobs(state):
+    for blob in _iter_state_blobs(state):
         try:
             read_blob(storage, blob)
         except StopError as error:
-            yield _without_advice(error)
-    yield from (finding.evidence for finding in table_findings(storage, looked_at(state), deep=False))
+            yield _strip_advice(error)
+    yield from (finding.evidence for finding in check_tables(storage, get_expected_tables(state), deep=False))
     for name, table in sorted(state.tables.items()):
         for path in (f"{paths.table_folder(name)}/{file}" for file in sorted(table.files)):
             if (only is None or path in only) and storage.size(path) is not None:
                 try:
-                    _decode(storage.location(path))
+                    _verify_parquet_file(storage.location(path))
                 except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
                     yield f"{path} cannot be read: {' '.join(str(error).split())}"
 
 
-def _without_advice(error: StopError) -> str:
+def _strip_advice(error: StopError) -> str:
     return str(error).partition("; ")[0]
 
 
-def _decode(location: str) -> None:
+def _verify_parquet_file(location: str) -> None:
     with pq.ParquetFile(location, page_checksum_verification=True) as file:
         rows = sum(batch.num_rows for batch in file.iter_batches(_CHECK_BATCH_ROWS, use_threads=False))
         if rows != file.metadata.num_rows:
@@ -249,13 +251,13 @@ def _link(source: Path, target: Path) -> bool:
     return True
 
 
-def _state_blobs(state: LogState) -> Iterator[Blob]:
+def _iter_state_blobs(state: LogState) -> Iterator[Blob]:
     for chain in state.chains.values():
         blobs = chain.state.base, *chain.state.deltas, chain.outbox.content if chain.outbox else None
         yield from (blob for blob in blobs if blob is not None)
 
 
-def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_state: LogState) -> Pinned:
+def _pin_log_state(storage: Storage, coordinator: Coordinator, identity: bytes, log_state: LogState) -> PinnedLake:
     state = decode_checkpoint(encode_checkpoint(log_state), log_state.number, log_state.parameters)
     versions = dict(state.published.versions) if state.published else {}
     # A commit that is not applied yet still needs the files that it removes.
@@ -275,7 +277,7 @@ def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_sta
         state.forgotten_through = state.publications[-2].through
         del state.publications[:-1]
     files = {(name, path) for name, table in state.tables.items() for path in table.files} | pending_removals
-    return Pinned(
+    return PinnedLake(
         state.number,
         {key: chain.offset for key, chain in state.chains.items() if chain.topic_id},
         storage,
@@ -283,6 +285,6 @@ def _pinned(storage: Storage, coordinator: Coordinator, identity: bytes, log_sta
         identity,
         encode_checkpoint(state),
         tuple(f"{paths.table_folder(name)}/{path}" for name, path in sorted(files)),
-        tuple(sorted({blob.path for blob in _state_blobs(state) if blob.path})),
+        tuple(sorted({blob.path for blob in _iter_state_blobs(state) if blob.path})),
         versions,
     )

@@ -28,34 +28,34 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
-from edgewater.protocol.state_deltas import joined
+from edgewater.protocol.state_deltas import pack_chunks
 from edgewater.system.clock import Clock, SystemClock
-from lake.snapshot import FilesAt, Snapshot, TableAt
+from lake.snapshot import Snapshot, TableVersion, TableVersionCache
 from lake.stores import paths
 from lake.stores.object_store_url import StoreAddress, is_url
 from lake.stores.storage import DirectoryStorage, Storage
-from lake.tables.schema import columns_with, fitted, wider_types
-from lake.time_travel import parsed_at, pinned
+from lake.tables.schema import conform_rows, extend_columns, find_wider_types
+from lake.time_travel import parse_snapshot_selector, resolve_snapshot
 from lake.transaction_log.background_publisher import NEAR, REMOTE
 from lake.transaction_log.coordinator import PENDING_MAX, AbortedError, Coordinator
 from lake.transaction_log.log import TransactionLog
-from lake.transaction_log.log_state import ChainState, LogState, Parameters
-from lake.transaction_log.progress import Progress, progress_of
-from lake.transaction_log.records import VERSION, Column, Record, State, seal, unseal
+from lake.transaction_log.log_state import LakeParameters, LogState, PositionState
+from lake.transaction_log.progress import LakeProgress, summarize_progress
+from lake.transaction_log.records import VERSION, Column, JobState, Record, decode_checksummed, encode_checksummed
 
 if TYPE_CHECKING:
-    from lake.backup import Pinned
-    from lake.doctor.log_checks import Examination
+    from lake.backup import PinnedLake
+    from lake.doctor.log_checks import DoctorReport
     from lake.maintenance.scheduler import Maintenance
     from lake.tables.delta import DeltaLog
-    from lake.tables.staging import Link, Prepared, Removal
-    from lake.uncommitted_rows import Held, HeldRows
+    from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal
+    from lake.uncommitted_rows import UncommittedBatch, UncommittedRowStore
 
-__all__ = ["ChainHead", "Commits", "open_commits", "storage_of"]
+__all__ = ["Commits", "ConsumerPosition", "open_commits", "open_storage"]
 
 _IDENTITY_FORMAT = "edgewater-lake"
-_REFUSALS_KEPT = 64
-_FOLDER = "lake"
+_CACHED_REJECTIONS_MAX = 64
+_LAKE_SUBFOLDER = "lake"
 """The folder that holds the lake within a data directory of `edgewater up`."""
 
 
@@ -71,7 +71,7 @@ class _Identity(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class ChainHead:
+class ConsumerPosition:
     """How far a job has consumed a partition, and its state at that offset.
 
     `transaction` last advanced the position; 0 means that none has. `state` is the last full state followed by the
@@ -89,30 +89,32 @@ def open_commits(path: str | os.PathLike[str], create: bool = False, *, clock: C
     """Open a lake for internal use. The arguments and errors are those of `lake.open()`."""
     clock = clock or SystemClock()
     location = os.fspath(path)
-    storage = storage_of(location if is_url(location) else _found(Path(path)))
+    storage = open_storage(location if is_url(location) else _resolve_lake_folder(Path(path)))
     if create:
-        _create(storage, clock)
+        _create_lake_if_absent(storage, clock)
     content = storage.read(paths.IDENTITY)
     if content is None:
         raise StopError(
             f"there is no lake in {location} (no {paths.IDENTITY}); `edgewater worker run --lake {location}` makes one"
             if is_url(location)
-            else f"there is no lake in {location} ({_missing(Path(path))}); "
+            else f"there is no lake in {location} ({_explain_missing_lake(Path(path))}); "
             f"`edgewater up --dir {shlex.quote(location)}` starts one there, --dir names another place"
         )
-    identity = unseal(content, _IDENTITY_FORMAT, _Identity, paths.IDENTITY)
-    parameters = Parameters(identity.staging_expires_after, identity.snapshots_kept_s)
+    identity = decode_checksummed(content, _IDENTITY_FORMAT, _Identity, paths.IDENTITY)
+    parameters = LakeParameters(identity.staging_expires_after, identity.snapshots_kept_s)
     return Commits(storage, identity.lake_id, parameters, clock)
 
 
-def storage_of(location: str | Path) -> Storage:
+def open_storage(location: str | Path) -> Storage:
     """Return the storage for a directory or an `s3://` URL. Raise StopError if the URL cannot be used."""
-    return _object_storage(location) if isinstance(location, str) and is_url(location) else DirectoryStorage(location)
+    return (
+        _open_object_storage(location) if isinstance(location, str) and is_url(location) else DirectoryStorage(location)
+    )
 
 
-def _object_storage(url: str) -> Storage:
+def _open_object_storage(url: str) -> Storage:
     """Raise StopError if the URL or an environment variable is invalid, or a required package is missing."""
-    address = StoreAddress.of(url, os.environ)
+    address = StoreAddress.parse(url, os.environ)
     try:
         from lake.stores.object_store import ObjectStorage
     except ModuleNotFoundError as error:
@@ -120,25 +122,25 @@ def _object_storage(url: str) -> Storage:
     return ObjectStorage(address)
 
 
-def _found(path: Path) -> Path:
+def _resolve_lake_folder(path: Path) -> Path:
     """Return the folder `lake` inside `path` if that holds the lake, otherwise `path`."""
-    subfolder = path / _FOLDER
+    subfolder = path / _LAKE_SUBFOLDER
     return subfolder if not (path / paths.IDENTITY).exists() and (subfolder / paths.IDENTITY).exists() else path
 
 
-def _missing(path: Path) -> str:
+def _explain_missing_lake(path: Path) -> str:
     if not path.exists():
         return "it does not exist"
     if not path.is_dir():
         return "it is not a directory"
-    return f"it has neither {paths.IDENTITY} nor {_FOLDER}/{paths.IDENTITY}"
+    return f"it has neither {paths.IDENTITY} nor {_LAKE_SUBFOLDER}/{paths.IDENTITY}"
 
 
-def _create(storage: Storage, clock: Clock) -> None:
+def _create_lake_if_absent(storage: Storage, clock: Clock) -> None:
     if storage.read(paths.IDENTITY) is not None:
         return
     storage.make_folders()
-    parameters = Parameters()
+    parameters = LakeParameters()
     identity = _Identity(
         _IDENTITY_FORMAT,
         VERSION,
@@ -147,7 +149,7 @@ def _create(storage: Storage, clock: Clock) -> None:
         parameters.staging_expires_after,
         parameters.snapshots_kept_s,
     )
-    storage.create(paths.IDENTITY, seal(identity), "lake.create")
+    storage.create(paths.IDENTITY, encode_checksummed(identity), "lake.create")
 
 
 class Commits:
@@ -156,7 +158,7 @@ class Commits:
     Create it with `open_commits()`.
     """
 
-    def __init__(self, storage: Storage, lake_id: str, parameters: Parameters, clock: Clock) -> None:
+    def __init__(self, storage: Storage, lake_id: str, parameters: LakeParameters, clock: Clock) -> None:
         self.lake_id = lake_id
         self.location = storage.location("")
         self._storage = storage
@@ -169,13 +171,13 @@ class Commits:
             return DeltaLog(storage, paths.table_folder(name), lake_id, parameters.snapshots_kept_s)
 
         self._clock = clock
-        self._newest_files: dict[str, FilesAt] = {}
-        self._widening_refused: dict[tuple[str, int | None, tuple[tuple[str, str], ...]], str] = {}
+        self._newest_files: dict[str, TableVersionCache] = {}
+        self._widening_rejections: dict[tuple[str, int | None, tuple[tuple[str, str], ...]], str] = {}
         self._coordinator = Coordinator(
             log, open_delta_log, clock, holder, NEAR if storage.options() is None else REMOTE
         )
         self._holder = holder
-        self._held_rows: HeldRows | None = None
+        self._uncommitted_store: UncommittedRowStore | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -189,49 +191,49 @@ class Commits:
         """Release the leader lease, if this handle holds it. The handle stays usable."""
         self._coordinator.release()
 
-    def chain(self, job: str, partition: int) -> ChainHead:
+    def read_position(self, job: str, partition: int) -> ConsumerPosition:
         """Return the consumer position of `job` in `partition`, including commits that are not published yet."""
         from lake.tables.staging import read_blob
 
         while True:
-            head = self._coordinator.view(lambda log_state: log_state.chains.get((job, partition)))
+            head = self._coordinator.read_state(lambda log_state: log_state.chains.get((job, partition)))
             if head is None:
-                return ChainHead(0, 0, "", None, b"")
+                return ConsumerPosition(0, 0, "", None, b"")
             try:
-                state = joined([read_blob(self._storage, blob) for blob in (head.state.base, *head.state.deltas)])
+                state = pack_chunks([read_blob(self._storage, blob) for blob in (head.state.base, *head.state.deltas)])
             except StopError:
                 # The position may have advanced in the meantime, and its old state file been deleted.
-                if self._coordinator.view(lambda log_state: log_state.chains.get((job, partition))) == head:
+                if self._coordinator.read_state(lambda log_state: log_state.chains.get((job, partition))) == head:
                     raise
                 continue
-            return ChainHead(head.transaction, head.offset, head.topic_id, head.last_record_crc, state)
+            return ConsumerPosition(head.transaction, head.offset, head.topic_id, head.last_record_crc, state)
 
-    def chains(self) -> dict[tuple[str, int], ChainState]:
+    def list_positions(self) -> dict[tuple[str, int], PositionState]:
         """Return all consumer positions by (job, partition), including commits that are not published yet."""
-        return self._coordinator.view(lambda log_state: dict(log_state.chains))
+        return self._coordinator.read_state(lambda log_state: dict(log_state.chains))
 
-    def pinned(self) -> Pinned:
+    def pin_for_backup(self) -> PinnedLake:
         """Capture the lake's current state, so that it can be copied.
 
         Call `commit_pending_rows()` of `user_transactions/commit.py` first, so that the copy includes the rows that
         workers have not committed yet.
         """
-        from lake.backup import Pinned
+        from lake.backup import PinnedLake
 
         self.close()  # Otherwise the copy would record this process as its leader.
-        return Pinned.of(self._storage, self._coordinator)
+        return PinnedLake.capture(self._storage, self._coordinator)
 
-    def progress(self) -> Progress:
+    def progress(self) -> LakeProgress:
         """Return which transactions are committed and which are published."""
-        return self._coordinator.view(progress_of)
+        return self._coordinator.read_state(summarize_progress)
 
     def check(self, table: str, rows: pa.Table) -> pa.Table:
         """Return `rows` as `table` would store them. See `Lake.check()`."""
-        from lake.tables.staging import checked
+        from lake.tables.staging import validate_rows
 
-        schemas = self._coordinator.view(_columns_by_table)
-        wider = wider_types(schemas.get(table, ()), rows.schema, table)
-        conformed = checked(table, rows, schemas)
+        schemas = self._coordinator.read_state(_columns_by_table)
+        wider = find_wider_types(schemas.get(table, ()), rows.schema, table)
+        conformed = validate_rows(table, rows, schemas)
         if wider:
             self._check_widening(table, wider)
         return conformed
@@ -245,24 +247,24 @@ class Commits:
 
         snapshot = self.snapshot(held=False)
         cache_key = table, snapshot.versions.get(table), tuple(wider.items())
-        if cache_key not in self._widening_refused:
+        if cache_key not in self._widening_rejections:
             try:
                 check_widening(snapshot, table, wider)
             except RejectError as error:
-                if len(self._widening_refused) >= _REFUSALS_KEPT:
-                    self._widening_refused.clear()
-                self._widening_refused[cache_key] = str(error)
+                if len(self._widening_rejections) >= _CACHED_REJECTIONS_MAX:
+                    self._widening_rejections.clear()
+                self._widening_rejections[cache_key] = str(error)
             else:
                 return
-        raise RejectError(self._widening_refused[cache_key])
+        raise RejectError(self._widening_rejections[cache_key])
 
     def prepare(
         self,
         appends: Mapping[str, pa.Table],
-        links: Sequence[Link] = (),
+        links: Sequence[PositionUpdate] = (),
         *,
         removals: Mapping[str, Removal] | None = None,
-    ) -> Prepared:
+    ) -> PreparedTransaction:
         """Write a transaction's files durably, without making them visible.
 
         `appends` maps table names to rows; a missing table is created, even for zero rows. `links` advance consumer
@@ -275,7 +277,9 @@ class Commits:
         """
         from lake.tables.staging import Removal, stage
 
-        def read_state(log_state: LogState) -> tuple[str, dict[str, tuple[Column, ...]], dict[tuple[str, int], State]]:
+        def read_state(
+            log_state: LogState,
+        ) -> tuple[str, dict[str, tuple[Column, ...]], dict[tuple[str, int], JobState]]:
             if len(log_state.pending) >= PENDING_MAX:
                 raise RetryError(
                     f"{len(log_state.pending)} committed transactions are waiting to be applied (limit {PENDING_MAX}); "
@@ -285,38 +289,38 @@ class Commits:
             states = {key: log_state.chains[key].state for key in changed}
             return paths.new_staging(log_state.number), _columns_by_table(log_state), states
 
-        staging, schemas, states = self._coordinator.view(read_state)
+        staging, schemas, states = self._coordinator.read_state(read_state)
         removed = dict(removals or {})
-        wider = _wider(schemas, appends)
+        wider = _find_widened_columns(schemas, appends)
         if not wider:
             return stage(self._storage, staging, schemas, appends, links, removed, states)
         from lake.user_transactions.schema_evolution import check_widening
-        from lake.user_transactions.table_migration import Widened, live_tables
+        from lake.user_transactions.table_migration import WideningTransaction, get_live_tables
 
         self.publish()
         snapshot = self.snapshot(held=False)
         for table, types in wider.items():
-            check_widening(snapshot, table, types, _paths(removed.get(table)))
+            check_widening(snapshot, table, types, _get_removed_paths(removed.get(table)))
             if table in removed:
-                columns = columns_with(schemas[table], appends[table].schema, table)
-                removed[table] = Removal(removed[table].files, _fitted(removed[table].rest, columns, table))
+                columns = extend_columns(schemas[table], appends[table].schema, table)
+                removed[table] = Removal(removed[table].files, _conform_parts(removed[table].rest, columns, table))
         staged = stage(self._storage, staging, schemas, appends, links, removed, states)
         old_schemas = {table: schemas[table] for table in wider}
-        prepared = Widened(
+        prepared = WideningTransaction(
             self._storage,
             staged,
             old_schemas,
-            lambda: self._coordinator.view(lambda log_state: live_tables(log_state, wider)),
+            lambda: self._coordinator.read_state(lambda log_state: get_live_tables(log_state, wider)),
         )
         try:
             prepared.catch_up()
         except BaseException:
             # Only this call knows the staging id, so it can never be committed.
-            self._delete(prepared)
+            self._delete_staged_files(prepared)
             raise
         return prepared
 
-    def commit(self, prepared: Prepared) -> int:
+    def commit(self, prepared: PreparedTransaction) -> int:
         """Commit a prepared transaction and return its number. Committing it again returns the same number.
 
         Raises:
@@ -337,7 +341,7 @@ class Commits:
                 self._discard(prepared)
                 raise
 
-    def _discard(self, prepared: Prepared) -> None:
+    def _discard(self, prepared: PreparedTransaction) -> None:
         """Delete the staged files of a rejected commit. If the abort cannot be recorded now, maintenance deletes them
         later.
         """
@@ -345,7 +349,7 @@ class Commits:
             with suppress(RetryError, StopError):
                 self.abort(prepared)
 
-    def _delete(self, prepared: Prepared) -> None:
+    def _delete_staged_files(self, prepared: PreparedTransaction) -> None:
         for path in prepared.paths():
             self._storage.delete(path)
 
@@ -356,13 +360,13 @@ class Commits:
         """
         return self._coordinator.apply()
 
-    def write(self, appends: Mapping[str, pa.Table], links: Sequence[Link] = ()) -> int:
+    def write(self, appends: Mapping[str, pa.Table], links: Sequence[PositionUpdate] = ()) -> int:
         """Prepare, commit and publish a transaction, and return its number."""
         number = self.commit(self.prepare(appends, links))
         self.publish()
         return number
 
-    def abort(self, prepared: Prepared) -> int | None:
+    def abort(self, prepared: PreparedTransaction) -> int | None:
         """Record that `prepared` will never be committed, delete its files, and return None.
 
         If it has been committed already, delete nothing and return its transaction number.
@@ -373,14 +377,14 @@ class Commits:
         """
         staging = prepared.decision.staging
         if self._coordinator.give_up(staging):
-            self._delete(prepared)
+            self._delete_staged_files(prepared)
             return None
-        number = self._coordinator.view(lambda log_state: log_state.decided.get(staging))
+        number = self._coordinator.read_state(lambda log_state: log_state.decided.get(staging))
         if number is None:
             raise StopError(f"the transaction staged as {staging} is too old to tell whether it was committed")
         return number
 
-    def hold(self, appends: Mapping[str, pa.Table], links: Sequence[Link]) -> bool:
+    def expose_uncommitted(self, appends: Mapping[str, pa.Table], links: Sequence[PositionUpdate]) -> bool:
         """Make `appends` visible to readers before the transaction with `links` commits them.
 
         They replace what this handle exposed before, so they must include those rows (see `uncommitted_rows.py`).
@@ -390,8 +394,8 @@ class Commits:
             FencedError: Another process has advanced one of the consumer positions.
             RetryError: The storage failed.
         """
-        from lake.tables.staging import checked, is_new_schema
-        from lake.uncommitted_rows import HELD_BYTES_MAX
+        from lake.tables.staging import is_new_schema, validate_rows
+        from lake.uncommitted_rows import UNCOMMITTED_BYTES_MAX
 
         def read_state(log_state: LogState) -> tuple[dict[str, tuple[Column, ...]], set[str], list[int], int]:
             chains = [log_state.chains.get((link.job, link.partition)) for link in links]
@@ -399,7 +403,7 @@ class Commits:
             numbers = [chain.transaction if chain else 0 for chain in chains]
             return _columns_by_table(log_state), tables, numbers, log_state.published_through
 
-        schemas, tables, numbers, published = self._coordinator.view(read_state)
+        schemas, tables, numbers, published = self._coordinator.read_state(read_state)
         if numbers != [link.origin_transaction for link in links]:
             raise FencedError("another process has advanced these partitions; reload their consumer positions")
         # Rows that continue from an unpublished transaction would hide the rows that were exposed before it.
@@ -407,14 +411,14 @@ class Commits:
             return False
         if any(is_new_schema(name, rows, schemas) for name, rows in appends.items()):
             return False
-        conformed = {name: checked(name, rows, schemas) for name, rows in appends.items()}
+        conformed = {name: validate_rows(name, rows, schemas) for name, rows in appends.items()}
         size = sum(rows.nbytes for rows in conformed.values()) + sum(len(link.state) for link in links)
-        if size > HELD_BYTES_MAX:
+        if size > UNCOMMITTED_BYTES_MAX:
             return False
-        self._held().write(conformed, links, self._clock.time_us())
+        self._get_uncommitted_store().write(conformed, links, self._clock.time_us())
         return True
 
-    def settle(self, chains: Collection[tuple[str, int]] | None = None) -> int:
+    def flush_uncommitted(self, chains: Collection[tuple[str, int]] | None = None) -> int:
         """Commit the uncommitted rows of all workers, or only those that advance a (job, partition) in `chains`.
 
         Return the number of the last transaction created, or 0 if there was none. Raise RetryError if the storage
@@ -424,24 +428,24 @@ class Commits:
         if not names:
             return 0
         number = 0
-        held_rows = self._held()
+        held_rows = self._get_uncommitted_store()
         for held in held_rows.read(names):
-            if chains is not None and held.chains.isdisjoint(chains):
+            if chains is not None and held.position_keys.isdisjoint(chains):
                 continue
             # A rejection means that the position has advanced or the table has changed. The rows are still in the
             # message log.
             with suppress(FencedError, RejectError):
-                if self._coordinator.view(lambda log_state: held_rows.is_next(held, log_state)):  # noqa: B023
+                if self._coordinator.read_state(lambda log_state: held_rows.can_commit(held, log_state)):  # noqa: B023
                     number = self.commit(self.prepare(held.tables, held.links))
-        self._coordinator.view(lambda log_state: held_rows.forget(log_state, self._clock.time_us()))
+        self._coordinator.read_state(lambda log_state: held_rows.delete_obsolete(log_state, self._clock.time_us()))
         return number
 
-    def _held(self) -> HeldRows:
-        if self._held_rows is None:
-            from lake.uncommitted_rows import HeldRows
+    def _get_uncommitted_store(self) -> UncommittedRowStore:
+        if self._uncommitted_store is None:
+            from lake.uncommitted_rows import UncommittedRowStore
 
-            self._held_rows = HeldRows(self._storage, self._holder)
-        return self._held_rows
+            self._uncommitted_store = UncommittedRowStore(self._storage, self._holder)
+        return self._uncommitted_store
 
     def snapshot(self, at: int | str | datetime | None = None, *, held: bool = True) -> Snapshot:
         """Return the snapshot that `at` selects. See `Lake.snapshot()` for its values and the errors.
@@ -449,18 +453,18 @@ class Commits:
         With `held`, the latest snapshot also includes the workers' uncommitted rows.
         """
         now_us = self._clock.time_us()
-        target = parsed_at(at, now_us) if isinstance(at, str) else at
+        target = parse_snapshot_selector(at, now_us) if isinstance(at, str) else at
         # Read the uncommitted rows before the transaction log. If they are committed in between, the published snapshot
         # has them instead.
         names = self._storage.list(paths.HELD) if held and at is None else []
-        uncommitted = self._held().read(names) if names else []
+        uncommitted = self._get_uncommitted_store().read(names) if names else []
 
-        def read_state(log_state: LogState) -> tuple[int, dict[str, TableAt], list[Held]]:
-            return *pinned(log_state, target, now_us), self._held().counting(
+        def read_state(log_state: LogState) -> tuple[int, dict[str, TableVersion], list[UncommittedBatch]]:
+            return *resolve_snapshot(log_state, target, now_us), self._get_uncommitted_store().select_visible(
                 uncommitted, log_state
             ) if uncommitted else []
 
-        transaction, tables, visible = self._coordinator.view(read_state)
+        transaction, tables, visible = self._coordinator.read_state(read_state)
         return Snapshot(self._storage, transaction, tables, self._newest_files, visible)
 
     def maintenance(self, retention_s: Mapping[str, int] | None = None) -> Maintenance:
@@ -468,16 +472,18 @@ class Commits:
 
         `retention_s` maps table names to the maximum age of their rows in seconds.
         """
-        from lake.maintenance.scheduler import Maintenance, Policy
+        from lake.maintenance.scheduler import Maintenance, MaintenancePolicy
 
-        return Maintenance(self._storage, self._coordinator, self._clock, Policy(retention_s=retention_s or {}))
+        return Maintenance(
+            self._storage, self._coordinator, self._clock, MaintenancePolicy(retention_s=retention_s or {})
+        )
 
-    def examine(self, *, mend: bool = False, deep: bool = False, patience_s: float | None = None) -> Examination:
+    def examine(self, *, mend: bool = False, deep: bool = False, patience_s: float | None = None) -> DoctorReport:
         """Check the lake for problems (see `lake.doctor`). Unpublished commits get `patience_s` to become visible."""
         from lake.doctor import log_checks
 
-        patience_s = log_checks.PATIENCE_S if patience_s is None else patience_s
-        return log_checks.examine(
+        patience_s = log_checks.PUBLISH_TIMEOUT_S if patience_s is None else patience_s
+        return log_checks.examine_lake(
             self._storage, self._coordinator, self._clock, deep=deep, mend=mend, patience_s=patience_s
         )
 
@@ -486,9 +492,13 @@ class Commits:
         return self._coordinator.records()
 
 
-def _wider(schemas: Mapping[str, tuple[Column, ...]], appends: Mapping[str, pa.Table]) -> dict[str, dict[str, str]]:
+def _find_widened_columns(
+    schemas: Mapping[str, tuple[Column, ...]], appends: Mapping[str, pa.Table]
+) -> dict[str, dict[str, str]]:
     """Return table -> column -> type for the columns where `appends` has a wider type than the table."""
-    types_by_table = {table: wider_types(schemas.get(table, ()), rows.schema, table) for table, rows in appends.items()}
+    types_by_table = {
+        table: find_wider_types(schemas.get(table, ()), rows.schema, table) for table, rows in appends.items()
+    }
     return {table: types for table, types in types_by_table.items() if types}
 
 
@@ -496,10 +506,10 @@ def _columns_by_table(log_state: LogState) -> dict[str, tuple[Column, ...]]:
     return {name: table.schema for name, table in log_state.tables.items()}
 
 
-def _paths(removal: Removal | None) -> set[str]:
+def _get_removed_paths(removal: Removal | None) -> set[str]:
     return {file.path for file in removal.files} if removal is not None else set()
 
 
-def _fitted(parts: Iterable[pa.Table], columns: tuple[Column, ...], table: str) -> Iterator[pa.Table]:
+def _conform_parts(parts: Iterable[pa.Table], columns: tuple[Column, ...], table: str) -> Iterator[pa.Table]:
     for rows in parts:
-        yield fitted(rows, columns, table)
+        yield conform_rows(rows, columns, table)

@@ -21,28 +21,28 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.schema import JOB_TABLES, KNOWN_TABLES, arrow_schema, defined_columns, known_columns
+from lake.tables.schema import BUILTIN_TABLES, JOB_TABLES, add_builtin_columns, arrow_schema, get_builtin_columns
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
-    from lake.query.engine import Answer, Relation
+    from lake.query.engine import Relation, ResultStream
     from lake.query.result import Result
     from lake.query.saved_queries import SavedQuery
-    from lake.uncommitted_rows import Held
+    from lake.uncommitted_rows import UncommittedBatch
 
-__all__ = ["FilesAt", "Snapshot", "Table", "TableAt", "moment", "sort_newest_first"]
+__all__ = ["Snapshot", "Table", "TableVersion", "TableVersionCache", "parse_timestamp", "sort_newest_first"]
 
-_REGISTER = re.compile(r"\b(devices|device_readings)\b")
+_REGISTRY_VIEW_NAME = re.compile(r"\b(devices|device_readings)\b")
 WIDE = "wide"
 """The name of the view with one row per device and time (see `query/wide_view.py`). A table of that name hides it."""
 
 
 @dataclass(frozen=True, slots=True)
-class TableAt:
+class TableVersion:
     """A table as of one snapshot.
 
     `version` is its Delta version. `evolved` is True if older files may lack some columns. The transaction log knows
@@ -56,7 +56,7 @@ class TableAt:
 
 
 @dataclass(slots=True)
-class FilesAt:
+class TableVersionCache:
     """Cached facts about one version of a table, which never change. Each is filled in on first use.
 
     `locations` are the locations of its files, and `file_list` is the result of `Snapshot.file_list()`.
@@ -79,9 +79,9 @@ class Snapshot:
         self,
         storage: Storage,
         transaction: int,
-        tables: Mapping[str, TableAt],
-        newest: dict[str, FilesAt] | None = None,
-        held: Sequence[Held] = (),
+        tables: Mapping[str, TableVersion],
+        newest: dict[str, TableVersionCache] | None = None,
+        held: Sequence[UncommittedBatch] = (),
     ) -> None:
         """Create a snapshot.
 
@@ -91,10 +91,10 @@ class Snapshot:
         self.transaction = transaction
         self._storage = storage
         self._tables = dict(tables)
-        self._newest = {} if newest is None else newest
-        self._files: dict[str, FilesAt] = {}
-        self._held = held
-        self._held_rows: dict[str, pa.Table | None] = {}
+        self._shared_cache = {} if newest is None else newest
+        self._version_caches: dict[str, TableVersionCache] = {}
+        self._uncommitted = held
+        self._uncommitted_by_table: dict[str, pa.Table | None] = {}
 
     @property
     def tables(self) -> tuple[str, ...]:
@@ -112,52 +112,52 @@ class Snapshot:
         Built-in tables such as `readings` have their columns even before their first row is written.
         """
         if table in self._tables:
-            return known_columns(self._tables[table].schema, table)
-        if table in KNOWN_TABLES:
-            return defined_columns(table)
+            return add_builtin_columns(self._tables[table].schema, table)
+        if table in BUILTIN_TABLES:
+            return get_builtin_columns(table)
         suggestions = difflib.get_close_matches(table.lower(), self.tables, n=1)
         hint = f"did you mean {suggestions[0]}? " if suggestions else ""
         raise RejectError(
-            f"there is no table {quoted(table)} in this snapshot; {hint}it has {', '.join(self.tables) or 'none'}"
+            f"there is no table {quote_value(table)} in this snapshot; {hint}it has {', '.join(self.tables) or 'none'}"
         )
 
     def files(self, table: str) -> list[str]:
         """Return the locations of the files of `table`, in the order of `file_list()`. An empty table has none."""
-        return [*self._places(table)]
+        return [*self._get_all_locations(table)]
 
     def rows(self, table: str) -> int:
         """Return the number of rows in `table`, from file statistics. Raise RejectError if there is no such table.
 
         For a mergeable table, this is the number of partial rows.
         """
-        files, held = self._file_list(table), self.held_rows(table)
+        files, held = self._file_list(table), self.uncommitted_rows(table)
         in_files = int(pc.sum(files["num_records"], min_count=0).as_py()) if files.num_rows else 0
         return in_files + (held.num_rows if held is not None else 0)
 
     @property
-    def has_held(self) -> bool:
+    def has_uncommitted_rows(self) -> bool:
         """Whether the snapshot includes rows that are not in a data file yet."""
-        return bool(self._held)
+        return bool(self._uncommitted)
 
     @property
-    def held_names(self) -> tuple[str, ...]:
+    def uncommitted_file_names(self) -> tuple[str, ...]:
         """The names of the files with uncommitted rows. They change whenever those rows change."""
-        return tuple(sorted(batch.name for batch in self._held))
+        return tuple(sorted(batch.name for batch in self._uncommitted))
 
     @property
-    def held_offsets(self) -> dict[tuple[str, int], int]:
+    def uncommitted_offsets(self) -> dict[tuple[str, int], int]:
         """The offset in the message log that the uncommitted rows reach, by (job, partition)."""
-        return {(link.job, link.partition): link.offset for batch in self._held for link in batch.links}
+        return {(link.job, link.partition): link.offset for batch in self._uncommitted for link in batch.links}
 
-    def held_rows(self, table: str) -> pa.Table | None:
+    def uncommitted_rows(self, table: str) -> pa.Table | None:
         """Return the uncommitted rows of `table`, or None if there are none."""
-        if not self._held:
+        if not self._uncommitted:
             return None
-        if table not in self._held_rows:
-            from lake.uncommitted_rows import rows_of
+        if table not in self._uncommitted_by_table:
+            from lake.uncommitted_rows import collect_uncommitted_rows
 
-            self._held_rows[table] = rows_of(self._held, table, self.columns(table))
-        return self._held_rows[table]
+            self._uncommitted_by_table[table] = collect_uncommitted_rows(self._uncommitted, table, self.columns(table))
+        return self._uncommitted_by_table[table]
 
     def table(self, table: str) -> Table:
         """Return `table` as of this snapshot. Raise RejectError if it does not exist."""
@@ -196,9 +196,9 @@ class Snapshot:
         Raises:
             RejectError: The SQL is invalid, does anything other than read these tables, or exceeds a limit.
         """
-        from lake.query.engine import Limits, run
+        from lake.query.engine import QueryLimits, run_query
 
-        return run(self._relations(sql), sql, parameters, Limits(timeout_s, memory_bytes), keep=True)
+        return run_query(self._build_relations(sql), sql, parameters, QueryLimits(timeout_s, memory_bytes), keep=True)
 
     def stream(
         self,
@@ -208,81 +208,85 @@ class Snapshot:
         timeout_s: float | None = None,
         memory_bytes: int | None = None,
         batch_rows: int | None = None,
-    ) -> AbstractContextManager[Answer]:
+    ) -> AbstractContextManager[ResultStream]:
         """Run a query whose result may not fit in memory.
 
         Return a context manager whose value iterates once over `pyarrow.RecordBatch` objects of at most `batch_rows`
         rows (by default a million). The other arguments and the errors are those of `query()`.
         """
-        from lake.query.engine import BATCH_ROWS, Limits, answering
+        from lake.query.engine import BATCH_ROWS, QueryLimits, stream_query
 
-        limits = Limits(timeout_s, memory_bytes)
-        return answering(self._relations(sql), sql, parameters, limits, batch_rows=batch_rows or BATCH_ROWS, keep=True)
+        limits = QueryLimits(timeout_s, memory_bytes)
+        return stream_query(
+            self._build_relations(sql), sql, parameters, limits, batch_rows=batch_rows or BATCH_ROWS, keep=True
+        )
 
     @property
-    def saved(self) -> dict[str, SavedQuery]:
+    def saved_queries(self) -> dict[str, SavedQuery]:
         """The SQL views that jobs have saved, by name (see `query/saved_queries.py`)."""
         if JOB_TABLES not in self._tables:
             return {}
-        cache = self._files_at(JOB_TABLES)
+        cache = self._get_version_cache(JOB_TABLES)
         if cache.saved is None:
-            from lake.query.engine import run
-            from lake.query.saved_queries import saved_in
+            from lake.query.engine import run_query
+            from lake.query.saved_queries import load_saved_queries
 
-            rows = run([self._relation(JOB_TABLES, self._places(JOB_TABLES))], f"FROM {JOB_TABLES}").arrow()
-            cache.saved = saved_in(rows)
+            rows = run_query(
+                [self._make_relation(JOB_TABLES, self._get_all_locations(JOB_TABLES))], f"FROM {JOB_TABLES}"
+            ).arrow()
+            cache.saved = load_saved_queries(rows)
         return {name: query for name, query in cache.saved.items() if name not in self._tables}
 
-    def _relations(self, sql: str) -> list[Relation]:
+    def _build_relations(self, sql: str) -> list[Relation]:
         """Return the tables and views that `sql` may read."""
         relations = {}
         saved: list[SavedQuery] = []
-        if all_saved := self.saved:
-            from lake.query.saved_queries import wanted_by
+        if all_saved := self.saved_queries:
+            from lake.query.saved_queries import find_required_queries
 
-            saved = wanted_by(sql, all_saved)
+            saved = find_required_queries(sql, all_saved)
         text = "\n".join([sql, *(query.query for query in saved)]).lower().replace("mean_of", "mean_of readings_1m")
         uses_wide = WIDE not in self._tables and re.search(rf"\b{WIDE}\b", text) is not None
-        uses_registry = _REGISTER.search(text) is not None
-        for table in sorted({*self._tables, *KNOWN_TABLES}):
+        uses_registry = _REGISTRY_VIEW_NAME.search(text) is not None
+        for table in sorted({*self._tables, *BUILTIN_TABLES}):
             # Files are listed only for tables that the SQL names. A query that reaches another table indirectly gets an
             # error.
             is_named = table in text or (uses_wide and table in (READINGS, READINGS_TEXT))
             is_named = is_named or (uses_registry and table in (READINGS, "edgewater_devices", "edgewater_limits"))
-            relations[table] = self._relation(table, self._places(table) if is_named else None)
+            relations[table] = self._make_relation(table, self._get_all_locations(table) if is_named else None)
         if uses_wide:
-            relations[WIDE] = self._wide()
+            relations[WIDE] = self._build_wide_relation()
         elif WIDE not in self._tables and (relations[READINGS].files or relations[READINGS].rows is not None):
-            relations[READINGS] = replace(relations[READINGS], names=lambda: self._names(READINGS))
+            relations[READINGS] = replace(relations[READINGS], names=lambda: self._read_distinct_values(READINGS))
         registry_relations = []
         if uses_registry:
-            from lake.devices.registry_tables import DEVICES, views_over
+            from lake.devices.registry_tables import DEVICES, build_registry_relations
 
-            registry_relations = views_over(self.tables, self.stored_columns(DEVICES), self.devices())
-        return [*relations.values(), *registry_relations, *(self._asked(query) for query in saved)]
+            registry_relations = build_registry_relations(self.tables, self.stored_columns(DEVICES), self.devices())
+        return [*relations.values(), *registry_relations, *(self._saved_query_relation(query) for query in saved)]
 
     @staticmethod
-    def _asked(saved: SavedQuery) -> Relation:
+    def _saved_query_relation(saved: SavedQuery) -> Relation:
         from lake.query.engine import Relation
 
         return Relation(saved.name, (), None, select=saved.query, job=saved.job)
 
     def devices(self) -> list[str]:
         """Return the sorted names of all devices that have rows in `readings`."""
-        return self._names(READINGS, "device") if READINGS in self._tables else []
+        return self._read_distinct_values(READINGS, "device") if READINGS in self._tables else []
 
-    def _names(self, table: str, column: str = "name") -> list[str]:
+    def _read_distinct_values(self, table: str, column: str = "name") -> list[str]:
         from lake.query.distinct_values import distinct_values
 
-        held = self.held_rows(table)
+        held = self.uncommitted_rows(table)
         held_values = None if held is None else held[column]
         return distinct_values(self.files(table), self._storage.filesystem(), held_values, column)
 
-    def _wide(self) -> Relation:
+    def _build_wide_relation(self) -> Relation:
         from lake.query.engine import Relation
         from lake.query.wide_view import wide_columns, wide_sql
 
-        reading_columns = wide_columns(self._names(READINGS), self._names(READINGS_TEXT))
+        reading_columns = wide_columns(self._read_distinct_values(READINGS), self._read_distinct_values(READINGS_TEXT))
         columns = [Column("device", "string"), Column("ts", "timestamp")]
         columns += [Column(column.name, "string" if column.is_text else "double") for column in reading_columns]
         return Relation(WIDE, tuple(columns), None, select=wide_sql(reading_columns))
@@ -291,11 +295,11 @@ class Snapshot:
         """Return `table` as a relation, limited to the files that may have rows matching every (column, operator,
         value).
         """
-        return self._relation(table, self._locations(table, _pruned(self._file_list(table), conditions)))
+        return self._make_relation(table, self._locations(table, _prune_files(self._file_list(table), conditions)))
 
-    def with_files(self, table: str, files: list[str]) -> Relation:
+    def relation_with_files(self, table: str, files: list[str]) -> Relation:
         """Return `table` as a relation over only `files` and the uncommitted rows."""
-        return self._relation(table, files)
+        return self._make_relation(table, files)
 
     def stored_columns(self, table: str) -> tuple[Column, ...]:
         """Return the columns of `table` as stored, or an empty tuple if it does not exist.
@@ -312,7 +316,7 @@ class Snapshot:
         """
         return self._file_list(table)
 
-    def stored(self, table: str, files: pa.Table, file_column: str | None = None) -> Relation:
+    def stored_relation(self, table: str, files: pa.Table, file_column: str | None = None) -> Relation:
         """Return a relation over `files` (rows of `file_list()`) and the uncommitted rows, with the stored columns.
 
         If `file_column` is given, an extra column of that name holds each row's file.
@@ -321,14 +325,14 @@ class Snapshot:
 
         version = self._tables[table]
         locations = self._locations(table, files)
-        held = self.held_rows(table)
+        held = self.uncommitted_rows(table)
         if held is not None:
             held = held.select([column.name for column in version.schema])
         return Relation(
             table, version.schema, locations, version.evolved, self._storage.filesystem(), file_column, held
         )
 
-    def newest(self, table: str, column: str, files_max: int) -> tuple[Relation, datetime | None]:
+    def relation_of_newest_files(self, table: str, column: str, files_max: int) -> tuple[Relation, datetime | None]:
         """Return a relation over the `files_max` files with the highest values in the timestamp `column`, and a cutoff.
 
         No value in the omitted files is later than the cutoff, which is None if no file is omitted. Files without
@@ -342,49 +346,51 @@ class Snapshot:
         before = (
             None if next_highest is None else next_highest if next_highest.tzinfo else next_highest.replace(tzinfo=UTC)
         )
-        return self._relation(table, self._locations(table, ordered.slice(0, count))), before
+        return self._make_relation(table, self._locations(table, ordered.slice(0, count))), before
 
-    def _relation(self, table: str, files: list[str] | None) -> Relation:
+    def _make_relation(self, table: str, files: list[str] | None) -> Relation:
         from lake.query.engine import Relation
 
         columns, version = self.columns(table), self._tables.get(table)
         evolved = version is not None and (version.evolved or columns != version.schema)
-        held = None if files is None else self.held_rows(table)
+        held = None if files is None else self.uncommitted_rows(table)
         return Relation(table, columns, files, evolved, self._storage.filesystem(), rows=held)
 
-    def _places(self, table: str) -> list[str]:
-        cache = self._files_at(table)
+    def _get_all_locations(self, table: str) -> list[str]:
+        cache = self._get_version_cache(table)
         if cache.locations is None:
             names = self._tables[table].files
             if names is None:
                 cache.locations = self._locations(table, self._file_list(table))
             else:
-                cache.locations = [self._location(table, name) for name in paths.newest_first(names)]
+                cache.locations = [self._location(table, name) for name in paths.sort_data_files(names)]
         return cache.locations
 
     def _file_list(self, table: str) -> pa.Table:
-        cache = self._files_at(table)
+        cache = self._get_version_cache(table)
         if cache.file_list is None:
-            from lake.tables.delta import files_at  # deltalake is slow to import, and most queries do not need it.
+            from lake.tables.delta import (
+                read_file_list,  # deltalake is slow to import, and most queries do not need it.
+            )
 
-            listed = files_at(self._storage, paths.table_folder(table), cache.version)
-            names = pa.array(paths.newest_first(listed["path"].to_pylist()), pa.string())
+            listed = read_file_list(self._storage, paths.table_folder(table), cache.version)
+            names = pa.array(paths.sort_data_files(listed["path"].to_pylist()), pa.string())
             cache.file_list = listed.take(pc.index_in(names, listed["path"]))
         return cache.file_list
 
-    def _files_at(self, table: str) -> FilesAt:
-        if table not in self._files:
+    def _get_version_cache(self, table: str) -> TableVersionCache:
+        if table not in self._version_caches:
             current = self._tables.get(table)
             if current is None:
                 self.columns(table)
-                return FilesAt(-1, [], pa.table({"path": pa.array([], pa.string())}))
-            cache = self._newest.get(table)
+                return TableVersionCache(-1, [], pa.table({"path": pa.array([], pa.string())}))
+            cache = self._shared_cache.get(table)
             if cache is None or cache.version != current.version:
-                old, cache = cache, FilesAt(current.version)
+                old, cache = cache, TableVersionCache(current.version)
                 if old is None or old.version < current.version:
-                    self._newest[table] = cache
-            self._files[table] = cache
-        return self._files[table]
+                    self._shared_cache[table] = cache
+            self._version_caches[table] = cache
+        return self._version_caches[table]
 
     def _locations(self, table: str, files: pa.Table) -> list[str]:
         return [self._location(table, name) for name in files["path"].to_pylist()]
@@ -425,7 +431,7 @@ class Table:
         Raises:
             RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
         """
-        from lake.query.engine import run, select_sql
+        from lake.query.engine import build_select, run_query
 
         schema = self._snapshot.columns(self.name)
         times = [column.name for column in schema if column.type == "timestamp"]
@@ -433,29 +439,29 @@ class Table:
         if device is not None:
             conditions.append(("device", "=", device))
         if start is not None:
-            conditions.append((_time_column(times, self.name), ">=", moment(start)))
+            conditions.append((_choose_time_column(times, self.name), ">=", parse_timestamp(start)))
         if end is not None:
-            conditions.append((_time_column(times, self.name), "<", moment(end)))
+            conditions.append((_choose_time_column(times, self.name), "<", parse_timestamp(end)))
         names = {column.name: column for column in schema}
         for name in [*(columns or ()), *(name for name, _, _ in conditions)]:
             if name not in names:
                 raise RejectError(
-                    f"table {self.name} has no column {quoted(name)}; its columns are {', '.join(sorted(names))}"
+                    f"table {self.name} has no column {quote_value(name)}; its columns are {', '.join(sorted(names))}"
                 )
         # In a mergeable table, only key columns can prune files, because the others change when partial rows are
         # merged.
         keys = [condition for condition in conditions if names[condition[0]].fold in (None, "key")]
-        sql, parameters = select_sql(self.name, columns, conditions)
-        return run([self._snapshot.relation(self.name, keys)], sql, parameters)
+        sql, parameters = build_select(self.name, columns, conditions)
+        return run_query([self._snapshot.relation(self.name, keys)], sql, parameters)
 
 
-def moment(value: datetime | str) -> datetime:
+def parse_timestamp(value: datetime | str) -> datetime:
     """Convert a datetime or an ISO 8601 string to UTC. Raise RejectError if it is invalid or has no time zone."""
     if isinstance(value, str):
         try:
             value = datetime.fromisoformat(value)
         except ValueError:
-            raise RejectError(f"{quoted(value)} is not a time; write it like 2026-01-01T00:00Z") from None
+            raise RejectError(f"{quote_value(value)} is not a time; write it like 2026-01-01T00:00Z") from None
     if value.tzinfo is None:
         raise RejectError(
             f"{value.isoformat()} has no time zone; add one: {value.isoformat()}Z as text, or tzinfo=datetime.UTC"
@@ -470,13 +476,13 @@ def sort_newest_first(files: pa.Table, column: str) -> pa.Table:
     return pa.concat_tables([files.filter(pc.is_null(files[high])), bounded])
 
 
-def _time_column(times: list[str], table: str) -> str:
+def _choose_time_column(times: list[str], table: str) -> str:
     if not times:
         raise RejectError(f"table {table} has no timestamp column; leave out start and end")
     return "ts" if "ts" in times else times[0]
 
 
-def _pruned(files: pa.Table, conditions: Sequence[tuple[str, str, object]]) -> pa.Table:
+def _prune_files(files: pa.Table, conditions: Sequence[tuple[str, str, object]]) -> pa.Table:
     """Return the files that may have rows matching all conditions. A file without statistics is always included."""
     masks = []
     for name, operator, value in conditions:

@@ -8,18 +8,18 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime, timedelta
 
-from edgewater.errors import RejectError, RetryError, quoted
-from lake.snapshot import TableAt, moment
-from lake.transaction_log.log_state import LogState, Published
+from edgewater.errors import RejectError, RetryError, quote_value
+from lake.snapshot import TableVersion, parse_timestamp
+from lake.transaction_log.log_state import LogState, PublishedSnapshot
 
-__all__ = ["parsed_at", "pinned", "time_text"]
+__all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _AGO = re.compile(r"(\d{1,9}(?:\.\d{1,6})?)\s*(s|sec|second|min|minute|h|hour|d|day)s?\s+ago", re.IGNORECASE)
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
-def parsed_at(text: str, now_us: int) -> int | datetime:
+def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
     """Parse a transaction number, an ISO 8601 time with a time zone, or a time such as `10 minutes ago`.
 
     Relative times count back from `now_us`. Raise RejectError for anything else.
@@ -32,19 +32,20 @@ def parsed_at(text: str, now_us: int) -> int | datetime:
         try:
             return _EPOCH + timedelta(microseconds=now_us) - timedelta(seconds=seconds)
         except OverflowError:
-            raise RejectError(f"{quoted(text)} is too long ago; there was no snapshot then") from None
+            raise RejectError(f"{quote_value(text)} is too long ago; there was no snapshot then") from None
     try:
-        return moment(text)
+        return parse_timestamp(text)
     except RejectError as error:
         if "time zone" in str(error):
             raise
         raise RejectError(
-            f"{quoted(text)} is not a transaction number or a time; write a number, a time like 2026-01-01T00:00Z, or "
+            f"{quote_value(text)} is not a transaction number or a time; write a number, "
+            "a time like 2026-01-01T00:00Z, or "
             '"10 minutes ago" (seconds, minutes, hours, days)'
         ) from None
 
 
-def time_text(at_us: int) -> str:
+def format_record_time(at_us: int) -> str:
     """Format microseconds since 1970 as a UTC time for display."""
     try:
         return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3] + "Z"
@@ -52,7 +53,9 @@ def time_text(at_us: int) -> str:
         return f"{at_us} us"
 
 
-def pinned(log_state: LogState, at: int | datetime | None, now_us: int) -> tuple[int, dict[str, TableAt]]:
+def resolve_snapshot(
+    log_state: LogState, at: int | datetime | None, now_us: int
+) -> tuple[int, dict[str, TableVersion]]:
     """Return the last transaction and the tables of the snapshot that `at` selects. None selects the latest.
 
     Raises:
@@ -62,12 +65,16 @@ def pinned(log_state: LogState, at: int | datetime | None, now_us: int) -> tuple
     if at is None:
         published = log_state.published
     else:
-        published = _at_time(log_state, moment(at), now_us) if isinstance(at, datetime) else _at_number(log_state, at)
+        published = (
+            _find_by_time(log_state, parse_timestamp(at), now_us)
+            if isinstance(at, datetime)
+            else _find_by_transaction(log_state, at)
+        )
     if published is None:
         return 0, {}
     files = log_state.published_files() if published is log_state.published else {}
     return published.through, {
-        name: TableAt(
+        name: TableVersion(
             version,
             log_state.tables[name].schema,
             log_state.tables[name].schema_number > log_state.tables[name].created,
@@ -77,44 +84,49 @@ def pinned(log_state: LogState, at: int | datetime | None, now_us: int) -> tuple
     }
 
 
-def _at_number(log_state: LogState, at: int) -> Published:
+def _find_by_transaction(log_state: LogState, at: int) -> PublishedSnapshot:
     """Return the first snapshot that contains transaction `at`."""
     if at < 1:
         raise RejectError(f"transactions are numbered from 1, there is no {at}")
     if at <= log_state.forgotten_through:
         raise RejectError(
             f"the snapshot at transaction {at} is not kept any more: those up to {log_state.forgotten_through} are "
-            f"older than {log_state.parameters.snapshots_kept_s} s; {_kept(log_state)}"
+            f"older than {log_state.parameters.snapshots_kept_s} s; {_describe_available_snapshots(log_state)}"
         )
     snapshot = next((published for published in log_state.publications if published.through >= at), None)
     if snapshot is not None:
         return snapshot
     if at > log_state.number:
-        raise RejectError(f"transaction {quoted(at)} does not exist, the last is {log_state.number}")
+        raise RejectError(f"transaction {quote_value(at)} does not exist, the last is {log_state.number}")
     raise RetryError(f"transaction {at} is not published yet, the last published one is {log_state.published_through}")
 
 
-def _at_time(log_state: LogState, at: datetime, now_us: int) -> Published:
+def _find_by_time(log_state: LogState, at: datetime, now_us: int) -> PublishedSnapshot:
     """Return the last snapshot published at or before `at`, according to the publishers' clocks."""
     at_us = (at - _EPOCH) // timedelta(microseconds=1)
     if at_us > now_us:
-        raise RejectError(f"{time_text(at_us)} is in the future, it is {time_text(now_us)}; {_kept(log_state)}")
+        raise RejectError(
+            f"{format_record_time(at_us)} is in the future, it is {format_record_time(now_us)}; "
+            f"{_describe_available_snapshots(log_state)}"
+        )
     snapshot = next((published for published in reversed(log_state.publications) if published.at_us <= at_us), None)
     if snapshot is not None:
         return snapshot
     if log_state.forgotten_through:
         raise RejectError(
-            f"the snapshot at {time_text(at_us)} is not kept any more: those older than "
-            f"{log_state.parameters.snapshots_kept_s} s are forgotten; {_kept(log_state)}"
+            f"the snapshot at {format_record_time(at_us)} is not kept any more: those older than "
+            f"{log_state.parameters.snapshots_kept_s} s are forgotten; {_describe_available_snapshots(log_state)}"
         )
-    raise RejectError(f"there was no snapshot yet at {time_text(at_us)}; {_kept(log_state)}")
+    raise RejectError(
+        f"there was no snapshot yet at {format_record_time(at_us)}; {_describe_available_snapshots(log_state)}"
+    )
 
 
-def _kept(log_state: LogState) -> str:
+def _describe_available_snapshots(log_state: LogState) -> str:
     if not log_state.publications:
         return "nothing is published yet"
     first, last = log_state.publications[0], log_state.publications[-1]
     return (
-        f"kept are those from transaction {first.through} ({time_text(first.at_us)}) "
-        f"to {last.through} ({time_text(last.at_us)})"
+        f"kept are those from transaction {first.through} ({format_record_time(first.at_us)}) "
+        f"to {last.through} ({format_record_time(last.at_us)})"
     )

@@ -26,49 +26,55 @@ import pyarrow as pa
 from edgewater.errors import StopError
 from edgewater.limits import MIB
 from lake.stores import paths
-from lake.stores.storage import Storage, retry_of
-from lake.tables.schema import arrow_schema, fitted
-from lake.tables.staging import Link
+from lake.stores.storage import Storage, to_retry_error
+from lake.tables.schema import arrow_schema, conform_rows
+from lake.tables.staging import PositionUpdate
 from lake.transaction_log.log_state import LogState
-from lake.transaction_log.records import VERSION, Column, Decision, seal, unseal
+from lake.transaction_log.records import VERSION, Column, Decision, decode_checksummed, encode_checksummed
 
-__all__ = ["HELD_BYTES_MAX", "Held", "HeldRows", "encoded_rows", "rows_of"]
+__all__ = [
+    "UNCOMMITTED_BYTES_MAX",
+    "UncommittedBatch",
+    "UncommittedRowStore",
+    "collect_uncommitted_rows",
+    "encode_arrow_stream",
+]
 
-HELD_BYTES_MAX = MIB
+UNCOMMITTED_BYTES_MAX = MIB
 _FORMAT = "edgewater-held-rows"
-_NAME = re.compile(r"([0-9a-f]{32})-(\d{1,18})\.rows")
-_TRIES = 5
-_KEPT_US = 60_000_000
+_FILE_NAME = re.compile(r"([0-9a-f]{32})-(\d{1,18})\.rows")
+_READ_ATTEMPTS = 5
+_GRACE_PERIOD_US = 60_000_000
 
 
-class _Head(msgspec.Struct, frozen=True):
+class _FileHeader(msgspec.Struct, frozen=True):
     format: str
     version: int
     at_us: int
-    links: tuple[Link, ...]
+    links: tuple[PositionUpdate, ...]
     sizes: dict[str, int]
     rows_crc32: int
 
 
-class Held(msgspec.Struct, frozen=True):
+class UncommittedBatch(msgspec.Struct, frozen=True):
     """The content of a worker's next transaction: its position updates and its rows by table, as written at `at_us`."""
 
     name: str
     at_us: int
-    links: tuple[Link, ...]
+    links: tuple[PositionUpdate, ...]
     tables: dict[str, pa.Table]
 
     @property
-    def chains(self) -> set[tuple[str, int]]:
+    def position_keys(self) -> set[tuple[str, int]]:
         """The (job, partition) pairs whose positions the batch advances."""
         return {(link.job, link.partition) for link in self.links}
 
-    def goes_on_from(self, transactions: Mapping[tuple[str, int], int]) -> bool:
+    def continues_from(self, transactions: Mapping[tuple[str, int], int]) -> bool:
         """Return True if the batch was built on `transactions`, the last transaction of each (job, partition)."""
         return all(transactions.get((link.job, link.partition), 0) == link.origin_transaction for link in self.links)
 
 
-class HeldRows:
+class UncommittedRowStore:
     """Reads the uncommitted rows of all workers, and writes those of one handle.
 
     Each write replaces the previous one.
@@ -78,21 +84,21 @@ class HeldRows:
         self._storage = storage
         self._holder = holder
         self._number = 0
-        self._read: dict[str, Held] = {}
+        self._cache: dict[str, UncommittedBatch] = {}
 
-    def write(self, tables: Mapping[str, pa.Table], links: Sequence[Link], at_us: int) -> None:
+    def write(self, tables: Mapping[str, pa.Table], links: Sequence[PositionUpdate], at_us: int) -> None:
         """Make `tables` visible to readers in place of the previous write. Raise RetryError if the storage fails."""
-        parts = {name: encoded_rows(rows) for name, rows in tables.items()}
+        parts = {name: encode_arrow_stream(rows) for name, rows in tables.items()}
         content = b"".join(parts.values())
         sizes = {name: len(part) for name, part in parts.items()}
-        head = _Head(_FORMAT, VERSION, at_us, tuple(links), sizes, zlib.crc32(content))
+        head = _FileHeader(_FORMAT, VERSION, at_us, tuple(links), sizes, zlib.crc32(content))
         path = self._path(self._number + 1)
         try:
             with self._storage.open_output(path) as output:
-                output.write(seal(head) + content)
+                output.write(encode_checksummed(head) + content)
         except OSError as error:
             self._storage.delete(path)
-            raise retry_of(error, f"writing {path}") from error
+            raise to_retry_error(error, f"writing {path}") from error
         self._number += 1
         if self._number > 1:
             self._storage.delete(self._path(self._number - 1))
@@ -100,31 +106,31 @@ class HeldRows:
     def _path(self, number: int) -> str:
         return f"{paths.HELD}/{self._holder}-{number}.rows"
 
-    def read(self, listed: Iterable[str] | None = None) -> list[Held]:
+    def read(self, listed: Iterable[str] | None = None) -> list[UncommittedBatch]:
         """Return the latest batch of each worker.
 
         Pass the folder's file names as `listed` if they are already known.
         """
-        by_holder: dict[str, Held] = {}
-        for _ in range(_TRIES):
+        by_holder: dict[str, UncommittedBatch] = {}
+        for _ in range(_READ_ATTEMPTS):
             by_holder = {}
             file_names = self._storage.list(paths.HELD) if listed is None else listed
-            matches, listed = [match for name in file_names if (match := _NAME.fullmatch(name))], None
+            matches, listed = [match for name in file_names if (match := _FILE_NAME.fullmatch(name))], None
             for match in sorted(matches, key=lambda match: -int(match[2])):
-                if match[1] not in by_holder and (held := self._of(match[0])) is not None:
+                if match[1] not in by_holder and (held := self._load_batch(match[0])) is not None:
                     by_holder[match[1]] = held
             if len(by_holder) == len({match[1] for match in matches}):
                 break  # Otherwise a file was replaced after the listing, or is only half written.
-        self._read = {held.name: held for held in by_holder.values()}
+        self._cache = {held.name: held for held in by_holder.values()}
         return [*by_holder.values()]
 
-    def _of(self, name: str) -> Held | None:
-        if name in self._read:
-            return self._read[name]
+    def _load_batch(self, name: str) -> UncommittedBatch | None:
+        if name in self._cache:
+            return self._cache[name]
         content = self._storage.read(f"{paths.HELD}/{name}")
-        return None if content is None else _decoded(name, content)
+        return None if content is None else _decode_batch(name, content)
 
-    def counting(self, held: Iterable[Held], log_state: LogState) -> list[Held]:
+    def select_visible(self, held: Iterable[UncommittedBatch], log_state: LogState) -> list[UncommittedBatch]:
         """Return the batches that continue from the published snapshot. Of two for the same position, the newer one
         wins.
         """
@@ -132,30 +138,30 @@ class HeldRows:
         for record in reversed(log_state.pending.values()):
             assert isinstance(record.body, Decision), "only decisions are pending"
             transactions.update({(link.job, link.partition): link.origin for link in record.body.links})
-        visible: list[Held] = []
+        visible: list[UncommittedBatch] = []
         covered: set[tuple[str, int]] = set()
         for batch in sorted(held, key=lambda batch: -batch.at_us):
-            if batch.goes_on_from(transactions) and not covered & batch.chains:
-                covered |= batch.chains
+            if batch.continues_from(transactions) and not covered & batch.position_keys:
+                covered |= batch.position_keys
                 visible.append(batch)
         return visible
 
-    def is_next(self, held: Held, log_state: LogState) -> bool:
+    def can_commit(self, held: UncommittedBatch, log_state: LogState) -> bool:
         """Return True if `held` continues from the latest committed positions."""
-        return held.goes_on_from({key: chain.transaction for key, chain in log_state.chains.items()})
+        return held.continues_from({key: chain.transaction for key, chain in log_state.chains.items()})
 
-    def forget(self, log_state: LogState, now_us: int) -> None:
+    def delete_obsolete(self, log_state: LogState, now_us: int) -> None:
         """Delete other workers' files that are superseded, or that a power loss has truncated."""
         held = self.read()
-        needed = {batch.name for batch in self.counting(held, log_state)}
+        needed = {batch.name for batch in self.select_visible(held, log_state)}
         # Keep recent files too: their worker is about to replace them with the next one.
-        needed |= {batch.name for batch in held if batch.at_us > now_us - _KEPT_US}
+        needed |= {batch.name for batch in held if batch.at_us > now_us - _GRACE_PERIOD_US}
         for name in self._storage.list(paths.HELD):
             if name not in needed and not name.startswith(self._holder):
                 self._storage.delete(f"{paths.HELD}/{name}")
 
 
-def encoded_rows(rows: pa.Table) -> bytes:
+def encode_arrow_stream(rows: pa.Table) -> bytes:
     """Encode `rows` as a compressed Arrow IPC stream."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, rows.schema, options=pa.ipc.IpcWriteOptions(compression="zstd")) as writer:
@@ -164,14 +170,14 @@ def encoded_rows(rows: pa.Table) -> bytes:
     return content
 
 
-def _decoded(name: str, content: bytes) -> Held | None:
+def _decode_batch(name: str, content: bytes) -> UncommittedBatch | None:
     """Decode a file, or return None if it is incomplete or in a newer format.
 
     The rows of such a file become visible when their transaction is published.
     """
     line, _, payload = content.partition(b"\n")
     try:
-        head = unseal(line + b"\n", _FORMAT, _Head, name)
+        head = decode_checksummed(line + b"\n", _FORMAT, _FileHeader, name)
     except StopError:
         return None
     if zlib.crc32(payload) != head.rows_crc32:
@@ -180,12 +186,14 @@ def _decoded(name: str, content: bytes) -> Held | None:
     for table, size in head.sizes.items():
         tables[table] = pa.ipc.open_stream(pa.py_buffer(payload[offset : offset + size])).read_all()
         offset += size
-    return Held(name, head.at_us, head.links, tables)
+    return UncommittedBatch(name, head.at_us, head.links, tables)
 
 
-def rows_of(held: Iterable[Held], table: str, columns: tuple[Column, ...]) -> pa.Table | None:
+def collect_uncommitted_rows(
+    held: Iterable[UncommittedBatch], table: str, columns: tuple[Column, ...]
+) -> pa.Table | None:
     """Return the rows of `table` in all batches, conformed to `columns`, or None if there are none."""
     schema = arrow_schema(columns)
-    parts = [fitted(batch.tables[table], columns, table).cast(schema) for batch in held if table in batch.tables]
+    parts = [conform_rows(batch.tables[table], columns, table).cast(schema) for batch in held if table in batch.tables]
     rows = pa.concat_tables(parts) if parts else None
     return rows if rows is not None and rows.num_rows else None

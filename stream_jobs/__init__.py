@@ -9,17 +9,17 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from edgewater.import_guard import load_ours, no_attribute
+from edgewater.import_guard import import_own_package, missing_attribute_error
 
 if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job
 
 __all__ = ["Job"]
 
-load_ours("lake")
+import_own_package("lake")
 
 
 def __getattr__(name: str) -> Any:
     if name != "Job":
-        raise no_attribute(__name__, name)
+        raise missing_attribute_error(__name__, name)
     return import_module("stream_jobs.jobs.job").Job

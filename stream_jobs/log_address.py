@@ -11,7 +11,7 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.system.status_file import read_status
 
-__all__ = ["BOOTSTRAP_DEFAULT", "add_log_options", "servers_of"]
+__all__ = ["BOOTSTRAP_DEFAULT", "add_log_options", "resolve_bootstrap_servers"]
 
 BOOTSTRAP_DEFAULT = "127.0.0.1:9092"
 
@@ -33,7 +33,7 @@ def add_log_options(parser: argparse.ArgumentParser, dir_help: str) -> None:
     parser.add_argument("--dir", type=Path, default=None, metavar="DIR", help=dir_help)
 
 
-def servers_of(servers: str, directory: Path | None) -> str:
+def resolve_bootstrap_servers(servers: str, directory: Path | None) -> str:
     """Return `servers` if it is given, otherwise the servers of the log in `directory`, otherwise the default.
 
     Raise StopError if `directory` has no status file with an address.

@@ -28,7 +28,7 @@ _HIGHEST = 12
 
 def levels_of(language: str, words: list[str]) -> dict[str, int]:
     """Return the rarity of each letter pair and triple, given its preceding letters. Chinese uses single characters."""
-    if language in code_page_detection.BY_CHARACTER:
+    if language in code_page_detection.SCORED_BY_CHARACTER:
         single: dict[str, float] = defaultdict(float)
         for rank, word in enumerate(words):
             for character in word:
@@ -54,7 +54,7 @@ def levels_of(language: str, words: list[str]) -> dict[str, int]:
         found |= {
             each: level
             for each, level in told.items()
-            if level <= _RARE and abs(level - found[each[1:]] - code_page_detection.UNSEEN) > _NEAR
+            if level <= _RARE and abs(level - found[each[1:]] - code_page_detection.UNSEEN_TRIGRAM_COST) > _NEAR
         }
     return found
 
@@ -80,7 +80,9 @@ def main(folder: Path) -> None:
         lines += [
             f"{path.stem} {size} {level} {''.join(sorted(by_level[size, level]))}\n" for size, level in sorted(by_level)
         ]
-    code_page_detection.TABLE.write_bytes(lzma.compress("".join(lines).encode(), preset=9 | lzma.PRESET_EXTREME))
+    code_page_detection.FREQUENCIES_FILE.write_bytes(
+        lzma.compress("".join(lines).encode(), preset=9 | lzma.PRESET_EXTREME)
+    )
 
 
 if __name__ == "__main__":

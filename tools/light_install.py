@@ -46,8 +46,8 @@ print(json.dumps({{"sizes": sizes, "others": others}}))
 """
 _PLACED = """
 import pathlib, sys
-from edge_agent.install.program_files import place, running_program
-folder = place(running_program(), pathlib.Path(sys.argv[1]), pathlib.Path(sys.executable))
+from edge_agent.install.program_files import install_version, running_program
+folder = install_version(running_program(), pathlib.Path(sys.argv[1]), pathlib.Path(sys.executable))
 print(sum(one.lstat().st_size for one in folder.rglob("*") if one.is_file()) / 1e6)
 """
 _LOADED = "import edge_agent.agent, edgewater.cli.main, json, sys; print(json.dumps(sorted(sys.modules)))"

@@ -11,13 +11,13 @@ import logging
 import tempfile
 from pathlib import Path
 
-from edgewater_server.kafka.cluster import Cluster, KafkaSettings
-from edgewater_server.kafka.jars import missing_parts
+from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka.jars import missing_prerequisites
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(message)s")
-    if missing := missing_parts():
+    if missing := missing_prerequisites():
         print("not prepared, since this machine lacks", "; ".join(missing))
     else:
         with tempfile.TemporaryDirectory(prefix="edgewater-kafka-") as folder:
-            Cluster(Path(folder), KafkaSettings()).prepare()
+            KafkaCluster(Path(folder), KafkaSettings()).prepare()

@@ -13,11 +13,11 @@ from pathlib import Path
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
 from edgewater.cli.parser import Parser
-from edgewater.cli.settings import page as settings_page
-from edgewater.settings.loading import declared, shown_default
-from edgewater.settings.sections import SECTIONS, declaration
-from lake.tables.column_docs import meaning
-from lake.tables.schema import KNOWN_TABLES, columns_of
+from edgewater.cli.settings import render_settings_page as settings_page
+from edgewater.settings.loading import format_default, get_declared_fields
+from edgewater.settings.sections import SECTIONS, import_settings_class
+from lake.tables.column_docs import describe_column
+from lake.tables.schema import BUILTIN_TABLES, columns_from_schema
 
 __all__ = ["FOLDER", "pages"]
 
@@ -61,10 +61,10 @@ def settings() -> str:
     """Return the settings page: the common settings, then all settings by section."""
     rows = []
     for section, names in _FIRST.items():
-        known = declared(declaration(section))
+        known = get_declared_fields(import_settings_class(section))
         for name in names:
             default = known[name][1].default
-            rows.append((f"`[{section}]`", f"`{name}`", shown_default(name, default), known[name][1].metadata["help"]))
+            rows.append((f"`[{section}]`", f"`{name}`", format_default(name, default), known[name][1].metadata["help"]))
     introduction, first_section, rest = settings_page().partition("\n## [")
     first = _table(("section", "setting", "default", "meaning"), rows)
     return f"{introduction}\n## Common settings\n\n{first}{first_section}{rest}"
@@ -74,7 +74,8 @@ def _sections_of(parser: Parser) -> dict[str, set[str]]:
     """Return the option names of each section whose settings are all options of this command."""
     options = {text for action in parser.options for text in action.option_strings}
     flags = {
-        section: {f"--{name.replace('_', '-')}" for name in declared(declaration(section))} for section in SECTIONS
+        section: {f"--{name.replace('_', '-')}" for name in get_declared_fields(import_settings_class(section))}
+        for section in SECTIONS
     }
     return {section: names for section, names in flags.items() if names <= options}
 
@@ -120,10 +121,10 @@ def commands() -> str:
 def columns() -> str:
     """Return the page that describes the columns of the built-in tables."""
     parts = [f"# Columns\n\n{_COLUMNS}\n"]
-    for table, schema in KNOWN_TABLES.items():
+    for table, schema in BUILTIN_TABLES.items():
         rows = [
-            (f"`{column.name}`", column.type, meaning(table, column.name, landed="trace" in schema.names))
-            for column in columns_of(schema, table)
+            (f"`{column.name}`", column.type, describe_column(table, column.name, landed="trace" in schema.names))
+            for column in columns_from_schema(schema, table)
         ]
         parts.append(f"\n## {table}\n\n{_table(('column', 'type', 'meaning'), rows)}")
     return "".join(parts)

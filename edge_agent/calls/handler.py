@@ -12,78 +12,88 @@ from typing import Any
 
 from edge_agent.functions.http_server import THREADS
 from edge_agent.functions.process_handle import FunctionProcess
-from edge_agent.functions.supervisor import Supervisor
-from edge_agent.settings import AgentSettings, device_of, takes_calls
+from edge_agent.functions.supervisor import FunctionSupervisor
+from edge_agent.settings import AgentSettings, accepts_gateway_calls, resolve_device_name
 from edge_agent.uplink.sender import Sender
 from edgewater.protocol.call_messages import Call
 
-from .diagnostics import Support
-from .dispatcher import Desk, Served
+from .diagnostics import DiagnosticsHandler
+from .dispatcher import CallDispatcher, CallTarget
 
-__all__ = ["Answering"]
+__all__ = ["CallHandler"]
 
 
-class Answering:
+class CallHandler:
     """Routes incoming messages to the dispatcher or to `on_topic` functions. If calls are disabled, only the latter."""
 
     def __init__(
-        self, settings: AgentSettings, supervisor: Supervisor, sender: Sender, status: Callable[[], dict[str, Any]]
+        self,
+        settings: AgentSettings,
+        supervisor: FunctionSupervisor,
+        sender: Sender,
+        status: Callable[[], dict[str, Any]],
     ) -> None:
-        self._on = takes_calls(settings)
+        self._calls_enabled = accepts_gateway_calls(settings)
         self._supervisor = supervisor
         self._sender = sender
-        self._desk = Desk(device_of(settings), settings.weight, self._publish)
-        self._support = Support(settings, status)
-        self._of_functions: tuple[str, ...] = ()
-        supervisor.replied = self._desk.replied
+        self._dispatcher = CallDispatcher(resolve_device_name(settings), settings.weight, self._publish)
+        self._diagnostics = DiagnosticsHandler(settings, status)
+        self._function_filters: tuple[str, ...] = ()
+        supervisor.on_reply = self._dispatcher.on_reply
         supervisor.resubscribe = sender.resubscribe
-        if self._on:
-            logging.getLogger().addHandler(self._support)
+        if self._calls_enabled:
+            logging.getLogger().addHandler(self._diagnostics)
 
-    def want(self, filters: tuple[str, ...]) -> None:
+    def set_function_filters(self, filters: tuple[str, ...]) -> None:
         """Set the topic filters of the `on_topic` functions."""
-        self._of_functions = filters
-        self.listen()
+        self._function_filters = filters
+        self.update_subscriptions()
 
-    def listen(self) -> None:
+    def update_subscriptions(self) -> None:
         """Subscribe to the functions' topic filters, and to the call topics of the functions that are running."""
-        filters = self._of_functions + (self._desk.filters(self._served()) if self._on else ())
-        if filters != self._sender.line.filters:
-            self._sender.want(filters)
+        filters = self._function_filters + (
+            self._dispatcher.get_topic_filters(self._get_call_targets()) if self._calls_enabled else ()
+        )
+        if filters != self._sender.failover.filters:
+            self._sender.set_topic_filters(filters)
 
-    def take(self, topic: str, payload: bytes, retained: bool, filters: tuple[str, ...]) -> None:
+    def on_message(self, topic: str, payload: bytes, retained: bool, filters: tuple[str, ...]) -> None:
         """Route a message from the broker."""
-        if self._on and self._desk.take(topic, payload):
+        if self._calls_enabled and self._dispatcher.enqueue_message(topic, payload):
             self._supervisor.wake()
         else:
-            self._supervisor.message(topic, payload, retained, filters)
+            self._supervisor.on_message(topic, payload, retained, filters)
 
     @property
-    def pause_s(self) -> float:
+    def time_to_next_deadline_s(self) -> float:
         """The time within which `dispatch()` must be called."""
-        return self._desk.pause_s
+        return self._dispatcher.time_to_next_deadline_s
 
-    def turn(self) -> None:
+    def dispatch(self) -> None:
         """Dispatch pending calls. Call this after each poll of the supervisor."""
-        if self._desk.busy:
-            diagnostics_target = Served(0, 1 << 16, lambda call: self._desk.replied(self._support.answer(call)))
-            self._desk.turn(self._served() | dict.fromkeys(Support.FUNCTIONS, diagnostics_target))
+        if self._dispatcher.busy:
+            diagnostics_target = CallTarget(
+                0, 1 << 16, lambda call: self._dispatcher.on_reply(self._diagnostics.build_reply(call))
+            )
+            self._dispatcher.dispatch(
+                self._get_call_targets() | dict.fromkeys(DiagnosticsHandler.FUNCTIONS, diagnostics_target)
+            )
 
-    def _served(self) -> dict[str, Served]:
+    def _get_call_targets(self) -> dict[str, CallTarget]:
         return {
-            function.name: Served(
+            function.name: CallTarget(
                 function.process.pid,
                 0 if function.state != "running" else THREADS if function.declaration.http else 1,
-                functools.partial(self._give, function),
+                functools.partial(self._send_call, function),
             )
             for function in self._supervisor.functions
             if function.process is not None and function.declaration is not None and not function.declaration.reads
         }
 
-    def _give(self, function: FunctionProcess, call: Call) -> None:
-        function.give_call(call)
-        self._supervisor.give(function)
+    def _send_call(self, function: FunctionProcess, call: Call) -> None:
+        function.send_call(call)
+        self._supervisor.send_queued_inputs(function)
 
     def _publish(self, topic: str, payload: bytes) -> None:
-        if (connection := self._sender.line.connection) is not None:
+        if (connection := self._sender.failover.connection) is not None:
             connection.tell(topic, payload)

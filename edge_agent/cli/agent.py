@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 
 from edge_agent.settings import AgentSettings
-from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.settings.loading import add_options, flags_from, load_settings
 
 from .enroll import add_identity_commands
 from .install import add_install_commands
@@ -32,22 +32,22 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     run.add_argument("files", nargs="*", metavar="FILE.py", help="function files")
     run.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
     add_options(run, AgentSettings)
-    run.set_defaults(run=_run)
+    run.set_defaults(run=_run_agent)
     add_replay_command(subcommands)
     add_spool_command(subcommands)
     add_identity_commands(subcommands)
     add_install_commands(subcommands)
 
 
-def _run(arguments: argparse.Namespace) -> int:
-    settings = load(AgentSettings, "agent", file=arguments.config, flags=flags_from(arguments, AgentSettings))
+def _run_agent(arguments: argparse.Namespace) -> int:
+    settings = load_settings(AgentSettings, "agent", file=arguments.config, flags=flags_from(arguments, AgentSettings))
     from edge_agent.agent import Agent
 
     if settings.join:
-        from edge_agent.enrollment.join import joined
+        from edge_agent.enrollment.join import resolve_join_setting
         from edge_agent.functions.loader import check_syntax
 
         for file in arguments.files:
             check_syntax(Path(file))
-        settings = joined(settings)
+        settings = resolve_join_setting(settings)
     return Agent(settings, arguments.files).run()

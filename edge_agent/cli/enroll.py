@@ -6,8 +6,8 @@ import argparse
 import sys
 from pathlib import Path
 
-from edgewater.system.clock import moment
-from edgewater.tls.certificate import Holder
+from edgewater.system.clock import format_utc_minute
+from edgewater.tls.certificate import CertificateInfo
 
 __all__ = ["add_identity_commands"]
 
@@ -44,16 +44,16 @@ def _enroll(arguments: argparse.Namespace) -> int:
     from edge_agent.enrollment.client import enroll
 
     token = sys.stdin.read(10_000) if arguments.token == "-" else arguments.token  # noqa: S105 - the argument for stdin
-    _say(enroll(token, arguments.identity), arguments.identity)
+    _print_certificate(enroll(token, arguments.identity), arguments.identity)
     return 0
 
 
 def _renew(arguments: argparse.Namespace) -> int:
     from edge_agent.enrollment.client import renew
 
-    _say(renew(arguments.identity), arguments.identity)
+    _print_certificate(renew(arguments.identity), arguments.identity)
     return 0
 
 
-def _say(holder: Holder, directory: Path) -> None:
-    print(f"{directory} is the identity of {holder.name}, good until {moment(holder.until_s)}")
+def _print_certificate(holder: CertificateInfo, directory: Path) -> None:
+    print(f"{directory} is the identity of {holder.name}, good until {format_utc_minute(holder.until_s)}")

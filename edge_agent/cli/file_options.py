@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from edgewater.file_formats import Options
+    from edgewater.file_formats import FileOptions
 
-__all__ = ["FILE_OPTIONS", "SEVERAL", "add_file_options", "file_options"]
+__all__ = ["FILE_OPTIONS", "REPEATABLE_OPTIONS", "add_file_options", "parse_file_options"]
 
 FILE_OPTIONS = {
     "time": ("COLUMN", "the timestamp column; give it twice for separate date and time columns"),
@@ -26,16 +26,17 @@ FILE_OPTIONS = {
     "value-column": ("COLUMN", "the column with the value of each row's reading"),
     "columns": ("COLUMN", "read only this column; can be repeated"),
 }
-"""The metavar and help text of each option. Each is a field of `file_formats.Options`, and `--preview` may suggest it.
+"""The metavar and help text of each option. Each is a field of `file_formats.FileOptions`, and `--preview` may
+suggest it.
 """
-SEVERAL = ("time", "columns", "missing")
+REPEATABLE_OPTIONS = ("time", "columns", "missing")
 
 
 def add_file_options(group: argparse._ActionsContainer, names: Iterable[str]) -> None:
     """Add the options in `names` to a parser or argument group."""
     for name in names:
         metavar, help_text = FILE_OPTIONS[name]
-        repeatable = name in SEVERAL
+        repeatable = name in REPEATABLE_OPTIONS
         group.add_argument(
             f"--{name}",
             action="append" if repeatable else "store",
@@ -45,13 +46,13 @@ def add_file_options(group: argparse._ActionsContainer, names: Iterable[str]) ->
         )
 
 
-def file_options(arguments: argparse.Namespace, names: Iterable[str] | None = None) -> Options:
-    """Build `Options` from the parsed arguments, using only the options in `names` if it is given."""
-    from edgewater.file_formats import Options
+def parse_file_options(arguments: argparse.Namespace, names: Iterable[str] | None = None) -> FileOptions:
+    """Build `FileOptions` from the parsed arguments, using only the options in `names` if it is given."""
+    from edgewater.file_formats import FileOptions
 
-    fields = Options.__struct_fields__ if names is None else [name.replace("-", "_") for name in names]
+    fields = FileOptions.__struct_fields__ if names is None else [name.replace("-", "_") for name in names]
     values: dict[str, Any] = {}
     for name in fields:
         value = getattr(arguments, name)
         values[name] = tuple(value) if isinstance(value, list) else value
-    return Options(**values)
+    return FileOptions(**values)

@@ -15,9 +15,9 @@ from pathlib import Path
 from textwrap import indent
 from typing import TYPE_CHECKING
 
-from edgewater.errors import RejectError, StopError, quoted
+from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_function
-from edgewater.text.tables import aligned
+from edgewater.text.tables import align_columns
 
 if TYPE_CHECKING:
     from edge_agent.functions.ipc_messages import Loaded
@@ -41,7 +41,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     )
     new.add_argument("name", metavar="NAME", help="the file name, without .py")
     new.add_argument("--dir", type=Path, default=Path(), metavar="DIR", help="folder for both files (default: .)")
-    new.set_defaults(run=_new)
+    new.set_defaults(run=_create_function_file)
     check = subcommands.add_parser(
         "check",
         help="list the functions in a file, or report why it cannot be loaded",
@@ -52,20 +52,20 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     check.add_argument("file", type=Path, metavar="FILE.py", help="the function file")
-    check.set_defaults(run=_check)
+    check.set_defaults(run=_check_function_file)
 
 
-def _new(arguments: argparse.Namespace) -> int:
+def _create_function_file(arguments: argparse.Namespace) -> int:
     from edge_agent.functions import template
 
     name: str = arguments.name
-    checked_stem(name)
+    validate_module_name(name)
     folder: Path = arguments.dir
     if not folder.is_dir():
         raise StopError(f"folder {folder} does not exist; create it, or give another --dir")
     contents = {
-        folder / f"{name}.py": template.function_file(name),
-        folder / f"test_{name}.py": template.test_file(name),
+        folder / f"{name}.py": template.render_function_file(name),
+        folder / f"test_{name}.py": template.render_test_file(name),
     }
     for path in contents:
         if path.exists():
@@ -81,41 +81,48 @@ def _new(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def checked_stem(name: str) -> str:
+def validate_module_name(name: str) -> str:
     """Return `name` if it is valid for both a module and a function. Raise StopError otherwise."""
     try:
         check_function(name)
     except RejectError as error:
         raise StopError(str(error)) from None
     if not name.isidentifier() or keyword.iskeyword(name):
-        raise StopError(f"{quoted(name)} cannot name a Python module; use letters, digits and '_', as in boiler_2")
+        raise StopError(f"{quote_value(name)} cannot name a Python module; use letters, digits and '_', as in boiler_2")
     if (
         name in sys.stdlib_module_names
         or name in ("edge_agent", "edgewater", "msgspec", "pytest")
         or name.startswith("test_")
     ):
-        raise StopError(f"{quoted(name)} would shadow another module; use a different name, such as my_{name}")
+        raise StopError(f"{quote_value(name)} would shadow another module; use a different name, such as my_{name}")
     return name
 
 
-def _check(arguments: argparse.Namespace) -> int:
+def _check_function_file(arguments: argparse.Namespace) -> int:
     from edge_agent.functions.loader import check_syntax
 
     file: Path = arguments.file
     check_syntax(file)
-    loaded = _loaded(file.resolve())
+    loaded = _load_in_subprocess(file.resolve())
     print(f"{file}, version {loaded.version.hex()}")
     rows = [
         (name, "serves HTTP" if function.http else f"@{function.trigger} -> stream {function.stream}")
         for name, function in loaded.functions.items()
     ]
-    print(indent("\n".join(aligned(rows)), "  "))
+    print(indent("\n".join(align_columns(rows)), "  "))
     return 0
 
 
-def _loaded(file: Path) -> Loaded:
+def _load_in_subprocess(file: Path) -> Loaded:
     """Load `file` in a function process and return what it declares. Raise StopError if loading fails or times out."""
-    from edge_agent.functions.ipc_messages import Failed, FrameReader, Load, Loaded, decode_from_function, encode
+    from edge_agent.functions.ipc_messages import (
+        FrameReader,
+        FunctionFailure,
+        Load,
+        Loaded,
+        decode_from_function,
+        encode,
+    )
     from edge_agent.functions.process_handle import start_process
 
     process, connection = start_process()
@@ -134,7 +141,7 @@ def _loaded(file: Path) -> Loaded:
                 message = decode_from_function(frame)
                 if isinstance(message, Loaded):
                     return message
-                if isinstance(message, Failed):
+                if isinstance(message, FunctionFailure):
                     raise StopError(f"{message.place}: {message.text}" if message.place else message.text)
             if not data:
                 raise StopError(f"{file} exited with status {process.wait(5)} while loading")

@@ -12,29 +12,29 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from edge_agent.cli.file_options import FILE_OPTIONS, SEVERAL, add_file_options, file_options
-from edge_agent.settings import AgentSettings, checked
+from edge_agent.cli.file_options import FILE_OPTIONS, REPEATABLE_OPTIONS, add_file_options, parse_file_options
+from edge_agent.settings import AgentSettings, validate_agent_settings
 from edgewater.errors import RejectError, SettingsError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
-from edgewater.protocol.names import check_device, device_name
-from edgewater.settings.loading import load
+from edgewater.protocol.names import check_device, sanitize_device_name
+from edgewater.settings.loading import load_settings
 from edgewater.system.clock import SystemClock
 from edgewater.system.status_file import read_status
-from edgewater.text.escaping import escaped, escaped_lines
+from edgewater.text.escaping import escape_lines, escape_text
 
 if TYPE_CHECKING:
-    from edge_agent.file_import.import_run import Importing, Tally
-    from edge_agent.file_import.import_store import Imported
-    from edgewater.file_formats import Options, Plan, Question
+    from edge_agent.file_import.import_run import ImportCounts, Importer
+    from edge_agent.file_import.import_store import ImportRecord
+    from edgewater.file_formats import FileOptions, Plan, Question
 
-__all__ = ["add_import_command", "expired_lines"]
+__all__ = ["add_import_command", "format_retention_warnings"]
 
 DIRECTORY_DEFAULT = Path("edgewater-data")
-_INTERRUPTED = 130
-_FRESH_S = 15.0
+_EXIT_INTERRUPTED = 130
+_STATUS_MAX_AGE_S = 15.0
 """A running stack updates its status file every second, but a loaded machine may take longer."""
-_SHOWN_ROWS = 5
-_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
+_PREVIEW_ROWS = 5
+_COMPRESSION_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 _EXAMPLES = """examples:
   edgewater import kitchen.csv
   edgewater import logs/ --timezone Europe/Berlin
@@ -76,10 +76,10 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
     add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
     group = parser.add_argument_group("file format (where it cannot be detected)")
     add_file_options(group, FILE_OPTIONS)
-    parser.set_defaults(run=_run)
+    parser.set_defaults(run=_run_import)
 
 
-def _run(arguments: argparse.Namespace) -> int:
+def _run_import(arguments: argparse.Namespace) -> int:
     if not arguments.timeout_s > 0:
         raise SettingsError(f"--timeout-s is {arguments.timeout_s:g}; give seconds above 0")
     if arguments.device:
@@ -87,12 +87,12 @@ def _run(arguments: argparse.Namespace) -> int:
             check_device(arguments.device)
         except RejectError as error:
             raise SettingsError(f"--device: {error}") from None
-    files = list(_files(arguments.files, arguments.dir))
-    command = _Previewing(arguments) if arguments.preview else _Bringing(arguments, len(files))
-    return command.all(files)
+    files = list(_expand_paths(arguments.files, arguments.dir))
+    command = _PreviewCommand(arguments) if arguments.preview else _ImportCommand(arguments, len(files))
+    return command.process_files(files)
 
 
-def _files(paths: Sequence[Path], directory: Path) -> Iterator[Path]:
+def _expand_paths(paths: Sequence[Path], directory: Path) -> Iterator[Path]:
     """Yield the given files and the files in the given folders, skipping hidden files and Edgewater's data folders."""
     for path in paths:
         if not path.is_dir():
@@ -116,47 +116,49 @@ def _files(paths: Sequence[Path], directory: Path) -> Iterator[Path]:
             raise StopError(f"there is no file in the folder {path}")
 
 
-def default_name(path: Path) -> str:
+def default_device_name(path: Path) -> str:
     """Return the device name for a file that has no device column: "kitchen" for kitchen.csv.gz."""
-    return (Path(path.stem) if path.suffix.lower() in _SUFFIXES else path).stem
+    return (Path(path.stem) if path.suffix.lower() in _COMPRESSION_SUFFIXES else path).stem
 
 
-class _Answers:
+class _FormatAnswers:
     """The format options from the command line, plus the answers that the user has given at the prompt."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
-        self._given = file_options(arguments)
-        self._answered: dict[tuple[str, ...], tuple[str, str]] = {}
+        self._command_line_options = parse_file_options(arguments)
+        self._answers: dict[tuple[str, ...], tuple[str, str]] = {}
 
-    def options(self) -> Options:
+    def options(self) -> FileOptions:
         """Return the options from the command line."""
-        return self._given
+        return self._command_line_options
 
-    def answered(self, path: Path, question: Question, options: Options) -> Options:
+    def resolve(self, path: Path, question: Question, options: FileOptions) -> FileOptions:
         """Return `options` with the answer to `question` applied. An earlier answer to the same question is reused.
 
         Raise StopError if the user must be asked but there is no terminal.
         """
         question_key = tuple(answer.option for answer in question.answers)
-        if question_key not in self._answered:
+        if question_key not in self._answers:
             if not (sys.stdin.isatty() and sys.stderr.isatty()):
                 raise StopError(f"{question.text()}\nnothing was imported from this file; choose one of these options")
-            self._answered[question_key] = _asked(question)
+            self._answers[question_key] = _prompt_for_answer(question)
         else:
-            field, value = self._answered[question_key]
-            print(escaped(f"{path}: --{field.replace('_', '-')} {value}, as before"), file=sys.stderr)
-        return _with(options, *self._answered[question_key])
+            field, value = self._answers[question_key]
+            print(escape_text(f"{path}: --{field.replace('_', '-')} {value}, as before"), file=sys.stderr)
+        return _replace_option(options, *self._answers[question_key])
 
 
-def _with(options: Options, field: str, value: str) -> Options:
+def _replace_option(options: FileOptions, field: str, value: str) -> FileOptions:
     import msgspec
 
-    return msgspec.structs.replace(options, **{field: tuple(value.split("\n")) if field in SEVERAL else value})
+    return msgspec.structs.replace(
+        options, **{field: tuple(value.split("\n")) if field in REPEATABLE_OPTIONS else value}
+    )
 
 
-def _asked(question: Question) -> tuple[str, str]:
+def _prompt_for_answer(question: Question) -> tuple[str, str]:
     """Ask the question at the terminal and return the chosen option's field name and value."""
-    print(escaped_lines(question.text()), file=sys.stderr)
+    print(escape_lines(question.text()), file=sys.stderr)
     count = len(question.answers)
     while True:
         print(f"Which one? 1 to {count}, in this order; Ctrl-C cancels: ", end="", file=sys.stderr, flush=True)
@@ -176,68 +178,68 @@ def _asked(question: Question) -> tuple[str, str]:
     return answer.field, value
 
 
-class _Each:
+class _FileCommand:
     """Base class for commands that process files in turn. An unreadable file does not stop the others."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self.arguments = arguments
-        self.answers = _Answers(arguments)
+        self.answers = _FormatAnswers(arguments)
 
-    def all(self, files: Sequence[Path]) -> int:
+    def process_files(self, files: Sequence[Path]) -> int:
         """Process all files and return the exit status."""
         failed = 0
         for index, path in enumerate(files):
             try:
-                self.one(path, index)
+                self.process_file(path, index)
             except StopError as error:
-                if self.is_end(error):
+                if self.is_fatal(error):
                     raise
                 failed += 1
                 text = str(error) if str(path) in str(error) else f"{path}: {error}"
-                print(f"edgewater: {escaped_lines(text)}", file=sys.stderr, flush=True)
+                print(f"edgewater: {escape_lines(text)}", file=sys.stderr, flush=True)
         return 1 if failed else 0
 
-    def is_end(self, _error: StopError) -> bool:
+    def is_fatal(self, _error: StopError) -> bool:
         """Return True if the remaining files would fail with the same error."""
         return False
 
-    def one(self, path: Path, index: int) -> None:
+    def process_file(self, path: Path, index: int) -> None:
         """Process the file at position `index` of the list. Raise StopError if it cannot be read."""
         raise NotImplementedError
 
 
-class _Previewing(_Each):
+class _PreviewCommand(_FileCommand):
     """Prints how each file would be read (`--preview`)."""
 
-    def one(self, path: Path, index: int) -> None:
-        from edgewater.file_formats import Question, describe_plan, plan_of, plan_to_arguments
+    def process_file(self, path: Path, index: int) -> None:
+        from edgewater.file_formats import Question, describe_plan, plan_file, plan_to_arguments
 
         options = self.answers.options()
-        while isinstance(plan := plan_of(path, options), Question):
-            options = self.answers.answered(path, plan, options)
-        print(("\n" if index else "") + escaped(str(path)))
-        print(escaped_lines(describe_plan(plan)))
-        device = self.arguments.device or device_name(default_name(path))
-        for line in _rows_shown(plan, path, device):
-            print(escaped(line))
+        while isinstance(plan := plan_file(path, options), Question):
+            options = self.answers.resolve(path, plan, options)
+        print(("\n" if index else "") + escape_text(str(path)))
+        print(escape_lines(describe_plan(plan)))
+        device = self.arguments.device or sanitize_device_name(default_device_name(path))
+        for line in _format_preview_rows(plan, path, device):
+            print(escape_text(line))
         words = ["edgewater", "import", str(path), *plan_to_arguments(plan)]
         if plan.device_index is None:
             words += ["--device", device]
         if self.arguments.dir != DIRECTORY_DEFAULT:
             words += ["--dir", str(self.arguments.dir)]
-        print(f"equivalent command with explicit options:\n  {escaped(shlex.join(words))}", flush=True)
+        print(f"equivalent command with explicit options:\n  {escape_text(shlex.join(words))}", flush=True)
 
 
-def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
+def _format_preview_rows(plan: Plan, path: Path, device: str) -> list[str]:
     """Format the first rows of the file with one column per reading, as in the `wide` view."""
     from edgewater.file_formats import read_batches
-    from edgewater.file_formats.plan_description import time_text
-    from edgewater.text.tables import aligned
+    from edgewater.file_formats.plan_description import format_timestamp
+    from edgewater.text.tables import align_columns
 
     rows: list[tuple[str, int, dict[str, str]]] = []
     for batch in read_batches(plan, path):
         for part in (*batch.numbers, *batch.texts):
-            row_device = device if part.device is None else device_name(part.device)
+            row_device = device if part.device is None else sanitize_device_name(part.device)
             for ts_us, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
                 name = part.names[code]
                 row = next(
@@ -248,7 +250,7 @@ def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
                     ),
                     None,
                 )
-                if row is None and len(rows) < _SHOWN_ROWS:
+                if row is None and len(rows) < _PREVIEW_ROWS:
                     row = {}
                     rows.append((row_device, ts_us, row))
                 if row is not None:
@@ -257,8 +259,10 @@ def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
             break
     names = list(dict.fromkeys(name for _, _, row in rows for name in row))
     table = [["device", "ts", *names]]
-    table += [[row_device, time_text(ts_us), *(row.get(name, "") for name in names)] for row_device, ts_us, row in rows]
-    lines = [f"  {line}" for line in aligned(table)]
+    table += [
+        [row_device, format_timestamp(ts_us), *(row.get(name, "") for name in names)] for row_device, ts_us, row in rows
+    ]
+    lines = [f"  {line}" for line in align_columns(table)]
     text_columns = [column.name for column in plan.columns if column.texts]
     if (
         len({(row_device, ts_us) for row_device, ts_us, _ in rows}) < len(rows)
@@ -272,7 +276,7 @@ def _rows_shown(plan: Plan, path: Path, device: str) -> list[str]:
     return lines
 
 
-class _Place(NamedTuple):
+class _ImportTarget(NamedTuple):
     """The broker that rows are sent to, and the folder that holds the import's state."""
 
     mqtt: str
@@ -281,19 +285,21 @@ class _Place(NamedTuple):
     """The retention of each table. A missing table keeps its rows forever, or its retention is unknown."""
 
 
-def _place(arguments: argparse.Namespace) -> _Place:
+def _find_import_target(arguments: argparse.Namespace) -> _ImportTarget:
     """Return the stack that runs in --dir, or the broker given by --mqtt. Raise StopError if there is neither."""
     directory: Path = arguments.dir
     if not (directory / "run").is_dir() and (directory.parent / "run").is_dir():
         directory = directory.parent  # The user gave the lake's folder instead of the data folder.
     stack = read_status(directory / "run", "up") or {}
     updated_at = stack.get("at")
-    fresh = isinstance(updated_at, float) and updated_at > time.time() - _FRESH_S
+    fresh = isinstance(updated_at, float) and updated_at > time.time() - _STATUS_MAX_AGE_S
     url = str(stack.get("mqtt_url") or "") if fresh and stack.get("state") == "running" else ""
     if arguments.mqtt and arguments.mqtt != url:
         # Another broker may feed another lake, so each broker gets its own import history.
         (endpoint, *_) = parse_mqtt_endpoints(arguments.mqtt, "--mqtt")
-        return _Place(arguments.mqtt, directory / "import" / device_name(endpoint.url.rpartition("@")[2]), {})
+        return _ImportTarget(
+            arguments.mqtt, directory / "import" / sanitize_device_name(endpoint.url.rpartition("@")[2]), {}
+        )
     if not url:
         option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
         starting = "is just starting; try again" if fresh and stack.get("state") == "starting" else "does not run"
@@ -302,52 +308,52 @@ def _place(arguments: argparse.Namespace) -> _Place:
             "broker elsewhere with --mqtt"
         )
     retention_s = (read_status(directory / "run", "worker") or {}).get("retention_s")
-    return _Place(url, directory / "import", retention_s if isinstance(retention_s, dict) else {})
+    return _ImportTarget(url, directory / "import", retention_s if isinstance(retention_s, dict) else {})
 
 
-class _Bringing(_Each):
+class _ImportCommand(_FileCommand):
     """Imports each file and prints a summary."""
 
     def __init__(self, arguments: argparse.Namespace, count: int) -> None:
         super().__init__(arguments)
-        from edge_agent.file_import.import_run import Importing
+        from edge_agent.file_import.import_run import Importer
 
-        self._count = count
-        target = _place(arguments)
-        settings = load(AgentSettings, "agent", file=arguments.config, flags={"mqtt": target.mqtt})
-        checked(settings)
+        self._file_count = count
+        target = _find_import_target(arguments)
+        settings = load_settings(AgentSettings, "agent", file=arguments.config, flags={"mqtt": target.mqtt})
+        validate_agent_settings(settings)
         # The progress bar already reports connection problems.
         if not logging.getLogger().isEnabledFor(logging.DEBUG):
             logging.getLogger("edgewater.agent").setLevel(logging.ERROR)
         self._retention_s = target.retention_s
         self._clock = SystemClock()
-        self._importing: Importing = Importing(target.state, settings, arguments.timeout_s, self._clock)
-        self._again = self.arguments.again and not self._importing.waited
+        self._importer: Importer = Importer(target.state, settings, arguments.timeout_s, self._clock)
+        self._again = self.arguments.again and not self._importer.had_backlog
         if self.arguments.again and not self._again:
             print("--again: the last import did not finish; resuming it first", file=sys.stderr)
         self._rows = self._readings = 0
 
-    def is_end(self, _error: StopError) -> bool:
+    def is_fatal(self, _error: StopError) -> bool:
         """Return True if sending failed, as opposed to reading this file."""
-        return self._importing.failed
+        return self._importer.failed
 
-    def all(self, files: Sequence[Path]) -> int:
+    def process_files(self, files: Sequence[Path]) -> int:
         started_s = time.monotonic()
         try:
-            status = super().all(files)
-            self._importing.finish()
+            status = super().process_files(files)
+            self._importer.finish()
         except KeyboardInterrupt:
-            self._importing.clear()
+            self._importer.clear_progress()
             print("edgewater: interrupted; run the same command to resume", file=sys.stderr, flush=True)
             sys.stdout.flush()
             # Accepted rows are already synced, so exit without waiting for threads that are blocked on the network.
-            os._exit(_INTERRUPTED)
+            os._exit(_EXIT_INTERRUPTED)
         except BaseException:
-            self._importing.clear()
-            self._importing.close()
+            self._importer.clear_progress()
+            self._importer.close()
             raise
-        self._importing.close()
-        if self._rows or self._importing.waited:
+        self._importer.close()
+        if self._rows or self._importer.had_backlog:
             print(
                 f"{self._rows:,} rows, {self._readings:,} readings: durable in the log after "
                 f"{time.monotonic() - started_s:.1f} s",
@@ -355,40 +361,43 @@ class _Bringing(_Each):
             )
         return status
 
-    def one(self, path: Path, index: int) -> None:
-        from edge_agent.file_import.import_history import Wanted, found_or_planned
+    def process_file(self, path: Path, index: int) -> None:
+        from edge_agent.file_import.import_history import ImportRequest, find_or_plan_import
         from edgewater.file_formats import Question
 
         options, device = self.answers.options(), self.arguments.device
         while True:
-            request = Wanted(
+            request = ImportRequest(
                 path=path,
-                device=device or default_name(path),
+                device=device or default_device_name(path),
                 named=bool(device),
                 options=options,
                 again=self._again,
             )
-            result = found_or_planned(self._importing.store, request)
+            result = find_or_plan_import(self._importer.store, request)
             if not isinstance(result, Question):
                 break
-            options = self.answers.answered(path, result, options)
+            options = self.answers.resolve(path, result, options)
         file_id, file = result
         if file.finished:
-            print(escaped(f"{path}: all {file.rows:,} rows are already imported{_whose(file, None)}"), flush=True)
+            print(
+                escape_text(f"{path}: all {file.rows:,} rows are already imported{_describe_devices(file, None)}"),
+                flush=True,
+            )
             return
-        name = path.name if self._count == 1 else f"{path.name} ({index + 1} of {self._count})"
+        name = path.name if self._file_count == 1 else f"{path.name} ({index + 1} of {self._file_count})"
         now_us = self._clock.time_us()
         expires_us = {table: now_us - age_s * 1_000_000 for table, age_s in self._retention_s.items()}
-        counts = self._importing.read(file_id, file, path, name, expires_us)
-        self._importing.clear()
+        counts = self._importer.import_file(file_id, file, path, name, expires_us)
+        self._importer.clear_progress()
         self._rows += counts.rows
         self._readings += counts.readings
-        print(escaped(f"{path}: {_told(file, counts)}"), flush=True)
-        for line in expired_lines(counts.expired, self._retention_s):
+        print(escape_text(f"{path}: {_format_file_summary(file, counts)}"), flush=True)
+        for line in format_retention_warnings(counts.expired, self._retention_s):
             print(line, flush=True)
 
 
-def expired_lines(expired: Mapping[str, int], retention_s: Mapping[str, int]) -> list[str]:
+def format_retention_warnings(expired: Mapping[str, int], retention_s: Mapping[str, int]) -> list[str]:
     """Return a warning for each table that received readings older than its retention."""
     return [
         f"  {count:,} of them are older than {retention_s[table] / 86_400:g} days and will be deleted from the table "
@@ -397,14 +406,14 @@ def expired_lines(expired: Mapping[str, int], retention_s: Mapping[str, int]) ->
     ]
 
 
-def _whose(file: Imported, counts: Tally | None) -> str:
+def _describe_devices(file: ImportRecord, counts: ImportCounts | None) -> str:
     if file.plan.device_index is None:
         return f", device {file.device}"
     return "" if counts is None else f", {len(counts.devices):,} devices"
 
 
-def _told(file: Imported, counts: Tally) -> str:
-    text = f"{counts.rows:,} rows, {counts.readings:,} readings{_whose(file, counts)}"
+def _format_file_summary(file: ImportRecord, counts: ImportCounts) -> str:
+    text = f"{counts.rows:,} rows, {counts.readings:,} readings{_describe_devices(file, counts)}"
     if file.rows:
         text += f"; the {file.rows:,} rows before them were already imported"
     if counts.rejected:

@@ -13,17 +13,17 @@ from pathlib import Path
 
 __all__ = ["add_install_commands"]
 
-_TRIAL_S = 120.0
+_DEFAULT_TRIAL_S = 120.0
 
 
-def _where(parser: argparse.ArgumentParser) -> None:
+def _add_scope_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--user", action="store_true", help="use a per-user installation, which does not need root")
     parser.add_argument(
         "--root", type=Path, default=None, metavar="DIR", help="operate on the system whose root folder is DIR"
     )
 
 
-def _parser(
+def _add_subcommand(
     subcommands: argparse._SubParsersAction[argparse.ArgumentParser],
     name: str,
     help: str,
@@ -48,7 +48,7 @@ def add_install_commands(subcommands: argparse._SubParsersAction[argparse.Argume
 
 
 def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = _parser(
+    parser = _add_subcommand(
         subcommands,
         "install",
         "install the agent as a service that starts at boot",
@@ -79,14 +79,14 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         help="folder of the spool, which holds unsent rows (default: under /var/lib)",
     )
     parser.add_argument("--spool", type=Path, default=None, help=argparse.SUPPRESS)  # This is the former name of --dir.
-    _add_python(parser)
+    _add_python_option(parser)
     parser.add_argument("--no-start", action="store_true", help="start it at the next boot, not now")
     parser.add_argument("--dry-run", action="store_true", help="print each step, and do nothing")
-    _where(parser)
+    _add_scope_options(parser)
     parser.set_defaults(run=_install)
 
 
-def _add_python(parser: argparse.ArgumentParser) -> None:
+def _add_python_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--python",
         type=Path,
@@ -96,24 +96,24 @@ def _add_python(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _python(chosen: Path | None, system: bool) -> Path:
+def _choose_python(chosen: Path | None, system: bool) -> Path:
     return chosen or (Path("/usr/bin/python3") if system else Path(getattr(sys, "_base_executable", sys.executable)))
 
 
 def _install(arguments: argparse.Namespace) -> int:
-    from edge_agent.enrollment.join import read_line
-    from edge_agent.install.install import Wanted, check, install_steps
+    from edge_agent.enrollment.join import parse_join_line
+    from edge_agent.install.install import InstallOptions, install_steps, validate_install_options
     from edge_agent.install.paths import system_layout, user_layout
     from edge_agent.install.program_files import running_program
-    from edge_agent.install.steps import do_all, systemd_runs
-    from edge_agent.settings import default_device
+    from edge_agent.install.steps import is_systemd_running, run_steps
+    from edge_agent.settings import default_device_name
     from edgewater.errors import SettingsError
 
     if arguments.user and arguments.root is not None:
         raise SettingsError("--root is for an installation of the system; leave out --user")
     if arguments.spool not in (None, arguments.dir or arguments.spool):
         raise SettingsError("--dir and --spool are one option with two values; give it once, as --dir")
-    joining = None if arguments.join is None else read_line(arguments.join)
+    joining = None if arguments.join is None else parse_join_line(arguments.join)
     if joining is None and not (arguments.device and arguments.mqtt):
         raise SettingsError(
             "no broker specified; give --join, as `edgewater up --host 0.0.0.0` prints it, or --device and --mqtt"
@@ -121,8 +121,8 @@ def _install(arguments: argparse.Namespace) -> int:
     if joining is not None and arguments.token:
         raise SettingsError("--join has a token of its own; leave out --token")
     layout = user_layout(os.environ, os.getuid()) if arguments.user else system_layout(arguments.root)
-    options = Wanted(
-        device=arguments.device or default_device(),
+    options = InstallOptions(
+        device=arguments.device or default_device_name(),
         mqtt=arguments.mqtt if joining is None else str(joining.broker),
         joining=joining,
         spool=arguments.dir or arguments.spool or layout.spool,
@@ -130,22 +130,22 @@ def _install(arguments: argparse.Namespace) -> int:
         identity=arguments.identity,
         functions=arguments.files,
         start=not arguments.no_start,
-        python=_python(arguments.python, layout.system),
+        python=_choose_python(arguments.python, layout.system),
     )
-    check(options, layout, dry_run=arguments.dry_run)
+    validate_install_options(options, layout, dry_run=arguments.dry_run)
     # The program files must be readable by users other than root. Secrets get stricter permissions of their own.
     os.umask(0o022)
-    do_all(list(install_steps(options, layout, running_program())), dry_run=arguments.dry_run)
+    run_steps(list(install_steps(options, layout, running_program())), dry_run=arguments.dry_run)
     if arguments.dry_run:
         return 0
     print("installed; check it with `edgewater agent doctor`" + (" (add --user)" if arguments.user else ""))
-    if layout.root is None and not systemd_runs():
+    if layout.root is None and not is_systemd_running():
         print(f"systemd does not run here: run the ExecStart command of {layout.unit} yourself")
     return 0
 
 
 def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = _parser(
+    parser = _add_subcommand(
         subcommands,
         "upgrade",
         "install another version, and roll back if it does not work",
@@ -160,38 +160,38 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
     parser.add_argument(
         "--trial-s",
         type=float,
-        default=_TRIAL_S,
+        default=_DEFAULT_TRIAL_S,
         metavar="N",
-        help=f"seconds allowed to reach a bridge (default: {_TRIAL_S:g})",
+        help=f"seconds allowed to reach a bridge (default: {_DEFAULT_TRIAL_S:g})",
     )
     parser.add_argument(
         "--no-rollback", action="store_true", help="switch without a trial, even if rolling back would be impossible"
     )
     # This is the former name of --no-rollback.
     parser.add_argument("--no-way-back", dest="no_rollback", action="store_true", help=argparse.SUPPRESS)
-    _add_python(parser)
-    _where(parser)
+    _add_python_option(parser)
+    _add_scope_options(parser)
     parser.set_defaults(run=_upgrade)
 
 
 def _upgrade(arguments: argparse.Namespace) -> int:
-    from edge_agent.install.paths import found_layout
-    from edge_agent.install.upgrade import program_to, upgrade
+    from edge_agent.install.paths import find_installed_layout
+    from edge_agent.install.upgrade import open_upgrade_source, upgrade
 
-    layout = found_layout(arguments.user, arguments.root)
+    layout = find_installed_layout(arguments.user, arguments.root)
     os.umask(0o022)
-    with program_to(arguments.to, layout.at(layout.current)) as program:
+    with open_upgrade_source(arguments.to, layout.resolve(layout.current)) as program:
         return upgrade(
             layout,
             program,
-            _python(arguments.python, layout.system),
+            _choose_python(arguments.python, layout.system),
             trial_s=arguments.trial_s,
             rollback=not arguments.no_rollback,
         )
 
 
 def _add_uninstall(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = _parser(
+    parser = _add_subcommand(
         subcommands,
         "uninstall",
         "remove the agent from this device",
@@ -201,38 +201,45 @@ def _add_uninstall(subcommands: argparse._SubParsersAction[argparse.ArgumentPars
     parser.add_argument("--keep-data", action="store_true", help="keep the settings, certificate and spool")
     parser.add_argument("--discard", action="store_true", help="delete rows that were not sent, without asking")
     parser.add_argument("--dry-run", action="store_true", help="print each step, and do nothing")
-    _where(parser)
+    _add_scope_options(parser)
     parser.set_defaults(run=_uninstall)
 
 
 def _uninstall(arguments: argparse.Namespace) -> int:
-    from edge_agent.install.paths import found_layout
-    from edge_agent.install.steps import do_all
-    from edge_agent.install.uninstall import ask, removal_steps, spool_of, start_again, stop, unsent
+    from edge_agent.install.paths import find_installed_layout
+    from edge_agent.install.steps import run_steps
+    from edge_agent.install.uninstall import (
+        confirm_discard,
+        count_unsent,
+        find_spool_folder,
+        removal_steps,
+        restart_agent,
+        stop_agent,
+    )
     from edgewater.errors import StopError
 
-    layout = found_layout(arguments.user, arguments.root)
-    spool = spool_of(layout)
+    layout = find_installed_layout(arguments.user, arguments.root)
+    spool = find_spool_folder(layout)
     steps = list(removal_steps(layout, spool, keep_data=arguments.keep_data))
     if arguments.dry_run:
-        do_all(steps, dry_run=True)
+        run_steps(steps, dry_run=True)
         return 0
-    stop(layout, spool)
-    batches, rows = unsent(spool)
+    stop_agent(layout, spool)
+    batches, rows = count_unsent(spool)
     if batches and not (arguments.keep_data or arguments.discard):
         try:
-            ask(batches, rows, terminal=sys.stdin is not None and sys.stdin.isatty())
+            confirm_discard(batches, rows, terminal=sys.stdin is not None and sys.stdin.isatty())
         except (StopError, KeyboardInterrupt, EOFError):
-            start_again(layout)
+            restart_agent(layout)
             raise
-    do_all(steps, dry_run=False)
+    run_steps(steps, dry_run=False)
     kept_note = f"; {rows:,} unsent rows are kept in {spool}" if arguments.keep_data and batches else ""
     print(f"uninstalled{kept_note}")
     return 0
 
 
 def _add_doctor(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = _parser(
+    parser = _add_subcommand(
         subcommands,
         "doctor",
         "find and fix problems on this device",
@@ -241,17 +248,17 @@ def _add_doctor(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
         "  sudo edgewater agent doctor\n  edgewater agent doctor --user --json\n",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    _where(parser)
+    _add_scope_options(parser)
     parser.set_defaults(run=_doctor)
 
 
 def _doctor(arguments: argparse.Namespace) -> int:
-    from edge_agent.install.doctor_checks import judge
-    from edge_agent.install.doctor_probes import examine
-    from edge_agent.install.paths import found_layout
-    from edgewater.text.doctor_findings import shown
+    from edge_agent.install.doctor_checks import evaluate_device
+    from edge_agent.install.doctor_probes import collect_device_evidence
+    from edge_agent.install.paths import find_installed_layout
+    from edgewater.text.doctor_findings import format_findings
 
-    findings = list(judge(examine(found_layout(arguments.user, arguments.root))))
+    findings = list(evaluate_device(collect_device_evidence(find_installed_layout(arguments.user, arguments.root))))
     if arguments.json:
         document = [
             {"name": finding.check, "status": finding.status, "evidence": finding.evidence, "mend": finding.fix}
@@ -259,12 +266,12 @@ def _doctor(arguments: argparse.Namespace) -> int:
         ]
         print(json.dumps({"findings": document}))
     else:
-        print("\n".join(shown(findings)))
+        print("\n".join(format_findings(findings)))
     return 1 if any(finding.status == "fail" for finding in findings) else 0
 
 
 def _add_bundle(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = _parser(
+    parser = _add_subcommand(
         subcommands,
         "bundle",
         "build a single-file offline installer",
@@ -283,11 +290,11 @@ def _add_bundle(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
 
 
 def _bundle(arguments: argparse.Namespace) -> int:
-    from edge_agent.install.bundle import make_bundle
+    from edge_agent.install.bundle import build_bundle
     from edge_agent.install.program_files import running_program
 
     versions = tuple(part.strip() for part in arguments.python.split(","))
-    bundle_path = make_bundle(running_program(), arguments.platform, versions, arguments.out)
+    bundle_path = build_bundle(running_program(), arguments.platform, versions, arguments.out)
     print(
         f"{bundle_path}  {bundle_path.stat().st_size / 1e6:.1f} MB\n"
         f"on the device: sudo python3 {bundle_path.name} install --device NAME --mqtt URL"

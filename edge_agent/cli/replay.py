@@ -14,13 +14,13 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from edge_agent.cli.file_options import add_file_options, file_options
-from edge_agent.settings import AgentSettings, checked, default_device
-from edgewater.errors import RejectError, SettingsError, StopError, quoted
+from edge_agent.cli.file_options import add_file_options, parse_file_options
+from edge_agent.settings import AgentSettings, default_device_name, validate_agent_settings
+from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.protocol.names import check_device
-from edgewater.settings.loading import load
+from edgewater.settings.loading import load_settings
 from edgewater.system.clock import SystemClock
-from edgewater.text.escaping import escaped
+from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ __all__ = ["add_replay_command"]
 _FORMATS = ("csv", "jsonl", "parquet")
 _FILE_OPTIONS = ("date-order", "interval", "start", "missing", "decimal", "encoding", "sheet")
 _TIME_UNITS = ("auto", "s", "ms", "us", "ns")
-_INTERRUPTED = 130
+_EXIT_INTERRUPTED = 130
 _TIMEOUT_MAX_S = 86_400.0
 _EXAMPLES = """examples:
   edgewater agent replay readings.csv --device pump-7 --time time --mqtt mqtt://127.0.0.1:1883
@@ -80,10 +80,10 @@ def add_replay_command(subcommands: argparse._SubParsersAction[argparse.Argument
     add("--mqtt-version", default=None, metavar="V", help="MQTT protocol version: 3.1.1 (default) or 5")
     add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
     add_file_options(parser.add_argument_group("file format (where it cannot be detected)"), _FILE_OPTIONS)
-    parser.set_defaults(run=_run)
+    parser.set_defaults(run=_run_replay)
 
 
-def _speed(text: str) -> float:
+def _parse_speed(text: str) -> float:
     if text.lower() == "max":
         return math.inf
     try:
@@ -91,40 +91,40 @@ def _speed(text: str) -> float:
     except ValueError:
         speed = math.nan
     if not (math.isfinite(speed) and speed > 0):
-        raise SettingsError(f"--speed is {quoted(text)}; give a number above 0 (2 is twice as fast), or max")
+        raise SettingsError(f"--speed is {quote_value(text)}; give a number above 0 (2 is twice as fast), or max")
     return speed
 
 
-def _timeout_s(text: str) -> float:
+def _parse_timeout_s(text: str) -> float:
     try:
         timeout_s = float(text)
     except ValueError:
         timeout_s = math.nan
     if not 0 < timeout_s <= _TIMEOUT_MAX_S:
-        raise SettingsError(f"--timeout-s is {quoted(text)}; give seconds above 0, at most {_TIMEOUT_MAX_S:g}")
+        raise SettingsError(f"--timeout-s is {quote_value(text)}; give seconds above 0, at most {_TIMEOUT_MAX_S:g}")
     return timeout_s
 
 
-def _device(arguments: argparse.Namespace, settings: AgentSettings) -> str:
+def _resolve_device(arguments: argparse.Namespace, settings: AgentSettings) -> str:
     if arguments.device is None and not settings.device and not arguments.device_column:
         raise SettingsError("no device specified; give --device NAME, or --device-column COLUMN")
     try:
-        name = settings.device or default_device() if arguments.device is None else arguments.device
+        name = settings.device or default_device_name() if arguments.device is None else arguments.device
         return check_device(name)
     except RejectError as error:
         raise SettingsError(f"--device: {error}") from None
 
 
-def _run(arguments: argparse.Namespace) -> int:
+def _run_replay(arguments: argparse.Namespace) -> int:
     flags = {"mqtt": arguments.mqtt, "mqtt_version": arguments.mqtt_version}
-    settings = load(AgentSettings, "agent", file=arguments.config, flags=flags)
-    checked(settings)
+    settings = load_settings(AgentSettings, "agent", file=arguments.config, flags=flags)
+    validate_agent_settings(settings)
     from edge_agent.file_import.replay_run import Replay, ReplayOptions
 
     columns = tuple(name.strip() for name in arguments.columns.split(",") if name.strip())
     options = ReplayOptions(
         file=arguments.file,
-        device=_device(arguments, settings),
+        device=_resolve_device(arguments, settings),
         time=arguments.time,
         device_column=arguments.device_column,
         columns=columns,
@@ -132,16 +132,16 @@ def _run(arguments: argparse.Namespace) -> int:
         delimiter=arguments.delimiter,
         time_unit=arguments.time_unit,
         timezone=arguments.timezone,
-        others=file_options(arguments, _FILE_OPTIONS),
-        speed=_speed(arguments.speed),
+        others=parse_file_options(arguments, _FILE_OPTIONS),
+        speed=_parse_speed(arguments.speed),
         again=arguments.again,
         directory=arguments.dir or state_directory(),
-        timeout_s=_timeout_s(arguments.timeout_s),
+        timeout_s=_parse_timeout_s(arguments.timeout_s),
     )
     if options.delimiter and options.format not in {"", "csv"}:
         raise StopError(f"--delimiter is for CSV files, not for {options.format}")
     if options.device_column == options.time:
-        raise StopError(f"--time and --device-column both name {quoted(options.time)}; give each its own column")
+        raise StopError(f"--time and --device-column both name {quote_value(options.time)}; give each its own column")
     # The progress bar already reports connection problems.
     if not logging.getLogger().isEnabledFor(logging.DEBUG):
         logging.getLogger("edgewater.agent").setLevel(logging.ERROR)
@@ -149,27 +149,27 @@ def _run(arguments: argparse.Namespace) -> int:
     try:
         replay.run()
     except KeyboardInterrupt:
-        _leave(f"interrupted after {replay.result.rows:,} rows; run the same command to resume")
-    print(escaped(_summary(replay, options)))
+        _exit_interrupted(f"interrupted after {replay.result.rows:,} rows; run the same command to resume")
+    print(escape_text(_format_summary(replay, options)))
     return 0
 
 
-def _leave(text: str) -> None:
+def _exit_interrupted(text: str) -> None:
     """Exit without waiting for threads that are blocked on the network. Accepted rows are already synced."""
     print(f"edgewater: {text}", file=sys.stderr, flush=True)
     sys.stdout.flush()
-    os._exit(_INTERRUPTED)
+    os._exit(_EXIT_INTERRUPTED)
 
 
-def _summary(replay: Replay, options: ReplayOptions) -> str:
+def _format_summary(replay: Replay, options: ReplayOptions) -> str:
     result = replay.result
     seconds = replay.progress.seconds
     name = Path(options.file).name
     devices = count_of(result.devices, "device") if options.device_column else f"device {options.device}"
     if result.found_sent and not (result.rows or result.dead_letters):
         text = f"{name} was sent before, for {devices}; nothing is new in it (--again sends it once more)"
-        if result.batches_waited:
-            text += f"; {result.batches_waited:,} batches left over from that run are now durable in the log"
+        if result.leftover_batches:
+            text += f"; {result.leftover_batches:,} batches left over from that run are now durable in the log"
         return text
     dead_letters = "1 dead letter" if result.dead_letters == 1 else f"{result.dead_letters:,} dead letters"
     text = (

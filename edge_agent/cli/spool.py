@@ -11,12 +11,12 @@ from pathlib import Path
 
 from edge_agent.settings import AgentSettings
 from edgewater.errors import StopError
-from edgewater.settings.loading import load
-from edgewater.text.escaping import escaped
+from edgewater.settings.loading import load_settings
+from edgewater.text.escaping import escape_text
 
 __all__ = ["add_spool_command"]
 
-_DEPTH = 3
+_SEARCH_DEPTH = 3
 _UP_DIRECTORY = Path("edgewater-data")
 """The default data folder of `edgewater up`, which also contains its agent's spool."""
 
@@ -39,54 +39,55 @@ def add_spool_command(subcommands: argparse._SubParsersAction[argparse.ArgumentP
     )
     parser.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    parser.set_defaults(run=_run)
+    parser.set_defaults(run=_show_spools)
 
 
-def _run(arguments: argparse.Namespace) -> int:
+def _show_spools(arguments: argparse.Namespace) -> int:
     # Settings are loaded only without --dir, so that --dir works even if the settings file is invalid.
-    directory: Path = arguments.dir or load(AgentSettings, "agent", file=arguments.config).dir
+    directory: Path = arguments.dir or load_settings(AgentSettings, "agent", file=arguments.config).dir
     if arguments.dir is None and not directory.exists() and _UP_DIRECTORY.is_dir():
         directory = _UP_DIRECTORY
-    from edge_agent.spool.inspection import read_spool, spool_folders
+    from edge_agent.spool.inspection import find_spool_folders, read_spool
 
-    folders = spool_folders(directory, _DEPTH) if directory.is_dir() else [directory]
+    folders = find_spool_folders(directory, _SEARCH_DEPTH) if directory.is_dir() else [directory]
     if not folders:
         raise StopError(f"there is no spool in {directory}; give the folder that the agent has as --dir")
     views = [read_spool(folder) for folder in folders]
     if arguments.json:
-        print(json.dumps({"spools": [{**asdict(view), "waits": view.waits} for view in views]}))
+        print(json.dumps({"spools": [{**asdict(view), "waits": view.has_pending} for view in views]}))
         return 0
     now_s = time.time()
     for view in views:
-        heading = escaped(f"spool {view.path} of device {view.device}")
-        print(f"{heading}: {'has a backlog' if view.waits else 'no backlog'}")
+        heading = escape_text(f"spool {view.path} of device {view.device}")
+        print(f"{heading}: {'has a backlog' if view.has_pending else 'no backlog'}")
         for epoch in view.epochs:
             if epoch.batches or epoch.skips:
                 print(
-                    f"  epoch {epoch.epoch}, made {_when(epoch.made_s * 1_000_000, now_s)}, priority {epoch.priority}: "
+                    f"  epoch {epoch.epoch}, made {_format_timestamp(epoch.made_s * 1_000_000, now_s)}, "
+                    f"priority {epoch.priority}: "
                     f"acknowledged {epoch.acknowledged}, last seq {epoch.last_seq}; {epoch.batches:,} batches, "
-                    f"{epoch.rows:,} rows, {_size(epoch.bytes)}"
+                    f"{epoch.rows:,} rows, {_format_size(epoch.bytes)}"
                 )
                 if epoch.oldest_row_us is not None:
-                    print(f"    oldest batch: measured {_when(epoch.oldest_row_us, now_s)}")
+                    print(f"    oldest batch: measured {_format_timestamp(epoch.oldest_row_us, now_s)}")
                 for stream in epoch.streams:
-                    counts = f"{stream.batches:,} batches, {stream.rows:,} rows, {_size(stream.bytes)}"
-                    print(f"    {escaped(stream.stream)}: {counts}")
+                    counts = f"{stream.batches:,} batches, {stream.rows:,} rows, {_format_size(stream.bytes)}"
+                    print(f"    {escape_text(stream.stream)}: {counts}")
                 for skip in epoch.skips:
                     rows = f", {skip.rows:,} rows" if skip.rows else ""
                     print(f"    seqs {skip.seq_first} to {skip.seq_last} will never be sent: {skip.reason}{rows}")
     return 0
 
 
-def _when(time_us: int, now_s: float) -> str:
+def _format_timestamp(time_us: int, now_s: float) -> str:
     try:
         timestamp = datetime.fromtimestamp(time_us / 1e6, UTC)
     except (ValueError, OverflowError, OSError):
         return f"at {time_us} us"
-    return f"{timestamp:%Y-%m-%d %H:%M:%S} UTC ({_span(now_s - time_us / 1e6)})"
+    return f"{timestamp:%Y-%m-%d %H:%M:%S} UTC ({_format_age(now_s - time_us / 1e6)})"
 
 
-def _span(seconds: float) -> str:
+def _format_age(seconds: float) -> str:
     size = abs(seconds)
     text = f"{size:.0f} s"
     for unit, length in (("days", 86_400), ("h", 3600), ("min", 60)):
@@ -96,5 +97,5 @@ def _span(seconds: float) -> str:
     return f"{text} ago" if seconds >= 0 else f"in {text}"
 
 
-def _size(count: int) -> str:
+def _format_size(count: int) -> str:
     return f"{count:,} bytes" if count < 10_000 else f"{count / 1024:,.1f} KiB"

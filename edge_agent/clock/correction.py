@@ -30,33 +30,33 @@ from typing import Protocol
 import msgspec
 
 from edge_agent.clock.sync_check import is_misdated
-from edge_agent.spool.spool import NewBatch, Place, Spool
+from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol import columns, wire
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.names import EPOCH_MAX
 from edgewater.protocol.streams import CLOCK_CORRECTIONS
 from edgewater.system.crash_points import crash_point
 
-from .sync_check import Evidence, is_set, rests_on_its_service
-from .system_clock import boot_of
-from .unsynced_rows import Stretch, corrected, mark_of, marked
+from .sync_check import ClockEvidence, is_clock_set, is_set_only_since_boot
+from .system_clock import read_boot_id
+from .unsynced_rows import ClockRange, correct_rows, flag_rows, format_clock_flag
 
-__all__ = ["ClockKeeper", "Clocks", "keeper_for", "release"]
+__all__ = ["ClockCorrector", "DeviceClocks", "create_clock_corrector", "release_held_rows"]
 
 STEP_US = 100_000
 """A larger change of the offset means that the clock was stepped. A smaller one is noise from reading two clocks."""
 SLACK_US = 1_000_000
 OFFSETS_MAX = 16
 SLICE_BYTES = 1 << 20
-LATE_S = 600.0
-LOOK_INTERVAL_S = 0.5
+LATE_ROWS_S = 600.0
+SYNC_CHECK_INTERVAL_S = 0.5
 _PROPERTY = "clock:boot"
 
 log = logging.getLogger("edgewater.agent")
 
 
-class Clocks(Protocol):
+class DeviceClocks(Protocol):
     """The interface of `LinuxClocks`, which tests replace with a fake."""
 
     boot: str
@@ -73,12 +73,12 @@ class Clocks(Protocol):
         """Return the wall-clock time minus the time since boot."""
         ...
 
-    def evidence(self, *, stepped: bool = False) -> Evidence:
+    def evidence(self, *, stepped: bool = False) -> ClockEvidence:
         """Return the evidence on whether the clock is set."""
         ...
 
 
-class _Record(msgspec.Struct, frozen=True):
+class _BootClockRecord(msgspec.Struct, frozen=True):
     """The clock state of one boot, as stored in the spool.
 
     Epochs above `after_epoch` belong to this boot. `offsets_us` has the boot time according to each wrong setting of
@@ -96,77 +96,77 @@ class _Record(msgspec.Struct, frozen=True):
         return {_PROPERTY: msgspec.json.encode(self).decode()}
 
 
-def _remembered(spool: Spool) -> _Record | None:
+def _load_record(spool: Spool) -> _BootClockRecord | None:
     text = spool.properties(_PROPERTY).get(_PROPERTY)
     if text is None:
         return None
     try:
-        return msgspec.json.decode(text, type=_Record)
-    except UNREADABLE as error:
+        return msgspec.json.decode(text, type=_BootClockRecord)
+    except DECODE_ERRORS as error:
         log.warning("the clock state in the spool cannot be read (%s); flagged rows are sent uncorrected", error)
         return None
 
 
-def release(spool: Spool) -> None:
+def release_held_rows(spool: Spool) -> None:
     """Record that held-back rows may be sent with their flags from now on. Call this before sending without a
     corrector.
     """
-    record = _remembered(spool)
-    if record is not None and record.state in ("waits", "learned") and record.boot == boot_of():
+    record = _load_record(spool)
+    if record is not None and record.state in ("waits", "learned") and record.boot == read_boot_id():
         spool.write_properties(msgspec.structs.replace(record, state="sent").properties)
 
 
-def keeper_for(spool: Spool, clocks: Clocks, wait_s: float) -> ClockKeeper | None:
+def create_clock_corrector(spool: Spool, clocks: DeviceClocks, wait_s: float) -> ClockCorrector | None:
     """Return a corrector if the clock was unset at some point in this boot and work remains, or else None.
 
     A `wait_s` of 0 means that the clock is always trusted.
     """
     if wait_s <= 0:
         return None
-    record = _remembered(spool)
+    record = _load_record(spool)
     if record is None or record.boot != clocks.boot:
         evidence = clocks.evidence()
         now_us = clocks.time_us()
-        if is_set(evidence, now_us):
-            if rests_on_its_service(evidence, now_us):
+        if is_clock_set(evidence, now_us):
+            if is_set_only_since_boot(evidence, now_us):
                 try:
-                    spool.write_properties(_Record(clocks.boot, "set").properties)
+                    spool.write_properties(_BootClockRecord(clocks.boot, "set").properties)
                 except RetryError as error:
                     log.warning("could not record that the clock is set: %s", error)
             return None
-        last_epoch = max((epoch.epoch for epoch in spool.epochs()), default=0)
-        record = _Record(clocks.boot, "waits", last_epoch, (clocks.offset_us(),))
-    return None if record.state == "set" else ClockKeeper(spool, clocks, record, wait_s)
+        last_epoch = max((epoch.epoch for epoch in spool.list_sessions()), default=0)
+        record = _BootClockRecord(clocks.boot, "waits", last_epoch, (clocks.offset_us(),))
+    return None if record.state == "set" else ClockCorrector(spool, clocks, record, wait_s)
 
 
-class ClockKeeper:
+class ClockCorrector:
     """The state machine described above. Use it only from the thread that owns the spool."""
 
-    def __init__(self, spool: Spool, clocks: Clocks, record: _Record, wait_s: float) -> None:
+    def __init__(self, spool: Spool, clocks: DeviceClocks, record: _BootClockRecord, wait_s: float) -> None:
         self._spool = spool
         self._clocks = clocks
         self._record = record
         self._wait_s = wait_s
-        self._is_noted = False
+        self._is_record_saved = False
         """Whether the record is in the spool. It must be saved before any flagged rows are."""
         self._answered_at_s: float | None = None
         self._set_at_s: float | None = None
-        self._look_at_s = float("-inf")
-        self._looked_us = 0
+        self._next_check_s = float("-inf")
+        self._last_check_us = 0
         """The time since boot at the last check. Any new step of the clock happened after it."""
-        self._stretches = [self._stretch(record.offsets_us[-1])] if record.set_offset_us is None else []
+        self._clock_ranges = [self._open_clock_range(record.offsets_us[-1])] if record.set_offset_us is None else []
         """The ranges of times that the clock has shown while this process has been running, newest first."""
-        self._places: list[tuple[int, int]] | None = None
+        self._correction_cursors: list[tuple[int, int]] | None = None
         """For each epoch that remains to be corrected, the (epoch, seq) at which to continue."""
 
-    def _stretch(self, offset_us: int, mark: str | None = None) -> Stretch:
+    def _open_clock_range(self, offset_us: int, mark: str | None = None) -> ClockRange:
         """Return the open-ended range of times that a clock with this offset shows from the last check on."""
         if mark is None:
-            mark = mark_of(self._record.boot, offset_us)
-        return Stretch(mark, offset_us + self._looked_us - SLACK_US, (1 << 63) - 1)
+            mark = format_clock_flag(self._record.boot, offset_us)
+        return ClockRange(mark, offset_us + self._last_check_us - SLACK_US, (1 << 63) - 1)
 
     @property
-    def kept_above(self) -> int:
+    def held_back_above(self) -> int:
         """Epochs above this number must not be sent yet."""
         return self._record.after_epoch if self._record.state in ("waits", "learned") else EPOCH_MAX
 
@@ -195,54 +195,54 @@ class ClockKeeper:
             )
         return ""
 
-    def over(self, now_s: float) -> bool:
+    def is_finished(self, now_s: float) -> bool:
         """Return True once the corrector is no longer needed."""
-        return self._set_at_s is not None and now_s >= self._set_at_s + LATE_S
+        return self._set_at_s is not None and now_s >= self._set_at_s + LATE_ROWS_S
 
     # -- rows --------------------------------------------------------------------------------------------------
 
-    def stamped(self, batch: NewBatch) -> NewBatch:
+    def flag_or_correct(self, batch: NewBatch) -> NewBatch:
         """Return `batch` with the rows from an unset clock flagged, or corrected if the clock has been set since."""
-        if not self._stretches:
+        if not self._clock_ranges:
             return batch  # The clock was set before this process started.
         record = self._record
         offset_us = record.offsets_us[-1] if record.set_offset_us is None else record.set_offset_us
-        latest = replace(self._stretches[0], last_us=offset_us + self._clocks.since_boot_us() + SLACK_US)
-        body = marked(batch.body, batch.rows, [latest, *self._stretches[1:]])
+        latest = replace(self._clock_ranges[0], last_us=offset_us + self._clocks.since_boot_us() + SLACK_US)
+        body = flag_rows(batch.body, batch.rows, [latest, *self._clock_ranges[1:]])
         if body is batch.body:
             return batch
         if record.set_offset_us is not None:
-            body = corrected(body, batch.rows, record.boot, record.set_offset_us)
+            body = correct_rows(body, batch.rows, record.boot, record.set_offset_us)
         return replace(batch, body=body)
 
-    def turn(self, now_s: float, *, answered: bool) -> Place | None:
+    def step(self, now_s: float, *, answered: bool) -> SpoolPosition | None:
         """Check the clock and take the next step. Return the position of the batch that this appended, if any.
 
         `answered` is whether a bridge has responded on the current connection. Raise RetryError if the spool cannot be
         written now; the call can be repeated.
         """
-        if not self._is_noted:
-            self._remember(self._record.state)
+        if not self._is_record_saved:
+            self._save_state(self._record.state)
         if self._record.state in ("waits", "sent"):
-            self._look(now_s)
+            self._check_clock(now_s)
         if self._record.state == "waits" and answered:
             self._answered_at_s = now_s if self._answered_at_s is None else self._answered_at_s
             if now_s >= self._answered_at_s + self._wait_s:
-                self._remember("sent")
+                self._save_state("sent")
                 crash_point("agent.clock.sent")
         elif self._record.state == "sent" and self._record.set_offset_us is not None:
-            return self._tell(now_s)
+            return self._append_corrections(now_s)
         elif self._record.state == "learned":
-            self._correct(now_s)
+            self._correct_next_slice(now_s)
         return None
 
-    def _remember(self, state: str, **changes: object) -> None:
+    def _save_state(self, state: str, **changes: object) -> None:
         record = msgspec.structs.replace(self._record, state=state, **changes)
         self._spool.write_properties(record.properties)
         self._record = record
-        self._is_noted = True
+        self._is_record_saved = True
 
-    def _look(self, now_s: float) -> None:
+    def _check_clock(self, now_s: float) -> None:
         """Detect whether the clock was set since the last check, either correctly or to another wrong time.
 
         A step is detected on every call. Synchronization without a noticeable step makes no row wrong, so it is checked
@@ -256,43 +256,45 @@ class ClockKeeper:
         stepped = abs(offset_us - previous_offset_us) > STEP_US
         if not stepped:
             offset_us = previous_offset_us
-            if now_s < self._look_at_s:
-                self._looked_us = since_boot_us
+            if now_s < self._next_check_s:
+                self._last_check_us = since_boot_us
                 return
-        self._look_at_s = now_s + LOOK_INTERVAL_S
-        clock_is_set = is_set(self._clocks.evidence(stepped=stepped), self._clocks.time_us())
+        self._next_check_s = now_s + SYNC_CHECK_INTERVAL_S
+        clock_is_set = is_clock_set(self._clocks.evidence(stepped=stepped), self._clocks.time_us())
         if clock_is_set:
             state = "learned" if self._record.state == "waits" else "sent"
-            self._remember(state, set_offset_us=offset_us)
+            self._save_state(state, set_offset_us=offset_us)
             crash_point("agent.clock.learned")
             log.info("the clock is set now; it was off by %.1f s", (offset_us - previous_offset_us) / 1e6)
         elif stepped:
             offsets = (*self._record.offsets_us, offset_us)[-OFFSETS_MAX:]
-            self._remember(self._record.state, offsets_us=offsets)
+            self._save_state(self._record.state, offsets_us=offsets)
         if clock_is_set or stepped:
-            ended = replace(self._stretches[0], last_us=previous_offset_us + since_boot_us + SLACK_US)
-            latest = self._stretch(offset_us, "" if clock_is_set else None)
-            self._stretches = [latest, ended, *self._stretches[1:]][: OFFSETS_MAX + 1]
-        self._looked_us = since_boot_us
+            ended = replace(self._clock_ranges[0], last_us=previous_offset_us + since_boot_us + SLACK_US)
+            latest = self._open_clock_range(offset_us, "" if clock_is_set else None)
+            self._clock_ranges = [latest, ended, *self._clock_ranges[1:]][: OFFSETS_MAX + 1]
+        self._last_check_us = since_boot_us
 
-    def _correct(self, now_s: float) -> None:
+    def _correct_next_slice(self, now_s: float) -> None:
         """Correct the next slice of the held-back batches."""
-        if self._places is None:
-            self._places = [
-                (session.epoch, 1) for session in self._spool.epochs() if session.epoch > self._record.after_epoch
+        if self._correction_cursors is None:
+            self._correction_cursors = [
+                (session.epoch, 1)
+                for session in self._spool.list_sessions()
+                if session.epoch > self._record.after_epoch
             ]
-        if not self._places:
-            self._let_go()
+        if not self._correction_cursors:
+            self._finish_correction()
             self._set_at_s = now_s
             return
-        epoch, seq = self._places[0]
-        next_seq = self._spool.unsent.change(epoch, seq, SLICE_BYTES, self._corrected)
+        epoch, seq = self._correction_cursors[0]
+        next_seq = self._spool.rewriter.rewrite_bodies(epoch, seq, SLICE_BYTES, self._correct_body)
         if next_seq is None:
-            self._places.pop(0)
+            self._correction_cursors.pop(0)
         else:
-            self._places[0] = epoch, next_seq
+            self._correction_cursors[0] = epoch, next_seq
 
-    def _let_go(self) -> None:
+    def _finish_correction(self) -> None:
         """Enter the state `set`, now that all timestamps are correct.
 
         Epochs whose numbers contain a wrong time are renumbered in the same transaction. Otherwise deduplication might
@@ -300,23 +302,25 @@ class ClockKeeper:
         """
         record = msgspec.structs.replace(self._record, state="set")
         assert record.set_offset_us is not None, "it was learned"
-        held_back_epochs = [session.epoch for session in self._spool.epochs() if session.epoch > record.after_epoch]
+        held_back_epochs = [
+            session.epoch for session in self._spool.list_sessions() if session.epoch > record.after_epoch
+        ]
         try:
             # Renumber all epochs or none, so that they keep their order.
             if held_back_epochs and is_misdated(held_back_epochs[0], record.set_offset_us / 1e6):
-                self._spool.unsent.renew(held_back_epochs, record.properties)
+                self._spool.rewriter.renumber_sessions(held_back_epochs, record.properties)
                 self._record = record
                 return
         except RetryError as error:
             # Do not retry: a full disk gains space only after something has been sent.
             log.warning("batches that waited for the clock could not be moved to a new epoch: %s", error)
-        self._remember("set")
+        self._save_state("set")
 
-    def _corrected(self, header: wire.Header, body: bytes) -> bytes:
+    def _correct_body(self, header: wire.Header, body: bytes) -> bytes:
         assert self._record.set_offset_us is not None, "it was learned"
-        return corrected(body, header.rows, self._record.boot, self._record.set_offset_us)
+        return correct_rows(body, header.rows, self._record.boot, self._record.set_offset_us)
 
-    def _tell(self, now_s: float) -> Place:
+    def _append_corrections(self, now_s: float) -> SpoolPosition:
         """Append the `clock_corrections` rows for the flagged rows that were sent, and enter `set` in the same
         transaction.
         """
@@ -325,9 +329,9 @@ class ClockKeeper:
         offsets = record.offsets_us
         body = wire.encode_columns(
             [
-                columns.timestamps("ts", [self._clocks.time_us()] * len(offsets)),
-                columns.strings("clock", [mark_of(record.boot, offset_us) for offset_us in offsets]),
-                columns.integers("shift_us", [record.set_offset_us - offset_us for offset_us in offsets]),
+                columns.timestamp_column("ts", [self._clocks.time_us()] * len(offsets)),
+                columns.string_column("clock", [format_clock_flag(record.boot, offset_us) for offset_us in offsets]),
+                columns.integer_column("shift_us", [record.set_offset_us - offset_us for offset_us in offsets]),
             ]
         )
         (result,) = self._spool.append([NewBatch(CLOCK_CORRECTIONS, len(offsets), body, properties=record.properties)])

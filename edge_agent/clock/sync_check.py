@@ -14,14 +14,14 @@ from dataclasses import dataclass
 from edgewater import limits
 from edgewater.protocol.names import epoch_created_s
 
-__all__ = ["EARLIEST_US", "Evidence", "is_misdated", "is_set", "rests_on_its_service"]
+__all__ = ["EARLIEST_US", "ClockEvidence", "is_clock_set", "is_misdated", "is_set_only_since_boot"]
 
 EARLIEST_US = 1_735_689_600_000_000
 """2025-01-01 UTC. No device ran this program before then."""
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class ClockEvidence:
     """The facts about a machine's clock.
 
     Attributes:
@@ -37,7 +37,7 @@ class Evidence:
     stepped: bool = False
 
 
-def is_set(evidence: Evidence, now_us: int) -> bool:
+def is_clock_set(evidence: ClockEvidence, now_us: int) -> bool:
     """Return True if a clock that shows `now_us` (microseconds since 1970 UTC) can be trusted."""
     if now_us < EARLIEST_US:
         return False
@@ -45,12 +45,14 @@ def is_set(evidence: Evidence, now_us: int) -> bool:
     return evidence.synchronised or evidence.stepped or has_working_rtc or not evidence.service
 
 
-def rests_on_its_service(evidence: Evidence, now_us: int) -> bool:
+def is_set_only_since_boot(evidence: ClockEvidence, now_us: int) -> bool:
     """Return True if the clock is trusted only because it was set after boot.
 
     A later check may not see that evidence.
     """
-    return is_set(evidence, now_us) and not is_set(Evidence(evidence.service, battery_us=evidence.battery_us), now_us)
+    return is_clock_set(evidence, now_us) and not is_clock_set(
+        ClockEvidence(evidence.service, battery_us=evidence.battery_us), now_us
+    )
 
 
 def is_misdated(epoch: int, began_s: float) -> bool:

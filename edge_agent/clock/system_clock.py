@@ -9,36 +9,36 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from .sync_check import Evidence
+from .sync_check import ClockEvidence
 
-__all__ = ["Machine", "boot_of"]
+__all__ = ["LinuxClocks", "read_boot_id"]
 
-_SERVICES = ("run/systemd/timesync", "run/chrony", "run/ntpd.pid", "run/openntpd.sock")
+_TIME_SERVICE_PATHS = ("run/systemd/timesync", "run/chrony", "run/ntpd.pid", "run/openntpd.sock")
 """The paths that exist while systemd-timesyncd, chrony, ntpd or OpenNTPD is running."""
 _SYNCHRONISED = "run/systemd/timesync/synchronized"
-_BATTERY = "sys/class/rtc/rtc0/since_epoch"
-_BOOT = "proc/sys/kernel/random/boot_id"
+_RTC_PATH = "sys/class/rtc/rtc0/since_epoch"
+_BOOT_ID_PATH = "proc/sys/kernel/random/boot_id"
 _BOOT_CHARACTERS = 8
 _TIME_ERROR = 5
 _TIMEX_BYTES = 256
 """`struct timex` has 208 bytes on 64-bit systems. A zeroed struct makes the call read-only."""
 _EXACT_NS = 100_000
-_TRIES = 50
+_SAMPLES_MAX = 50
 
 
-def _text(path: Path) -> str:
+def _read_or_empty(path: Path) -> str:
     try:
         return path.read_text("ascii").strip()
     except (OSError, ValueError):
         return ""
 
 
-def boot_of(root: Path = Path("/")) -> str:
+def read_boot_id(root: Path = Path("/")) -> str:
     """Return a short string that is different for each boot of the machine."""
-    return _text(root / _BOOT).replace("-", "")[:_BOOT_CHARACTERS] or "unknown"
+    return _read_or_empty(root / _BOOT_ID_PATH).replace("-", "")[:_BOOT_CHARACTERS] or "unknown"
 
 
-def _kernel_synchronised() -> bool:
+def _is_kernel_synchronized() -> bool:
     """Query adjtimex(2). It returns TIME_ERROR for an unsynchronized clock, and -1 if a container forbids the call."""
     import ctypes  # This costs 1 MB, so it is imported only when needed.
 
@@ -46,12 +46,12 @@ def _kernel_synchronised() -> bool:
     return clock_state not in (_TIME_ERROR, -1)
 
 
-class Machine:
+class LinuxClocks:
     """The clocks of this machine. Tests pass a `root` other than /."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
-        self.boot = boot_of(root)
+        self.boot = read_boot_id(root)
 
     def time_us(self) -> int:
         """Return the wall-clock time in microseconds since 1970 UTC."""
@@ -64,7 +64,7 @@ class Machine:
     def offset_us(self) -> int:
         """Return the wall-clock time minus the time since boot. It changes only when the clock is set."""
         samples = []
-        for _ in range(_TRIES):
+        for _ in range(_SAMPLES_MAX):
             before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
             wall_ns = time.time_ns()
             after = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
@@ -74,9 +74,9 @@ class Machine:
         # The process may be preempted between the reads, so the quickest sample is the most accurate.
         return min(samples)[1] // 1000
 
-    def evidence(self, *, stepped: bool = False) -> Evidence:
+    def evidence(self, *, stepped: bool = False) -> ClockEvidence:
         """Return the evidence on whether the clock is set."""
-        battery = _text(self._root / _BATTERY)
-        service = any((self._root / path).exists() for path in _SERVICES)
-        synchronised = service and ((self._root / _SYNCHRONISED).exists() or _kernel_synchronised())
-        return Evidence(service, synchronised, int(battery) * 1_000_000 if battery.isdecimal() else None, stepped)
+        battery = _read_or_empty(self._root / _RTC_PATH)
+        service = any((self._root / path).exists() for path in _TIME_SERVICE_PATHS)
+        synchronised = service and ((self._root / _SYNCHRONISED).exists() or _is_kernel_synchronized())
+        return ClockEvidence(service, synchronised, int(battery) * 1_000_000 if battery.isdecimal() else None, stepped)

@@ -30,89 +30,100 @@ import time
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import DecodeError, RetryError, SettingsError, StopError, quoted
-from edgewater.system.clock import moment
-from edgewater.tls.certificate import Holder
+from edgewater.errors import DecodeError, RetryError, SettingsError, StopError, quote_value
+from edgewater.system.clock import format_utc_minute
+from edgewater.tls.certificate import CertificateInfo
 from edgewater.tls.enrollment_messages import (
-    ANSWER_BYTES_MAX,
     CA_SERVICE,
-    Enrol,
-    Granted,
-    Refused,
-    Renew,
-    Token,
+    RESPONSE_BYTES_MAX,
+    CertificateGrant,
+    CertificateRefusal,
+    EnrollmentToken,
+    EnrollRequest,
+    RenewRequest,
+    authorities_digest,
+    certificate_fingerprint,
     decode,
-    digest_of,
     encode,
-    fingerprint_of,
-    host_and_port,
+    parse_ca_url,
 )
-from edgewater.tls.identity import client_context, holder_of
-from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, RENEWAL, REVOKED, adopt, make_next, replace_file
-from edgewater.tls.join_token import Joining
+from edgewater.tls.identity import client_context, read_certificate_info
+from edgewater.tls.identity_files import (
+    AUTHORITIES,
+    CERTIFICATE,
+    KEY,
+    RENEWAL,
+    REVOKED,
+    install_staged_identity,
+    make_staging_folder,
+    replace_file,
+)
+from edgewater.tls.join_token import JoinToken
 
 from .openssl import make_key, make_request
 
-__all__ = ["enroll", "expired", "join", "renew"]
+__all__ = ["describe_expired_certificate", "enroll", "join", "renew"]
 
 TIMEOUT_S = 20.0
-_END = "-----END CERTIFICATE-----\n"
+_PEM_END = "-----END CERTIFICATE-----\n"
 
 log = logging.getLogger("edgewater.identity")
 
 
-def enroll(text: str, directory: Path) -> Holder:
+def enroll(text: str, directory: Path) -> CertificateInfo:
     """Obtain the client certificate that the token `text` allows, and store it in `directory`.
 
     Raise StopError if the user must fix something, and RetryError if the same token can be tried again.
     """
     try:
-        token = Token.read(text)
+        token = EnrollmentToken.read(text)
         text = token.text()
     except DecodeError as error:
         raise StopError(str(error)) from None
-    adopt(directory)
-    origin = _origin(token.url, text)
-    if _text(directory / RENEWAL) == origin:
+    install_staged_identity(directory)
+    origin = _format_renewal_file(token.url, text)
+    if _read_if_exists(directory / RENEWAL) == origin:
         # An earlier call with this token succeeded, but may have been interrupted before it returned.
-        return holder_of(directory)
+        return read_certificate_info(directory)
     return _enroll(token, directory, origin)
 
 
-def _origin(url: str, secret: str) -> str:
+def _format_renewal_file(url: str, secret: str) -> str:
     """Return the contents of the renewal file: the CA's URL and a hash of the token."""
     return f"{url}\ntoken {hashlib.sha256(secret.encode()).hexdigest()}\n"
 
 
-def join(joining: Joining, directory: Path, device: str) -> Holder:
+def join(joining: JoinToken, directory: Path, device: str) -> CertificateInfo:
     """Enroll `device` with a join token, unless `directory` has a valid certificate from that CA. Errors are as for
     `enroll`.
     """
-    adopt(directory)
+    install_staged_identity(directory)
     token = joining.token
-    origin = _origin(token.url, token.secret.hex())
-    if _is_in(joining, directory, origin):
+    origin = _format_renewal_file(token.url, token.secret.hex())
+    if _has_joined(joining, directory, origin):
         # The server's address may have changed.
         replace_file(directory / RENEWAL, origin)
-        return holder_of(directory)
+        return read_certificate_info(directory)
     return _enroll(token, directory, origin, device)
 
 
-def _is_in(joining: Joining, directory: Path, origin: str) -> bool:
+def _has_joined(joining: JoinToken, directory: Path, origin: str) -> bool:
     """Return True if `directory` has a certificate from this CA that is still usable."""
-    stored_origin = _text(directory / RENEWAL)
+    stored_origin = _read_if_exists(directory / RENEWAL)
     try:
-        if not stored_origin or time.time() >= holder_of(directory).until_s:
+        if not stored_origin or time.time() >= read_certificate_info(directory).until_s:
             return False
     except SettingsError:
         return False
     if stored_origin.splitlines()[1:] == origin.splitlines()[1:]:
         return True
-    if not any(_is_named(pem, joining.token) for pem in _certificates(_text(directory / AUTHORITIES))):
+    if not any(
+        _matches_fingerprint(pem, joining.token) for pem in _split_pem(_read_if_exists(directory / AUTHORITIES))
+    ):
         return False
     # This is a new token from the same CA, perhaps because the old certificate was revoked. Ask the CA.
     try:
-        _take(_ask_what_is_new(directory, joining.token.url), directory)
+        _store_renewal(_request_renewal(directory, joining.token.url), directory)
     except StopError as error:
         log.warning("%s; joining again", error)
         return False
@@ -121,58 +132,64 @@ def _is_in(joining: Joining, directory: Path, origin: str) -> bool:
     return True
 
 
-def _enroll(token: Token, directory: Path, origin: str, device: str = "") -> Holder:
-    staging = make_next(directory)
+def _enroll(token: EnrollmentToken, directory: Path, origin: str, device: str = "") -> CertificateInfo:
+    staging = make_staging_folder(directory)
     if not (staging / KEY).exists():
         replace_file(staging / KEY, make_key())
     request = make_request(staging / KEY)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(cadata=_vouched(token))
-    granted = _ask(context, token.url, "/enrol", encode(Enrol(token.secret, request, device)))
+    context.load_verify_locations(cadata=_fetch_pinned_ca_certificate(token))
+    granted = _ask(context, token.url, "/enrol", encode(EnrollRequest(token.secret, request, device)))
     for name, content in ((REVOKED, granted.revoked), (AUTHORITIES, granted.authorities), (RENEWAL, origin)):
         replace_file(staging / name, content)
-    replace_file(staging / CERTIFICATE, granted.certificate, check=lambda path: _fits(path, staging / KEY))
-    adopt(directory)
-    return holder_of(directory)
+    replace_file(
+        staging / CERTIFICATE,
+        granted.certificate,
+        check=lambda path: _check_certificate_matches_key(path, staging / KEY),
+    )
+    install_staged_identity(directory)
+    return read_certificate_info(directory)
 
 
-def renew(directory: Path) -> Holder:
+def renew(directory: Path) -> CertificateInfo:
     """Fetch the current revocation list and CA certificates, and a new client certificate if one is due.
 
     Raise RetryError if the call should be repeated later, and StopError if the user must fix something.
     """
-    holder = holder_of(directory)
+    holder = read_certificate_info(directory)
     if time.time() >= holder.until_s:
-        raise StopError(expired(holder, directory))
-    lines = _text(directory / RENEWAL).splitlines()
+        raise StopError(describe_expired_certificate(holder, directory))
+    lines = _read_if_exists(directory / RENEWAL).splitlines()
     if not lines:
         raise StopError(f"{directory / RENEWAL} is missing or empty; write the authority's URL into it")
     url = lines[0]
-    if _take(_ask_what_is_new(directory, url), directory):
+    if _store_renewal(_request_renewal(directory, url), directory):
         # A second request shows the CA that the new certificate works and that the new CA certificates are trusted.
-        _take(_ask_what_is_new(directory, url), directory)
-    return holder_of(directory)
+        _store_renewal(_request_renewal(directory, url), directory)
+    return read_certificate_info(directory)
 
 
-def _text(path: Path) -> str:
+def _read_if_exists(path: Path) -> str:
     return path.read_text("utf-8", "replace") if path.exists() else ""
 
 
-def _ask_what_is_new(directory: Path, url: str) -> Granted:
-    trusted_digest = digest_of((directory / AUTHORITIES).read_text("utf-8"))
-    return _ask(client_context(directory), url, "/renew", encode(Renew(trusted_digest)))
+def _request_renewal(directory: Path, url: str) -> CertificateGrant:
+    trusted_digest = authorities_digest((directory / AUTHORITIES).read_text("utf-8"))
+    return _ask(client_context(directory), url, "/renew", encode(RenewRequest(trusted_digest)))
 
 
-def expired(holder: Holder, directory: Path) -> str:
+def describe_expired_certificate(holder: CertificateInfo, directory: Path) -> str:
     """Return the error message for a certificate that can no longer be renewed."""
     return (
-        f"the certificate of {holder.name} expired on {moment(holder.until_s)}, and this machine's clock says "
-        f"{moment(time.time())}; if that is right, make a token with `edgewater enroll {holder.name}` where the "
+        f"the certificate of {holder.name} expired on {format_utc_minute(holder.until_s)}, "
+        "and this machine's clock says "
+        f"{format_utc_minute(time.time())}; if that is right, "
+        f"make a token with `edgewater enroll {holder.name}` where the "
         f"authority is, and run `edgewater agent enroll TOKEN --identity {directory}` here"
     )
 
 
-def _take(granted: Granted, directory: Path) -> bool:
+def _store_renewal(granted: CertificateGrant, directory: Path) -> bool:
     """Write the files from a renewal response, and return True if any of them changed."""
     changed = [
         replace_file(directory / REVOKED, granted.revoked),
@@ -180,25 +197,29 @@ def _take(granted: Granted, directory: Path) -> bool:
     ]
     if granted.certificate:
         changed.append(
-            replace_file(directory / CERTIFICATE, granted.certificate, check=lambda path: _fits(path, directory / KEY))
+            replace_file(
+                directory / CERTIFICATE,
+                granted.certificate,
+                check=lambda path: _check_certificate_matches_key(path, directory / KEY),
+            )
         )
     return any(changed)
 
 
-def _fits(certificate: Path, key: Path) -> None:
+def _check_certificate_matches_key(certificate: Path, key: Path) -> None:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(certificate, key)
     except ssl.SSLError:
         raise StopError(f"the authority sent a certificate that does not match {key}; please report this") from None
 
 
-def _vouched(token: Token) -> str:
+def _fetch_pinned_ca_certificate(token: EnrollmentToken) -> str:
     """Return the CA certificate that has the token's fingerprint. The connection itself cannot be verified yet."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    for pem in _certificates(_ask(context, token.url, "/authorities", None).authorities):
-        if _is_named(pem, token):
+    for pem in _split_pem(_ask(context, token.url, "/authorities", None).authorities):
+        if _matches_fingerprint(pem, token):
             return pem
     raise StopError(
         f"{token.url} is not the authority that made this token; the connection may be intercepted, or the CA has "
@@ -206,21 +227,21 @@ def _vouched(token: Token) -> str:
     )
 
 
-def _certificates(text: str) -> list[str]:
-    return [pem + _END for pem in text.split(_END)[:-1]]
+def _split_pem(text: str) -> list[str]:
+    return [pem + _PEM_END for pem in text.split(_PEM_END)[:-1]]
 
 
-def _is_named(pem: str, token: Token) -> bool:
+def _matches_fingerprint(pem: str, token: EnrollmentToken) -> bool:
     """Return True if the token has this certificate's fingerprint or a prefix of it."""
     try:
-        return fingerprint_of(ssl.PEM_cert_to_DER_cert(pem)).startswith(token.fingerprint)
+        return certificate_fingerprint(ssl.PEM_cert_to_DER_cert(pem)).startswith(token.fingerprint)
     except ValueError:
         return False
 
 
-def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Granted:
+def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> CertificateGrant:
     """POST `body` to the CA, or send a GET if it is None, and return the decoded response."""
-    host, port = host_and_port(url)
+    host, port = parse_ca_url(url)
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
     try:
         connection.connect()
@@ -228,12 +249,12 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Gr
             _check_ca_service(connection.sock, url)
         connection.request("GET" if body is None else "POST", path, body)
         response = connection.getresponse()
-        data = response.read(ANSWER_BYTES_MAX)
+        data = response.read(RESPONSE_BYTES_MAX)
         if response.status != http.client.OK:
-            raise StopError(f"the authority at {url} refuses: {decode(data, Refused).reason}")
-        return decode(data, Granted)
+            raise StopError(f"the authority at {url} refuses: {decode(data, CertificateRefusal).reason}")
+        return decode(data, CertificateGrant)
     except ssl.SSLError as error:
-        raise RetryError(f"{url}: {_reason(error)}") from None
+        raise RetryError(f"{url}: {_describe_tls_error(error)}") from None
     except socket.gaierror:
         raise RetryError(f"{url}: there is no host {host}; check the network and its name service") from None
     except (OSError, http.client.HTTPException, DecodeError) as error:
@@ -252,15 +273,16 @@ def _check_ca_service(connection: ssl.SSLSocket, url: str) -> None:
     names = [value for attributes in subject for key, value in attributes if key == "commonName"]
     if names != [CA_SERVICE]:
         raise RetryError(
-            f"the server at {url} is not the CA service: its certificate is for {quoted(', '.join(names))}, not "
+            f"the server at {url} is not the CA service: its certificate is for {quote_value(', '.join(names))}, not "
             f"{CA_SERVICE}. No request was sent; check the address, and which program listens on that port"
         )
 
 
-def _reason(error: ssl.SSLError) -> str:
+def _describe_tls_error(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return (
-            f"its certificate is not accepted: {error.verify_message}; this machine's clock says {moment(time.time())} "
+            f"its certificate is not accepted: {error.verify_message}; "
+            f"this machine's clock says {format_utc_minute(time.time())} "
             "(set it: sudo timedatectl set-ntp true)"
         )
     return f"the secure connection failed: {error.reason or error}; is this identity of another authority?"

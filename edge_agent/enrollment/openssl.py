@@ -22,15 +22,15 @@ TIMEOUT_S = 60.0
 
 def make_key() -> str:
     """Return a new private key in PEM format."""
-    return _openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256")
+    return _run_openssl("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256")
 
 
 def make_request(key: Path) -> str:
     """Return a PKCS #10 request for `key` in PEM format. The CA takes the device's name from the token."""
-    return _openssl("req", "-new", "-key", str(key), "-subj", "/CN=edgewater")
+    return _run_openssl("req", "-new", "-key", str(key), "-subj", "/CN=edgewater")
 
 
-def _openssl(*arguments: str) -> str:
+def _run_openssl(*arguments: str) -> str:
     try:
         result = subprocess.run(
             ["openssl", *arguments],

@@ -20,53 +20,53 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, RetryError, StopError
 from edgewater.system.backoff import Backoff
-from edgewater.system.clock import Clock, moment
-from edgewater.tls.certificate import Holder
-from edgewater.tls.identity import holder_of, stamp_of
+from edgewater.system.clock import Clock, format_utc_minute
+from edgewater.tls.certificate import CertificateInfo
+from edgewater.tls.identity import identity_file_versions, read_certificate_info
 
-from .client import expired, renew
+from .client import describe_expired_certificate, renew
 
-__all__ = ["IdentityUpkeep"]
+__all__ = ["CertificateRenewer"]
 
 INTERVAL_S = 24 * 3600.0
-RENEWED_AT = 2 / 3
-ALARM_AT = 5 / 6
-_PAUSE_MIN_S = 30.0
-_FIRST_MAX_S = 60.0
-_UNCONNECTED_S = 600.0
+RENEW_AT = 2 / 3
+ALERT_AT = 5 / 6
+_BACKOFF_MIN_S = 30.0
+_JITTER_MAX_S = 60.0
+_DISCONNECTED_INTERVAL_S = 600.0
 
 log = logging.getLogger("edgewater.identity")
 
 
-class IdentityUpkeep:
+class CertificateRenewer:
     """Keeps the client certificate in `directory` current. Call `poll()` often, always from the same thread."""
 
     def __init__(
-        self, directory: Path, clock: Clock, generator: random.Random, renew: Callable[[Path], Holder] = renew
+        self, directory: Path, clock: Clock, generator: random.Random, renew: Callable[[Path], CertificateInfo] = renew
     ) -> None:
         """Raise SettingsError if `directory` has no certificate."""
         self._directory = directory
         self._clock = clock
         self._random = generator
         self._renew = renew
-        self.holder = holder_of(directory)
-        self._stamp = stamp_of(directory)
+        self.holder = read_certificate_info(directory)
+        self._stamp = identity_file_versions(directory)
         self._failures = 0
         self._thread: threading.Thread | None = None
-        self._found: EdgewaterError | None = None
+        self._attempt_error: EdgewaterError | None = None
         self._connected = True
         self._refused = False
         self._renamed = ""
         self.last_error = ""
         # The jitter keeps devices from contacting the CA all at once, for example after a power failure.
-        self._next_at_s = clock.monotonic_s() + generator.uniform(0, min(_FIRST_MAX_S, self._interval_s()))
+        self._next_at_s = clock.monotonic_s() + generator.uniform(0, min(_JITTER_MAX_S, self._interval_s()))
 
     def _interval_s(self) -> float:
         return min(INTERVAL_S, (self.holder.until_s - self.holder.from_s) / 10)
 
-    def _pause_s(self) -> float:
+    def _max_delay_s(self) -> float:
         """Return the longest allowed delay before the next attempt."""
-        return self._interval_s() if self._connected else min(_UNCONNECTED_S, self._interval_s())
+        return self._interval_s() if self._connected else min(_DISCONNECTED_INTERVAL_S, self._interval_s())
 
     def poll(self, connected: bool) -> bool:
         """Start a renewal if one is due, and return True if the certificate has changed since the last call.
@@ -76,56 +76,58 @@ class IdentityUpkeep:
         now_s = self._clock.monotonic_s()
         if self._connected and not connected:
             # The jitter spreads out the devices that lost the same broker.
-            self._next_at_s = min(self._next_at_s, now_s + self._random.uniform(0, min(_FIRST_MAX_S, self._pause_s())))
+            self._next_at_s = min(
+                self._next_at_s, now_s + self._random.uniform(0, min(_JITTER_MAX_S, self._max_delay_s()))
+            )
         self._connected = connected
         if self._thread is not None and not self._thread.is_alive():
             self._thread = None
-            self._judge(self._found, now_s)
+            self._schedule_next_attempt(self._attempt_error, now_s)
         if self._thread is None and now_s >= self._next_at_s:
-            self._thread = threading.Thread(target=self._ask, name="renewal", daemon=True)
+            self._thread = threading.Thread(target=self._attempt_renewal, name="renewal", daemon=True)
             self._thread.start()
-        return self._look(now_s)
+        return self._reload_if_changed(now_s)
 
-    def _ask(self) -> None:
+    def _attempt_renewal(self) -> None:
         try:
             self._renew(self._directory)
-            self._found = None
+            self._attempt_error = None
         except EdgewaterError as error:
-            self._found = error
+            self._attempt_error = error
         except Exception as error:  # noqa: BLE001 - reported like any other failure, so the agent keeps running
-            self._found = RetryError(f"{type(error).__name__}: {error}")
+            self._attempt_error = RetryError(f"{type(error).__name__}: {error}")
 
-    def _judge(self, failure: EdgewaterError | None, now_s: float) -> None:
+    def _schedule_next_attempt(self, failure: EdgewaterError | None, now_s: float) -> None:
         error = "" if failure is None else str(failure)
         if error and error != self.last_error:
             log.warning("the identity is not renewed: %s", error)
         self.last_error = error
         self._refused = isinstance(failure, StopError)
-        longest_s = self._pause_s()
+        longest_s = self._max_delay_s()
         if error:
             self._failures += 1
-            backoff = Backoff(_PAUSE_MIN_S, longest_s, jitter=0.5, generator=self._random)
+            backoff = Backoff(_BACKOFF_MIN_S, longest_s, jitter=0.5, generator=self._random)
             self._next_at_s = now_s + backoff.after_s(self._failures)
             return
         self._failures = 0
-        left_s = self.holder.at(RENEWED_AT) - self._clock.time_us() / 1e6
+        left_s = self.holder.time_at_fraction(RENEW_AT) - self._clock.time_us() / 1e6
         self._next_at_s = now_s + (min(longest_s, left_s) if left_s > 0 else longest_s)
 
-    def _look(self, now_s: float) -> bool:
+    def _reload_if_changed(self, now_s: float) -> bool:
         """Reload the certificate if its files have changed. Return True if it is a new one for the same name."""
-        stamp = stamp_of(self._directory)
+        stamp = identity_file_versions(self._directory)
         if stamp == self._stamp:
             return False
         self._stamp = stamp
         try:
-            holder = holder_of(self._directory)
+            holder = read_certificate_info(self._directory)
         except EdgewaterError as error:
             self.last_error = str(error)
             return False
         self._renamed = holder.name if holder.name != self.holder.name else ""
         if self._renamed or holder == self.holder:
             return False
-        log.info("the certificate of %s is valid until %s", holder.name, moment(holder.until_s))
+        log.info("the certificate of %s is valid until %s", holder.name, format_utc_minute(holder.until_s))
         self.holder = holder
         self.last_error = ""
         self._refused = False
@@ -140,14 +142,15 @@ class IdentityUpkeep:
         if self._renamed:
             return f"{self._directory} is the identity of {self._renamed} now; start the agent again"
         if now_s >= self.holder.until_s:
-            return expired(self.holder, self._directory)
+            return describe_expired_certificate(self.holder, self._directory)
         if self._refused:
             return self.last_error
-        if now_s < self.holder.at(ALARM_AT):
+        if now_s < self.holder.time_at_fraction(ALERT_AT):
             return ""
         reason = self.last_error or "the CA has not issued a new one yet"
         return (
-            f"the certificate of {self.holder.name} ends on {moment(self.holder.until_s)} and is not renewed: {reason}"
+            f"the certificate of {self.holder.name} ends on {format_utc_minute(self.holder.until_s)} and is "
+            f"not renewed: {reason}"
         )
 
     def status(self) -> dict[str, Any]:
@@ -155,6 +158,6 @@ class IdentityUpkeep:
         return {
             "name": self.holder.name,
             "expires_at": self.holder.until_s,
-            "renews_at": self.holder.at(RENEWED_AT),
+            "renews_at": self.holder.time_at_fraction(RENEW_AT),
             "last_error": self.last_error,
         }

@@ -18,13 +18,13 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from edge_agent.agent import Connector
+from edge_agent.agent import AgentConnectionFactory
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
-from edge_agent.uplink.reconnect import Reconnect
-from edge_agent.uplink.send_window import Uplink, UplinkSettings
+from edge_agent.uplink.reconnect import ReconnectPolicy
+from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol import acknowledgements
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
@@ -32,31 +32,31 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 
-from .replay_batcher import Gathering
-from .replay_position import Position
+from .replay_batcher import ReplayBatcher
+from .replay_position import ReplayPosition
 
-__all__ = ["Lane", "Lanes"]
+__all__ = ["DeviceSender", "DeviceSenderPool"]
 
 _POLL_S = 0.02
-_QUIET_S = 1.5
+_CONNECT_GRACE_S = 1.5
 """Connecting takes a moment, so problems are shown only after this long without progress."""
 
 
-class Lane:
+class DeviceSender:
     """The spool and MQTT sender of one device."""
 
     def __init__(self, device: str, spool: Spool, sender: Sender) -> None:
         self.device = device
         self.spool = spool
         self.sender = sender
-        self.position: Position | None = None
-        self.gathering: Gathering | None = None
-        self.sent = 0
+        self.position: ReplayPosition | None = None
+        self.batcher: ReplayBatcher | None = None
+        self.sent_line = 0
         """An earlier run has already put the rows up to this line into the spool."""
         self.seen = False
         """Whether the file has a row of this device."""
-        self.under_way = False
-        self.refused = ""
+        self.in_flight = False
+        self.rejection_reason = ""
         self._started = False
 
     def start(self) -> None:
@@ -67,12 +67,12 @@ class Lane:
 
     def submit(self, batches: Sequence[NewBatch], properties: Mapping[str, str | None]) -> None:
         """Submit a chunk and the spool properties to store with it. No other chunk may be in flight."""
-        assert not self.under_way, "only one chunk per device may be in flight"
+        assert not self.in_flight, "only one chunk per device may be in flight"
         self.start()
-        self.under_way = True
+        self.in_flight = True
         crash_point("replay.batch.before")
         chunk = dataclasses.replace(batches[0], followers=tuple(batches[1:]), properties=properties)
-        self.sender.submit(Submitted(self, chunk))
+        self.sender.submit(SubmittedBatch(self, chunk))
 
     @property
     def drained(self) -> bool:
@@ -87,7 +87,7 @@ class Lane:
             self.spool.close()
 
 
-class Lanes:
+class DeviceSenderPool:
     """The open device senders of one import or replay."""
 
     def __init__(self, directory: Path, settings: AgentSettings, timeout_s: float, clock: Clock) -> None:
@@ -97,37 +97,37 @@ class Lanes:
         self._timeout_s = timeout_s
         self._clock = clock
         self._changed = threading.Event()
-        self._open: dict[str, Lane] = {}
+        self._senders: dict[str, DeviceSender] = {}
         self._batches_done = 0
         self._progress = 0
         self._progress_at_s = clock.monotonic_s()
         self._endpoints = parse_mqtt_endpoints(settings.mqtt, "--mqtt")
 
-    def find(self, device: str) -> Lane | None:
+    def find(self, device: str) -> DeviceSender | None:
         """Return the device's sender, or None if it is not open."""
-        return self._open.get(device)
+        return self._senders.get(device)
 
-    def all(self) -> list[Lane]:
-        return list(self._open.values())
+    def open_senders(self) -> list[DeviceSender]:
+        return list(self._senders.values())
 
-    def open(self, device: str) -> Lane:
+    def open(self, device: str) -> DeviceSender:
         """Open the device's spool in its own folder and return its sender, which is not started yet.
 
         Raise StopError if the spool is in use, belongs to another device or is damaged.
         """
-        spool = self._spool(device)
-        device_sender = self._open[device] = Lane(device, spool, self.sender_of(spool))
+        spool = self._open_spool(device)
+        device_sender = self._senders[device] = DeviceSender(device, spool, self.create_sender(spool))
         return device_sender
 
-    def write(self, device: str, properties: Mapping[str, str | None]) -> None:
+    def write_properties(self, device: str, properties: Mapping[str, str | None]) -> None:
         """Write properties to the spool of a device whose sender is closed."""
-        spool = self._spool(device)
+        spool = self._open_spool(device)
         try:
             spool.write_properties(properties)
         finally:
             spool.close()
 
-    def _spool(self, device: str) -> Spool:
+    def _open_spool(self, device: str) -> Spool:
         settings = self._settings
         return Spool(
             self._directory / device,
@@ -138,44 +138,44 @@ class Lanes:
             random_32=lambda: secrets.randbits(32),
         )
 
-    def sender_of(self, spool: Spool) -> Sender:
+    def create_sender(self, spool: Spool) -> Sender:
         """Create the sender for an open spool, without starting it."""
         settings = self._settings
         generator = random.SystemRandom()
-        uplink = Uplink(
-            UplinkSettings(settings.unacked_bytes_max, settings.stall_s),
+        uplink = SendWindow(
+            SendWindowSettings(settings.unacked_bytes_max, settings.stall_s),
             generator,
-            acknowledgements.visiting_nonce,
+            acknowledgements.make_visitor_nonce,
         )
         return Sender(
             spool,
             uplink,
-            Reconnect(self._endpoints, settings.balancing, generator, settings.broker_return_s),
-            connect=Connector(settings, spool.device),
+            ReconnectPolicy(self._endpoints, settings.balancing, generator, settings.broker_return_s),
+            connect=AgentConnectionFactory(settings, spool.device),
             clock=self._clock,
-            answer=self._answered,
+            answer=self._on_submit_result,
             # This is not the device's only spool, so do not let the log expire its older sessions. The real device may
             # be offline for months with a full spool.
             closes=False,
         )
 
-    def close(self, device_sender: Lane) -> None:
+    def close(self, device_sender: DeviceSender) -> None:
         """Close one device's sender and remove it from the pool."""
-        del self._open[device_sender.device]
+        del self._senders[device_sender.device]
         self._batches_done += device_sender.spool.counts.trimmed_batches
         device_sender.close()
 
-    def _answered(self, device_sender: Lane, rejection_reason: str) -> None:
+    def _on_submit_result(self, device_sender: DeviceSender, rejection_reason: str) -> None:
         """Record that the spool accepted or rejected a chunk. This runs in the sender's thread."""
         crash_point("replay.batch.accepted")
-        device_sender.refused = rejection_reason
-        device_sender.under_way = False
+        device_sender.rejection_reason = rejection_reason
+        device_sender.in_flight = False
         self._changed.set()
 
     @property
-    def batches_waiting(self) -> int:
+    def pending_batches(self) -> int:
         """The number of spooled batches that are not yet durable in the log."""
-        return sum(device_sender.spool.batches for device_sender in self._open.values())
+        return sum(device_sender.spool.batches for device_sender in self._senders.values())
 
     def wait_until(self, condition: Callable[[], bool], tick: Callable[[], None]) -> None:
         """Wait until `condition` is true, calling `tick` periodically. Raise StopError as `check` does."""
@@ -190,37 +190,38 @@ class Lanes:
     def check(self) -> None:
         """Raise StopError if a sender has failed or there was no progress within the timeout."""
         now_s = self._clock.monotonic_s()
-        for device_sender in self._open.values():
+        for device_sender in self._senders.values():
             if device_sender.sender.failure is not None:
-                raise _as_stop(device_sender.sender.failure)
-            if device_sender.refused:
+                raise _to_stop_error(device_sender.sender.failure)
+            if device_sender.rejection_reason:
                 raise StopError(
-                    f"the spool of {device_sender.device} permanently rejected a batch: {device_sender.refused}"
+                    f"the spool of {device_sender.device} permanently rejected a batch: "
+                    f"{device_sender.rejection_reason}"
                 )
         progress = self._batches_done + sum(
-            device_sender.spool.counts.trimmed_batches for device_sender in self._open.values()
+            device_sender.spool.counts.trimmed_batches for device_sender in self._senders.values()
         )
-        pending = [device_sender for device_sender in self._open.values() if not device_sender.drained]
+        pending = [device_sender for device_sender in self._senders.values() if not device_sender.drained]
         if progress != self._progress or not pending:
             self._progress = progress
             self._progress_at_s = now_s
         elif now_s - self._progress_at_s >= self._timeout_s:
-            raise StopError(self._stalled(pending[0]))
+            raise StopError(self._format_timeout_error(pending[0]))
 
-    def trouble(self) -> str:
+    def describe_problem(self) -> str:
         """Return a few words on why the first blocked sender is stuck, or "" if no problem is known."""
-        if self._clock.monotonic_s() - self._progress_at_s < _QUIET_S:
+        if self._clock.monotonic_s() - self._progress_at_s < _CONNECT_GRACE_S:
             return ""
-        for device_sender in self._open.values():
+        for device_sender in self._senders.values():
             status = device_sender.sender.status
             if not device_sender.drained and not status.session_answered:
                 return "no bridge answers" if status.connected_url else status.last_error or "no answer yet"
         return ""
 
-    def _stalled(self, device_sender: Lane) -> str:
+    def _format_timeout_error(self, device_sender: DeviceSender) -> str:
         status = device_sender.sender.status
         url = status.connected_url or ", ".join(str(parse_mqtt_url(endpoint.url)) for endpoint in self._endpoints)
-        if status.session_answered and device_sender.under_way and status.last_error:
+        if status.session_answered and device_sender.in_flight and status.last_error:
             reason = status.last_error
         elif status.session_answered:
             reason = f"the bridge behind {url} answers, but nothing became durable in the log; check its output"
@@ -233,9 +234,9 @@ class Lanes:
             reason = f"the broker cannot be reached ({cause}); check --mqtt, or start one: edgewater up"
         return (
             f"no progress for {self._timeout_s:g} s: {reason}. Nothing is lost: the spools in {self._directory} "
-            f"hold {count_of(self.batches_waiting, 'batch', 'batches')}; run the same command to resume"
+            f"hold {count_of(self.pending_batches, 'batch', 'batches')}; run the same command to resume"
         )
 
 
-def _as_stop(failure: BaseException) -> StopError:
+def _to_stop_error(failure: BaseException) -> StopError:
     return StopError(str(failure) if isinstance(failure, EdgewaterError) else f"the sender failed: {failure!r}")

@@ -14,30 +14,30 @@ from typing import NamedTuple
 
 from edgewater import limits
 from edgewater.errors import StopError
-from edgewater.file_formats.compression import DAMAGED, Content, content_of, opened
+from edgewater.file_formats.compression import DAMAGED_FILE_ERRORS, FileType, detect_file_type, open_decompressed
 from edgewater.file_formats.row_readers import excel_sheets, parquet_chunks
 
-__all__ = ["Mark", "marks_of"]
+__all__ = ["Fingerprint", "compute_fingerprints"]
 
 
-class Mark(NamedTuple):
+class Fingerprint(NamedTuple):
     """The digest of the first `extent` bytes or rows of a file."""
 
     extent: int
     digest: str
 
 
-def marks_of(path: Path, extents: Iterable[int]) -> list[Mark]:
+def compute_fingerprints(path: Path, extents: Iterable[int]) -> list[Fingerprint]:
     """Return a fingerprint for each of `extents` that lies within the file. The last one covers the whole file.
 
     Raise StopError if the file cannot be read.
     """
-    content = content_of(path)
+    content = detect_file_type(path)
     remaining = sorted(set(extents), reverse=True)
     digest = hashlib.sha256()
     position = 0
     fingerprints = []
-    for chunk, length in _pieces(path, content):
+    for chunk, length in _read_chunks(path, content):
         start = 0
         while remaining and remaining[-1] <= position + length:
             extent = remaining.pop()
@@ -45,22 +45,22 @@ def marks_of(path: Path, extents: Iterable[int]) -> list[Mark]:
             end = extent - position if content.kind == "text" else (extent - position) * len(chunk)
             digest.update(chunk[start:end])
             start = end
-            fingerprints.append(Mark(extent, digest.hexdigest()))
+            fingerprints.append(Fingerprint(extent, digest.hexdigest()))
         digest.update(chunk[start:])
         position += length
     if not fingerprints or fingerprints[-1].extent != position:
-        fingerprints.append(Mark(position, digest.hexdigest()))
+        fingerprints.append(Fingerprint(position, digest.hexdigest()))
     return fingerprints
 
 
-def _pieces(path: Path, content: Content) -> Iterator[tuple[bytes, int]]:
+def _read_chunks(path: Path, content: FileType) -> Iterator[tuple[bytes, int]]:
     """Yield each chunk of bytes to hash, together with its length in bytes (text files) or rows (other files)."""
     if content.kind == "text":
         try:
-            with opened(path, content) as file:
+            with open_decompressed(path, content) as file:
                 while chunk := file.read(limits.MIB):
                     yield chunk, len(chunk)
-        except DAMAGED as error:
+        except DAMAGED_FILE_ERRORS as error:
             raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
     elif content.kind == "excel":
         # New rows are expected in the longest sheet, so it is hashed last.

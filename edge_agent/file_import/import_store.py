@@ -23,16 +23,16 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import StopError
-from edgewater.file_formats import Options, Plan, Position
-from edgewater.protocol.names import device_name
+from edgewater.file_formats import FileOptions, FilePosition, Plan
+from edgewater.protocol.names import sanitize_device_name
 from edgewater.system.durable_folders import make_folder
 
-__all__ = ["Imported", "Store", "Waiting"]
+__all__ = ["ImportRecord", "ImportStore", "PendingChunk"]
 
 _FILE_NAME = "imports.sqlite"
 _APPLICATION_ID = 0x45574D50
 _VERSION = 1
-_DISTINCT_CHARACTERS = 6
+_HASH_SUFFIX_CHARACTERS = 6
 _SCHEMA = """
 CREATE TABLE about (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE files (id INTEGER PRIMARY KEY, extent INTEGER NOT NULL, file BLOB NOT NULL);
@@ -42,11 +42,11 @@ CREATE INDEX waiting_by_device ON waiting (device, id);
 CREATE TABLE devices (device TEXT PRIMARY KEY, name TEXT NOT NULL UNIQUE) WITHOUT ROWID;
 """
 
-Waiting: TypeAlias = tuple[str, int, str, bytes]
+PendingChunk: TypeAlias = tuple[str, int, str, bytes]
 """The device, row count, stream and body of unsent rows. Only `import_run.py` decodes the body."""
 
 
-class Imported(msgspec.Struct, frozen=True, kw_only=True):
+class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The record of a finished or unfinished import of one file.
 
     The file is identified by `extent` and `digest` of its beginning (see `fingerprint.py`), so the import of a file
@@ -56,16 +56,16 @@ class Imported(msgspec.Struct, frozen=True, kw_only=True):
     path: str
     device: str
     """The device of rows that do not name one."""
-    options: Options
+    options: FileOptions
     plan: Plan
     extent: int
     digest: str
-    position: Position = Position()
+    position: FilePosition = FilePosition()
     rows: int = 0
     finished: bool = False
 
 
-class Store:
+class ImportStore:
     """The import database. Only one process can have it open at a time."""
 
     def __init__(self, directory: Path) -> None:
@@ -83,15 +83,15 @@ class Store:
             raise StopError(f"another import is running in {directory}; wait until it has finished") from None
         try:
             self._database = sqlite3.connect(self.path, isolation_level=None)
-            self._prepare()
+            self._initialize_database()
         except sqlite3.Error as error:
             os.close(self._lock)
-            raise self._failed(error) from None
+            raise self._to_stop_error(error) from None
         row = self._database.execute("SELECT value FROM about WHERE name = 'id'").fetchone()
         self.id: str = row[0]
         """A random id that tells this store from those in other folders."""
 
-    def _prepare(self) -> None:
+    def _initialize_database(self) -> None:
         execute = self._database.execute
         execute("PRAGMA journal_mode = WAL")
         execute("PRAGMA synchronous = FULL")
@@ -106,7 +106,7 @@ class Store:
                 execute(f"PRAGMA application_id = {_APPLICATION_ID}")
                 execute(f"PRAGMA user_version = {_VERSION}")
 
-    def _failed(self, error: sqlite3.Error) -> StopError:
+    def _to_stop_error(self, error: sqlite3.Error) -> StopError:
         return StopError(f"{self.path}: {error}; check the disk, then run the same command again")
 
     @contextlib.contextmanager
@@ -121,7 +121,7 @@ class Store:
                     self._database.execute("ROLLBACK")
                 raise
         except sqlite3.Error as error:
-            raise self._failed(error) from None
+            raise self._to_stop_error(error) from None
 
     def close(self) -> None:
         """Close the database, then release the lock."""
@@ -132,16 +132,18 @@ class Store:
         """Return the distinct lengths of all recorded files."""
         return {extent for (extent,) in self._database.execute("SELECT DISTINCT extent FROM files")}
 
-    def files(self, extent: int) -> list[tuple[int, Imported]]:
+    def files_with_extent(self, extent: int) -> list[tuple[int, ImportRecord]]:
         """Return the id and record of each file with this length, newest first."""
         rows = self._database.execute("SELECT id, file FROM files WHERE extent = ? ORDER BY id DESC", (extent,))
-        return [(file_id, msgspec.json.decode(file, type=Imported)) for file_id, file in rows]
+        return [(file_id, msgspec.json.decode(file, type=ImportRecord)) for file_id, file in rows]
 
-    def new_file(self) -> int:
+    def next_file_id(self) -> int:
         (last,) = self._database.execute("SELECT coalesce(max(id), 0) FROM files").fetchone()
         return int(last) + 1
 
-    def accept(self, file_id: int, file: Imported, chunks: Iterable[Waiting], sent: Iterable[tuple[str, int]]) -> None:
+    def accept(
+        self, file_id: int, file: ImportRecord, chunks: Iterable[PendingChunk], sent: Iterable[tuple[str, int]]
+    ) -> None:
         """Atomically store `chunks` and the file's new position, and delete the chunks that `sent` covers."""
         with self._transaction() as database:
             database.executemany("DELETE FROM waiting WHERE device = ? AND id <= ?", sent)
@@ -150,16 +152,16 @@ class Store:
                 "INSERT OR REPLACE INTO files VALUES (?, ?, ?)", (file_id, file.extent, msgspec.json.encode(file))
             )
 
-    def forget(self, sent: Iterable[tuple[str, int]]) -> None:
+    def delete_sent(self, sent: Iterable[tuple[str, int]]) -> None:
         """Delete the chunks that the spools already have. `sent` pairs each device with its last spooled chunk id."""
         with self._transaction() as database:
             database.executemany("DELETE FROM waiting WHERE device = ? AND id <= ?", sent)
 
-    def waiting(self) -> dict[str, int]:
+    def pending_row_counts(self) -> dict[str, int]:
         """Return the number of pending rows of each device."""
         return dict(self._database.execute("SELECT device, sum(rows) FROM waiting GROUP BY device").fetchall())
 
-    def next(self, device: str, after: int, rows_max: int) -> list[tuple[int, int, str, bytes]]:
+    def next_chunks(self, device: str, after: int, rows_max: int) -> list[tuple[int, int, str, bytes]]:
         """Return the device's chunks with ids above `after`, in order, as (id, rows, stream, body).
 
         The chunks hold at most `rows_max` rows in total, except that the first chunk is always returned.
@@ -175,7 +177,7 @@ class Store:
             chunks.append(chunk)
         return chunks
 
-    def device_of(self, name: str) -> str:
+    def resolve_device(self, name: str) -> str:
         """Return the valid device name for a name found in a file.
 
         If two names would map to the same device, the later one gets a hash suffix. The mapping is permanent.
@@ -183,10 +185,10 @@ class Store:
         row = self._database.execute("SELECT device FROM devices WHERE name = ?", (name,)).fetchone()
         if row is not None:
             return str(row[0])
-        device = device_name(name)
+        device = sanitize_device_name(name)
         if self._database.execute("SELECT 1 FROM devices WHERE device = ?", (device,)).fetchone():
-            digest = hashlib.sha256(name.encode("utf-8", "surrogateescape")).hexdigest()[:_DISTINCT_CHARACTERS]
-            device = f"{device[: limits.DEVICE_ID_CHARACTERS_MAX - _DISTINCT_CHARACTERS - 1]}-{digest}"
+            digest = hashlib.sha256(name.encode("utf-8", "surrogateescape")).hexdigest()[:_HASH_SUFFIX_CHARACTERS]
+            device = f"{device[: limits.DEVICE_ID_CHARACTERS_MAX - _HASH_SUFFIX_CHARACTERS - 1]}-{digest}"
         with self._transaction() as database:
             database.execute("INSERT INTO devices VALUES (?, ?)", (device, name))
         return device

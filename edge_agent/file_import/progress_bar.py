@@ -13,18 +13,18 @@ from collections.abc import Callable
 from typing import TextIO
 
 from edgewater.system.clock import Clock
-from edgewater.text.escaping import escaped
+from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 
-__all__ = ["Progress"]
+__all__ = ["ProgressBar"]
 
-SHOWN_S = 0.1
-LINES_S = 3.0
-UNREADABLE_SHOWN = 20
+BAR_INTERVAL_S = 0.1
+LINE_INTERVAL_S = 3.0
+UNREADABLE_ROWS_PRINTED = 20
 _BAR_CHARACTERS = 24
 
 
-class Progress:
+class ProgressBar:
     """The progress display for one file. The caller updates `rows` and `end`, the position reached in the file."""
 
     def __init__(self, name: str, size: int, clock: Clock, stream: TextIO | None = None, began: int = 0) -> None:
@@ -32,13 +32,13 @@ class Progress:
         `end`.
         """
         self._name = name
-        self._began = began
+        self._start_position = began
         self.size = size
         self._clock = clock
         self._stream = sys.stderr if stream is None else stream
-        self._bar = self._stream.isatty() and os.environ.get("TERM", "") not in ("", "dumb")
-        self._began_s = clock.monotonic_s()
-        self._shown_at_s = self._began_s if not self._bar else -SHOWN_S
+        self._draws_bar = self._stream.isatty() and os.environ.get("TERM", "") not in ("", "dumb")
+        self._started_s = clock.monotonic_s()
+        self._shown_at_s = self._started_s if not self._draws_bar else -BAR_INTERVAL_S
         self._drawn = False
         self.rows = 0
         self.end = 0
@@ -47,12 +47,12 @@ class Progress:
     @property
     def seconds(self) -> float:
         """The time since the run started."""
-        return self._clock.monotonic_s() - self._began_s
+        return self._clock.monotonic_s() - self._started_s
 
-    def say(self, text: str) -> None:
+    def print_line(self, text: str) -> None:
         """Print a line. The next update redraws the bar below it."""
         self.clear()
-        print(escaped(text), file=self._stream, flush=True)
+        print(escape_text(text), file=self._stream, flush=True)
 
     def clear(self) -> None:
         """Erase the bar."""
@@ -61,42 +61,42 @@ class Progress:
             self._stream.flush()
             self._drawn = False
 
-    def put_aside(self, location: str, reason: str) -> None:
+    def report_unreadable_row(self, location: str, reason: str) -> None:
         self.unreadable += 1
-        if self.unreadable <= UNREADABLE_SHOWN:
-            self.say(f"{location}: {reason}")
-        elif self.unreadable == UNREADABLE_SHOWN + 1:
-            self.say("more rows cannot be read; they are counted and go to dead letters like these")
+        if self.unreadable <= UNREADABLE_ROWS_PRINTED:
+            self.print_line(f"{location}: {reason}")
+        elif self.unreadable == UNREADABLE_ROWS_PRINTED + 1:
+            self.print_line("more rows cannot be read; they are counted and go to dead letters like these")
 
     def tick(self, get_backlog: Callable[[], tuple[int, str]]) -> None:
         """Update the display if it is due. `get_backlog` returns the number of pending batches and any problem."""
         now_s = self._clock.monotonic_s()
-        if now_s - self._shown_at_s < (SHOWN_S if self._bar else LINES_S):
+        if now_s - self._shown_at_s < (BAR_INTERVAL_S if self._draws_bar else LINE_INTERVAL_S):
             return
         self._shown_at_s = now_s
-        text = self._text(*get_backlog())
-        if self._bar:
+        text = self._format_line(*get_backlog())
+        if self._draws_bar:
             self._stream.write(f"\r{text[: shutil.get_terminal_size().columns - 1]}\x1b[K")
             self._stream.flush()
             self._drawn = True
         else:
-            print(escaped(text), file=self._stream, flush=True)
+            print(escape_text(text), file=self._stream, flush=True)
 
-    def _text(self, batches: int, problem: str) -> str:
+    def _format_line(self, batches: int, problem: str) -> str:
         share = min(1.0, self.end / max(1, self.size))
         rate = self.rows / max(self.seconds, 0.001)
         parts = [f"{share:4.0%}", f"{self.rows:,} rows"]
         if not problem:
             parts.append(f"{rate:,.0f} rows/s")
-            if self._began < self.end < self.size:
-                remaining_s = self.seconds * (self.size - self.end) / (self.end - self._began)
-                parts.append(f"{_duration(remaining_s)} left")
+            if self._start_position < self.end < self.size:
+                remaining_s = self.seconds * (self.size - self.end) / (self.end - self._start_position)
+                parts.append(f"{_format_duration(remaining_s)} left")
         if batches:
             parts.append(f"{count_of(batches, 'batch', 'batches')} pending")
         if problem:
             parts.append(problem)
-        text = escaped(", ".join(parts))
-        if not self._bar:
+        text = escape_text(", ".join(parts))
+        if not self._draws_bar:
             return f"{self._name}: {text}"
         if problem:
             # Space is limited, and the problem matters more than the bar.
@@ -105,7 +105,7 @@ class Progress:
         return f"[{'#' * filled}{'.' * (_BAR_CHARACTERS - filled)}] {text}"
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     if seconds < 90:
         return f"{seconds:.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"

@@ -15,32 +15,32 @@ from collections.abc import Sequence
 
 from edge_agent.spool.spool import NewBatch
 from edgewater import limits
-from edgewater.errors import quoted
+from edgewater.errors import quote_value
 from edgewater.protocol import columns, wire
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, READINGS, REPLAYED
 
-__all__ = ["Gathering", "shown"]
+__all__ = ["ReplayBatcher", "to_storable_text"]
 
 READINGS_FULL = 8192
 READINGS_MAX = 16_384
-LETTERS_FULL = 256
-LETTER_CHARACTERS_FULL = 64 * limits.KIB
+DEAD_LETTERS_FULL = 256
+DEAD_LETTER_CHARACTERS_FULL = 64 * limits.KIB
 FUNCTION = REPLAYED
 # The largest batch must fit uncompressed, with names that total `replay_file.NAMES_BYTES_MAX`.
 assert READINGS_MAX * (8 + 8 + 4) + 128 * limits.KIB < limits.BATCH_BYTES_MAX
 # Dead letters must fit as UTF-8, including the last one, which takes the chunk over its limit.
-assert 4 * (LETTER_CHARACTERS_FULL + 3 * DEAD_LETTER_CHARACTERS_MAX) < limits.BATCH_BYTES_MAX
+assert 4 * (DEAD_LETTER_CHARACTERS_FULL + 3 * DEAD_LETTER_CHARACTERS_MAX) < limits.BATCH_BYTES_MAX
 
 
-def shown(text: str) -> str:
+def to_storable_text(text: str) -> str:
     """Truncate `text` for a dead letter, and escape it if it cannot be encoded as UTF-8."""
     with contextlib.suppress(UnicodeEncodeError):
         text.encode()
         return text[:DEAD_LETTER_CHARACTERS_MAX]
-    return quoted(text)[:DEAD_LETTER_CHARACTERS_MAX]
+    return quote_value(text)[:DEAD_LETTER_CHARACTERS_MAX]
 
 
-class Gathering:
+class ReplayBatcher:
     """The readings and dead letters of one device that have not been submitted yet."""
 
     def __init__(self, names: Sequence[str]) -> None:
@@ -53,19 +53,19 @@ class Gathering:
         self._ts = array("q")
         self._codes = array(self._typecode)
         self._values = array("d")
-        self._letters: list[tuple[int, str, str, str]] = []
+        self._dead_letters: list[tuple[int, str, str, str]] = []
         self._characters = 0
 
     def __bool__(self) -> bool:
-        return bool(self._ts) or bool(self._letters)
+        return bool(self._ts) or bool(self._dead_letters)
 
     @property
     def full(self) -> bool:
         """Whether there is enough to submit a chunk."""
         return (
             len(self._ts) >= READINGS_FULL
-            or len(self._letters) >= LETTERS_FULL
-            or self._characters >= LETTER_CHARACTERS_FULL
+            or len(self._dead_letters) >= DEAD_LETTERS_FULL
+            or self._characters >= DEAD_LETTER_CHARACTERS_FULL
         )
 
     def add(self, ts_us: int, values: Sequence[float | None]) -> int:
@@ -81,32 +81,32 @@ class Gathering:
         self._ts.extend([ts_us] * len(present))
         return len(present)
 
-    def put_aside(self, ts_us: int, payload: str, reason: str, place: str) -> None:
+    def add_dead_letter(self, ts_us: int, payload: str, reason: str, place: str) -> None:
         reason = reason[:DEAD_LETTER_CHARACTERS_MAX]
-        self._letters.append((ts_us, payload, reason, place[-DEAD_LETTER_CHARACTERS_MAX:]))
+        self._dead_letters.append((ts_us, payload, reason, place[-DEAD_LETTER_CHARACTERS_MAX:]))
         self._characters += len(payload) + len(reason)
 
-    def take(self) -> list[NewBatch]:
+    def pop_batches(self) -> list[NewBatch]:
         """Return the collected rows as batches, in order, and empty the batcher."""
         batches = []
         for start in range(0, len(self._ts), READINGS_MAX):
             part = slice(start, start + READINGS_MAX)
             body = wire.encode_columns(
                 [
-                    columns.timestamps("ts", self._ts[part]),
-                    columns.dictionary("name", self._codes[part], self._names),
-                    columns.floats("value", self._values[part]),
+                    columns.timestamp_column("ts", self._ts[part]),
+                    columns.dictionary_column("name", self._codes[part], self._names),
+                    columns.float_column("value", self._values[part]),
                 ]
             )
             batches.append(NewBatch(READINGS, len(self._ts[part]), body, FUNCTION))
-        if self._letters:
-            times, payloads, reasons, places = zip(*self._letters, strict=True)
+        if self._dead_letters:
+            times, payloads, reasons, places = zip(*self._dead_letters, strict=True)
             body = wire.encode_columns(
                 [
-                    columns.timestamps("ts", times),
-                    columns.strings("payload", payloads),
-                    columns.strings("reason", reasons),
-                    columns.strings("place", places),
+                    columns.timestamp_column("ts", times),
+                    columns.string_column("payload", payloads),
+                    columns.string_column("reason", reasons),
+                    columns.string_column("place", places),
                 ]
             )
             batches.append(NewBatch(DEAD_LETTERS, len(times), body, FUNCTION))

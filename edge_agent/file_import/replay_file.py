@@ -17,21 +17,21 @@ from typing import Any, NamedTuple
 import msgspec
 
 from edgewater import limits
-from edgewater.errors import RejectError, StopError, quoted
-from edgewater.file_formats import Options, Plan, Position, Question, Rejected, plan_of
-from edgewater.file_formats.compression import Content, content_of, opened
-from edgewater.file_formats.reader import Cells, timed
+from edgewater.errors import RejectError, StopError, quote_value
+from edgewater.file_formats import FileOptions, FilePosition, Plan, Question, RejectedRow, plan_file
+from edgewater.file_formats.compression import FileType, detect_file_type, open_decompressed
+from edgewater.file_formats.reader import CellCache, read_timed_blocks
 from edgewater.protocol.names import check_device
-from edgewater.text.escaping import escaped
+from edgewater.text.escaping import escape_text
 
-__all__ = ["Part", "ReplayFile", "Row", "listed"]
+__all__ = ["ReplayFile", "ReplayRow", "RowBlock", "format_names"]
 
 NAME_BYTES_MAX = 1024
 NAMES_BYTES_MAX = 128 * limits.KIB
-_SHOWN_NAMES = 20
+_LISTED_NAMES_MAX = 20
 
 
-class Row(NamedTuple):
+class ReplayRow(NamedTuple):
     """A parsed row: its first line number, timestamp, device (or "") and values in column order."""
 
     line: int
@@ -40,19 +40,19 @@ class Row(NamedTuple):
     values: list[float | None]
 
 
-class Part(NamedTuple):
+class RowBlock(NamedTuple):
     """A block of parsed and rejected rows. `line` and `row` count the lines and rows up to the end of the block."""
 
-    rows: list[Row]
-    bad: list[Rejected]
+    rows: list[ReplayRow]
+    bad: list[RejectedRow]
     line: int
     row: int
 
 
-def listed(names: Sequence[str]) -> str:
+def format_names(names: Sequence[str]) -> str:
     """Join the first names for a message, and say how many more there are."""
-    more = len(names) - _SHOWN_NAMES
-    return escaped(", ".join(names[:_SHOWN_NAMES])) + (f" and {more} more" if more > 0 else "")
+    more = len(names) - _LISTED_NAMES_MAX
+    return escape_text(", ".join(names[:_LISTED_NAMES_MAX])) + (f" and {more} more" if more > 0 else "")
 
 
 class ReplayFile:
@@ -67,26 +67,26 @@ class ReplayFile:
             )
         self._path = Path(name)
         try:
-            self._content = content_of(self._path)
+            self._content = detect_file_type(self._path)
         except StopError as error:
-            raise StopError(f"{error}{_beside(self._path)}") from None
-        self._marks: _TextMarks | _WholeMarks = (
-            _TextMarks(self._path, self._content) if self._content.kind == "text" else _WholeMarks(self._path)
+            raise StopError(f"{error}{_suggest_similar_file(self._path)}") from None
+        self._positions: _BytePositions | _RowPositions = (
+            _BytePositions(self._path, self._content) if self._content.kind == "text" else _RowPositions(self._path)
         )
         self._plan: Plan | None = None
 
-    def plan(self, options: Options, format: str = "") -> Plan:
+    def plan(self, options: FileOptions, format: str = "") -> Plan:
         """Detect the file's format. Raise StopError if it is ambiguous or there is nothing to send."""
-        plan = plan_of(self._path, options, numbers_only=True)
+        plan = plan_file(self._path, options, numbers_only=True)
         if isinstance(plan, Question) and plan.answers[0].field == "start":
             # Numeric timestamps are Unix times unless the user specifies otherwise.
-            plan = plan_of(self._path, msgspec.structs.replace(options, time_unit="s"), numbers_only=True)
+            plan = plan_file(self._path, msgspec.structs.replace(options, time_unit="s"), numbers_only=True)
         if isinstance(plan, Question):
             raise StopError(f"{plan.text()}\nnothing was sent from this file; choose one of these options")
         self._check_format(plan, format)
         self._check_names([column.name for column in plan.columns])
         # Do not skip a footer: once the file has grown, those lines will be in the middle of the table.
-        table = msgspec.structs.replace(plan.table, footer_line=0, extent=self._marks.size)
+        table = msgspec.structs.replace(plan.table, footer_line=0, extent=self._positions.size)
         self._plan = msgspec.structs.replace(plan, table=table)
         return self._plan
 
@@ -107,8 +107,8 @@ class ReplayFile:
             )
 
     def _is_json_lines(self) -> bool:
-        assert isinstance(self._marks, _TextMarks), "JSON is text"
-        first = next(filter(bytes.strip, self._marks.lines()), b"")
+        assert isinstance(self._positions, _BytePositions), "JSON is text"
+        first = next(filter(bytes.strip, self._positions.lines()), b"")
         try:
             return isinstance(json.loads(first), dict)
         except ValueError:
@@ -118,60 +118,60 @@ class ReplayFile:
         sizes = [len(name.encode("utf-8", "replace")) for name in names]
         if max(sizes) > NAME_BYTES_MAX:
             name = names[sizes.index(max(sizes))]
-            raise StopError(f"column name {quoted(name)} is longer than {NAME_BYTES_MAX} bytes; shorten it")
+            raise StopError(f"column name {quote_value(name)} is longer than {NAME_BYTES_MAX} bytes; shorten it")
         if sum(sizes) > NAMES_BYTES_MAX:
             raise StopError(
                 f"{self._path}: the names of {len(names)} numeric columns have {sum(sizes)} bytes, more than "
                 f"{NAMES_BYTES_MAX}; choose some with --columns a,b"
             )
 
-    def parts(self, size: int) -> Iterator[Part]:
+    def read_blocks(self, size: int) -> Iterator[RowBlock]:
         """Yield all rows in blocks of `size`. A row with a non-numeric cell is rejected as a whole."""
         plan = self._plan
         assert plan is not None, "plan() must be called first"
-        parsers = [Cells(column) for column in plan.columns]
-        for block, ts, rejected in timed(plan, self._path, Position(), size):
+        parsers = [CellCache(column) for column in plan.columns]
+        for block, ts, rejected in read_timed_blocks(plan, self._path, FilePosition(), size):
             columns = [block.columns[column.index] for column in plan.columns]
             devices = None if plan.device_index is None else block.columns[plan.device_index]
             rows = []
             for index, (ts_us, *texts) in enumerate(zip(ts, *columns, strict=True)):
                 try:
                     device = "" if devices is None else check_device(devices[index].strip())
-                    values = [_number(parser, text) for parser, text in zip(parsers, texts, strict=True)]
+                    values = [_parse_number(parser, text) for parser, text in zip(parsers, texts, strict=True)]
                 except RejectError as error:
                     text = ",".join(column[index] for column in block.columns)
-                    rejected.append(Rejected(block.lines[index], text, str(error)))
+                    rejected.append(RejectedRow(block.lines[index], text, str(error)))
                 else:
-                    rows.append(Row(block.lines[index], ts_us, device, values))
-            yield Part(rows, rejected, block.line, block.row)
+                    rows.append(ReplayRow(block.lines[index], ts_us, device, values))
+            yield RowBlock(rows, rejected, block.line, block.row)
 
     def digests(self, positions: Iterable[int]) -> dict[int, str]:
         """Return the digest at each of `positions` that lies within the file."""
-        return self._marks.digests(positions)
+        return self._positions.digests(positions)
 
-    def line_of(self, position: int) -> int:
+    def line_at(self, position: int) -> int:
         """Return the number of the line (or row) that ends at `position`, which must have been passed to `digests`."""
-        return self._marks.line_of(position)
+        return self._positions.line_at(position)
 
-    def goes_on(self, position: int) -> bool:
+    def has_line_grown(self, position: int) -> bool:
         """Return True if the line that used to end at `position` has since been extended."""
-        return self._marks.goes_on(position)
+        return self._positions.has_line_grown(position)
 
-    def position_of(self, line: int) -> tuple[int, str]:
+    def position_after(self, line: int) -> tuple[int, str]:
         """Return the position after a line (or row), and its digest."""
-        return self._marks.position_of(line)
+        return self._positions.position_after(line)
 
 
-def _number(parser: Cells, text: str) -> float | None:
+def _parse_number(parser: CellCache, text: str) -> float | None:
     """Parse a cell as float64, or return None if it is empty. Raise RejectError if it is not an exact float64."""
     number, other = parser[text]
     if other is not None:
         reason = "is no number" if number is None else "has no exact float64"
-        raise RejectError(f"{parser.column.name}: {quoted(text.strip())} {reason}")
+        raise RejectError(f"{parser.column.name}: {quote_value(text.strip())} {reason}")
     return number
 
 
-def _beside(path: Path) -> str:
+def _suggest_similar_file(path: Path) -> str:
     """Return a "did you mean" hint if `path` is missing and a file with a similar name exists, otherwise ""."""
     try:
         names = [] if path.exists() else [entry.name for entry in islice(path.parent.iterdir(), 10_000)]
@@ -181,7 +181,7 @@ def _beside(path: Path) -> str:
     return f" (did you mean {path.parent / similar[0]}?)" if similar else ""
 
 
-class _WholeMarks:
+class _RowPositions:
     """Positions in a spreadsheet or Parquet file, as row counts with the digest of the whole file."""
 
     size = 0
@@ -193,30 +193,30 @@ class _WholeMarks:
     def digests(self, positions: Iterable[int]) -> dict[int, str]:
         return dict.fromkeys(positions, self._digest)
 
-    def line_of(self, position: int) -> int:
+    def line_at(self, position: int) -> int:
         return position
 
-    def goes_on(self, _position: int) -> bool:
+    def has_line_grown(self, _position: int) -> bool:
         return False
 
-    def position_of(self, line: int) -> tuple[int, str]:
+    def position_after(self, line: int) -> tuple[int, str]:
         return line, self._digest
 
 
-class _TextMarks:
+class _BytePositions:
     """Positions in a text file, as offsets into its uncompressed bytes."""
 
-    def __init__(self, path: Path, content: Content) -> None:
+    def __init__(self, path: Path, content: FileType) -> None:
         self.size = 0 if content.packed else path.stat().st_size
         self._path = path
         self._content = content._replace(extent=self.size)
-        self._lines_of = {0: 0}
+        self._line_by_position = {0: 0}
         self._grown: set[int] = set()
-        self._begin()
+        self._rewind()
 
     def lines(self) -> Iterator[bytes]:
         """Yield the lines with their endings. LF, CR LF and CR each end a line, as they do for the reader."""
-        with opened(self._path, self._content) as file:
+        with open_decompressed(self._path, self._content) as file:
             partial_line = b""
             while chunk := file.read(limits.MIB):
                 lines = (partial_line + chunk).splitlines(keepends=True)
@@ -239,7 +239,7 @@ class _TextMarks:
                 prefix_digest = digest.copy()
                 prefix_digest.update(line[: end - offset])
                 digests[end] = prefix_digest.hexdigest()
-                self._lines_of[end] = number
+                self._line_by_position[end] = number
                 if line[end - offset :].strip(b"\r\n"):
                     self._grown.add(end)
             if not remaining:
@@ -248,21 +248,21 @@ class _TextMarks:
             offset += len(line)
         return digests
 
-    def line_of(self, position: int) -> int:
-        return self._lines_of[position]
+    def line_at(self, position: int) -> int:
+        return self._line_by_position[position]
 
-    def goes_on(self, position: int) -> bool:
+    def has_line_grown(self, position: int) -> bool:
         return position in self._grown
 
-    def _begin(self) -> None:
-        self._rest = self.lines()
+    def _rewind(self) -> None:
+        self._remaining_lines = self.lines()
         self._digest: Any = hashlib.sha256()
         self._line = self._offset = 0
 
-    def position_of(self, line: int) -> tuple[int, str]:
+    def position_after(self, line: int) -> tuple[int, str]:
         if line < self._line:
-            self._begin()
-        while self._line < line and (data := b"".join(islice(self._rest, min(1024, line - self._line)))):
+            self._rewind()
+        while self._line < line and (data := b"".join(islice(self._remaining_lines, min(1024, line - self._line)))):
             self._digest.update(data)
             self._offset += len(data)
             self._line = min(line, self._line + 1024)

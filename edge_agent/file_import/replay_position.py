@@ -26,27 +26,36 @@ from typing import TypeAlias
 
 import msgspec
 
-from edgewater.errors import StopError, quoted
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.errors import StopError, quote_value
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-__all__ = ["PREFIX", "Match", "Position", "Remembered", "decoded", "longest", "offsets", "options_prefix"]
+__all__ = [
+    "PREFIX",
+    "PrefixMatch",
+    "ReplayPosition",
+    "ReplayRecord",
+    "collect_offsets",
+    "decode_records",
+    "find_longest_match",
+    "options_prefix",
+]
 
 PREFIX = "replay:"
-REMEMBERED_MAX = 64
-EARLIER_MAX = 16
+FILES_MAX = 64
+EARLIER_ENDS_MAX = 16
 _VERSION = 1
 
-End: TypeAlias = tuple[int, str]
+FileEnd: TypeAlias = tuple[int, str]
 """An offset and the digest of everything before it."""
 
 
-class Remembered(msgspec.Struct, frozen=True, kw_only=True):
+class ReplayRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The stored progress of one file, which is the value of one spool property."""
 
     version: int = _VERSION
     offset: int
     digest: str
-    earlier: tuple[End, ...] = ()
+    earlier: tuple[FileEnd, ...] = ()
     sent: int
     round: int = 1
     finished: int = 0
@@ -54,18 +63,18 @@ class Remembered(msgspec.Struct, frozen=True, kw_only=True):
     used_us: int
 
     @property
-    def ends(self) -> list[End]:
+    def ends(self) -> list[FileEnd]:
         """All recorded ends of the file, highest offset first."""
         return sorted({(self.offset, self.digest), *self.earlier}, reverse=True)
 
 
 @dataclass(frozen=True, slots=True)
-class Match:
+class PrefixMatch:
     """A stored record whose content matches the current file up to `end`."""
 
     name: str
-    remembered: Remembered
-    end: End
+    remembered: ReplayRecord
+    end: FileEnd
 
 
 def options_prefix(options: Mapping[str, object]) -> str:
@@ -74,14 +83,16 @@ def options_prefix(options: Mapping[str, object]) -> str:
     return f"{PREFIX}{hashlib.sha256(text.encode()).hexdigest()[:16]}:"
 
 
-def decoded(properties: Mapping[str, str], spool_path: object) -> dict[str, Remembered]:
+def decode_records(properties: Mapping[str, str], spool_path: object) -> dict[str, ReplayRecord]:
     """Decode a spool's replay properties. Raise StopError if one is invalid or has an unknown version."""
     records = {}
     for name, value in properties.items():
         try:
-            record = msgspec.json.decode(value, type=Remembered)
-        except UNREADABLE as error:
-            raise StopError(f"spool {spool_path} has {name} = {quoted(value)}: {error}; give another --dir") from None
+            record = msgspec.json.decode(value, type=ReplayRecord)
+        except DECODE_ERRORS as error:
+            raise StopError(
+                f"spool {spool_path} has {name} = {quote_value(value)}: {error}; give another --dir"
+            ) from None
         if record.version != _VERSION:
             raise StopError(
                 f"spool {spool_path} knows a replayed file in version {record.version}, this program knows {_VERSION}; "
@@ -91,10 +102,10 @@ def decoded(properties: Mapping[str, str], spool_path: object) -> dict[str, Reme
     return records
 
 
-def longest(records: Mapping[str, Remembered], digests: Mapping[int, str]) -> Match | None:
+def find_longest_match(records: Mapping[str, ReplayRecord], digests: Mapping[int, str]) -> PrefixMatch | None:
     """Return the match with the highest offset, preferring the most recently used on a tie."""
     matches = [
-        Match(name, record, end)
+        PrefixMatch(name, record, end)
         for name, record in records.items()
         for end in record.ends
         if digests.get(end[0]) == end[1]
@@ -102,42 +113,40 @@ def longest(records: Mapping[str, Remembered], digests: Mapping[int, str]) -> Ma
     return max(matches, key=lambda match: (match.end[0], match.remembered.used_us), default=None)
 
 
-class Position:
+class ReplayPosition:
     """One spool's position in the file. `sent` is the offset at which to resume."""
 
     def __init__(
         self,
         prefix: str,
-        records: Mapping[str, Remembered],
-        match: Match | None,
+        records: Mapping[str, ReplayRecord],
+        match: PrefixMatch | None,
         *,
         columns: tuple[str, ...],
         round: int,
         new_id: Callable[[], str],
     ) -> None:
         """`records` are all records of this spool, for any options. `round` is the file's current round."""
-        self._forget: dict[str, str | None] = {}
+        self._evicted: dict[str, str | None] = {}
         self._name = match.name if match is not None else ""
         if match is not None and match.end[0] < match.remembered.offset:
             # The recorded file differs from this one after the match, so it must keep its own record.
             self._name = ""
         if not self._name:
             self._name = prefix + new_id()
-            unused = sorted(records, key=lambda name: records[name].used_us)[
-                : max(0, len(records) + 1 - REMEMBERED_MAX)
-            ]
-            self._forget = dict.fromkeys(unused)
-        ends: list[End] = []
+            unused = sorted(records, key=lambda name: records[name].used_us)[: max(0, len(records) + 1 - FILES_MAX)]
+            self._evicted = dict.fromkeys(unused)
+        ends: list[FileEnd] = []
         self.sent = 0
         if match is not None:
             ends = sorted(end for end in match.remembered.ends if end[0] <= match.end[0])
             if match.remembered.round >= round:
                 self.sent = min(match.remembered.sent, match.end[0])
         offset, digest = ends[-1] if ends else (0, "")
-        self._remembered = Remembered(
+        self._record = ReplayRecord(
             offset=offset,
             digest=digest,
-            earlier=tuple(ends[-EARLIER_MAX:]),
+            earlier=tuple(ends[-EARLIER_ENDS_MAX:]),
             sent=self.sent,
             round=round,
             finished=0 if match is None else match.remembered.finished,
@@ -147,29 +156,29 @@ class Position:
 
     def properties(self, sent: int, digest: str, used_us: int) -> dict[str, str | None]:
         """Advance to offset `sent`, whose digest is `digest`, and return the properties to write with the batches."""
-        record = msgspec.structs.replace(self._remembered, sent=sent, used_us=used_us)
+        record = msgspec.structs.replace(self._record, sent=sent, used_us=used_us)
         if sent >= record.offset:
             record = msgspec.structs.replace(record, offset=sent, digest=digest)
-        self._remembered = record
-        return {**self._forget, self._name: msgspec.json.encode(record).decode()}
+        self._record = record
+        return {**self._evicted, self._name: msgspec.json.encode(record).decode()}
 
     @property
     def finished(self) -> bool:
         """Whether the current round has finished."""
-        return self._remembered.finished >= self._remembered.round
+        return self._record.finished >= self._record.round
 
     def begin_round(self, used_us: int) -> dict[str, str | None]:
         """Start a new round, in which all devices send their rows again, and return the properties to write."""
         self.sent = 0
-        self._remembered = msgspec.structs.replace(self._remembered, round=self._remembered.round + 1)
+        self._record = msgspec.structs.replace(self._record, round=self._record.round + 1)
         return self.properties(0, "", used_us)
 
-    def finish(self, end: End, used_us: int) -> dict[str, str | None]:
+    def finish(self, end: FileEnd, used_us: int) -> dict[str, str | None]:
         """Return the properties to write once all devices' rows up to `end` are durable in the log."""
-        self._remembered = msgspec.structs.replace(self._remembered, finished=self._remembered.round)
+        self._record = msgspec.structs.replace(self._record, finished=self._record.round)
         return self.properties(*end, used_us)
 
 
-def offsets(records: Iterable[Remembered]) -> set[int]:
+def collect_offsets(records: Iterable[ReplayRecord]) -> set[int]:
     """Return the offsets whose digests are needed to recognize a file, and those at which a replay would resume."""
     return {offset for record in records for offset in (record.sent, *(end[0] for end in record.ends))}

@@ -10,10 +10,10 @@ import math
 
 from edgewater.system.clock import Clock
 
-__all__ = ["Pace"]
+__all__ = ["ReplayThrottle"]
 
 
-class Pace:
+class ReplayThrottle:
     """Computes when rows are due. An infinite `speed` means no throttling."""
 
     def __init__(self, speed: float, clock: Clock) -> None:

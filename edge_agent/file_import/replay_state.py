@@ -10,63 +10,75 @@ import secrets
 from collections.abc import Mapping
 from pathlib import Path
 
-from edge_agent.spool.inspection import read_properties, spool_folders
+from edge_agent.spool.inspection import find_spool_folders, read_properties
 
 from .replay_file import ReplayFile
-from .replay_position import PREFIX, Match, Position, Remembered, decoded, longest, offsets
+from .replay_position import (
+    PREFIX,
+    PrefixMatch,
+    ReplayPosition,
+    ReplayRecord,
+    collect_offsets,
+    decode_records,
+    find_longest_match,
+)
 
-__all__ = ["Memory"]
+__all__ = ["ReplayState"]
 
 
-class Memory:
+class ReplayState:
     """The stored positions of all devices. `round` is the current round according to the spool of `--device`."""
 
     def __init__(self, directory: Path, prefix: str, device: str, properties: Mapping[str, str]) -> None:
         """`properties` are the properties of the spool of `device`, which is the device given by `--device`."""
         self._directory = directory
         self._prefix = prefix
-        self._home = device
-        self._known = {device: self._decoded(device, properties)}
+        self._default_device = device
+        self._records_by_device = {device: self._decode_records(device, properties)}
         self._digests: dict[int, str] = {}
         self.round = 1
 
-    def _decoded(self, device: str, properties: Mapping[str, str]) -> dict[str, Remembered]:
+    def _decode_records(self, device: str, properties: Mapping[str, str]) -> dict[str, ReplayRecord]:
         replay_properties = {name: value for name, value in properties.items() if name.startswith(PREFIX)}
-        return decoded(replay_properties, self._directory / device)
+        return decode_records(replay_properties, self._directory / device)
 
-    def read_others(self) -> None:
+    def load_other_devices(self) -> None:
         """Load the positions from the spools of all other devices."""
-        for folder in spool_folders(self._directory):
-            if folder not in (self._directory, self._directory / self._home):
-                self._known[folder.name] = self._decoded(folder.name, read_properties(folder, PREFIX))
+        for folder in find_spool_folders(self._directory):
+            if folder not in (self._directory, self._directory / self._default_device):
+                self._records_by_device[folder.name] = self._decode_records(
+                    folder.name, read_properties(folder, PREFIX)
+                )
 
-    def find(self, file: ReplayFile) -> Match | None:
+    def find(self, file: ReplayFile) -> PrefixMatch | None:
         """Look up the file in all loaded spools and return the longest match, if any. Also set `round`."""
-        needed_offsets = offsets(
-            record for records in self._known.values() for record in self._of_options(records).values()
+        needed_offsets = collect_offsets(
+            record
+            for records in self._records_by_device.values()
+            for record in self._with_current_options(records).values()
         )
         self._digests = file.digests(needed_offsets)
-        default_match = self._match(self._home)
+        default_match = self._match(self._default_device)
         if default_match is not None:
             self.round = default_match.remembered.round
-        matches = [match for match in map(self._match, self._known) if match is not None]
+        matches = [match for match in map(self._match, self._records_by_device) if match is not None]
         return max(matches, key=lambda match: match.end[0], default=None)
 
-    def _of_options(self, records: Mapping[str, Remembered]) -> dict[str, Remembered]:
+    def _with_current_options(self, records: Mapping[str, ReplayRecord]) -> dict[str, ReplayRecord]:
         return {name: record for name, record in records.items() if name.startswith(self._prefix)}
 
-    def _match(self, device: str) -> Match | None:
-        return longest(self._of_options(self._known.get(device, {})), self._digests)
+    def _match(self, device: str) -> PrefixMatch | None:
+        return find_longest_match(self._with_current_options(self._records_by_device.get(device, {})), self._digests)
 
-    def unchanged(self, device: str, properties: Mapping[str, str]) -> bool:
+    def is_unchanged(self, device: str, properties: Mapping[str, str]) -> bool:
         """Return True if a device's spool, now locked, holds the same positions as when it was first read."""
-        return self._decoded(device, properties) == self._known.get(device, {})
+        return self._decode_records(device, properties) == self._records_by_device.get(device, {})
 
-    def position(self, device: str, columns: tuple[str, ...]) -> Position:
+    def position(self, device: str, columns: tuple[str, ...]) -> ReplayPosition:
         """Return a device's position in the file."""
-        return Position(
+        return ReplayPosition(
             self._prefix,
-            self._known.get(device, {}),
+            self._records_by_device.get(device, {}),
             self._match(device),
             columns=columns,
             round=self.round,

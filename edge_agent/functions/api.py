@@ -18,25 +18,34 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from edgewater import limits
-from edgewater.errors import LimitError, RejectError, quoted
-from edgewater.protocol.streams import READINGS, check_own_stream
+from edgewater.errors import LimitError, RejectError, quote_value
+from edgewater.protocol.streams import READINGS, check_user_stream
 
 from .topic_filter import check_filter
 
-__all__ = ["Declaration", "Message", "Readings", "declaration_of", "every", "on_stream", "on_topic", "readings"]
+__all__ = [
+    "FunctionDeclaration",
+    "Message",
+    "Readings",
+    "every",
+    "get_declaration",
+    "on_stream",
+    "on_topic",
+    "readings",
+]
 
 INTERVAL_MIN_S = 0.001
 INTERVAL_MAX_S = 86_400.0
 _CODE_TYPES = "Bhi"
 _ATTRIBUTE = "__edgewater__"
-_VARIABLE_ARGUMENTS = 0x04
+_CO_VARARGS = 0x04
 """The flag of a code object whose function takes `*args`."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True)
-class Declaration:
+class FunctionDeclaration:
     """A function's trigger and its output stream.
 
     Exactly one trigger is set: `interval_s`, `topic` (an MQTT filter), `reads` (a stream) or `http` (a WSGI app).
@@ -88,7 +97,7 @@ class Message:
             return self.payload.decode()
         except UnicodeDecodeError as error:
             raise RejectError(
-                f"payload {quoted(self.payload)} on topic {self.topic} is not UTF-8 text: {error.reason}"
+                f"payload {quote_value(self.payload)} on topic {self.topic} is not UTF-8 text: {error.reason}"
             ) from None
 
     def json(self) -> Any:
@@ -98,7 +107,9 @@ class Message:
         try:
             return json.loads(self.text())
         except (ValueError, RecursionError) as error:
-            raise RejectError(f"payload {quoted(self.payload)} on topic {self.topic} is not JSON: {error}") from None
+            raise RejectError(
+                f"payload {quote_value(self.payload)} on topic {self.topic} is not JSON: {error}"
+            ) from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,10 +144,10 @@ def every(seconds: float, stream: str = READINGS) -> Callable[[F], F]:
         {'level_m': 1.25}
     """
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):
-        raise RejectError(f"every({quoted(seconds)}): give a number of seconds, as @every(10)")
+        raise RejectError(f"every({quote_value(seconds)}): give a number of seconds, as @every(10)")
     if not INTERVAL_MIN_S <= seconds <= INTERVAL_MAX_S:
         raise RejectError(f"every({seconds}): give {INTERVAL_MIN_S} to {INTERVAL_MAX_S:g} seconds")
-    return _declared(Declaration(_checked_stream(stream), interval_s=float(seconds)), arguments=0)
+    return _make_decorator(FunctionDeclaration(_validate_stream_name(stream), interval_s=float(seconds)), arguments=0)
 
 
 def on_topic(topic: str, stream: str = READINGS) -> Callable[[F], F]:
@@ -161,7 +172,7 @@ def on_topic(topic: str, stream: str = READINGS) -> Callable[[F], F]:
         >>> temperature(Message("sensors/kitchen/temperature", b"21.5", time_us=0))
         {'kitchen': 21.5}
     """
-    return _declared(Declaration(_checked_stream(stream), topic=check_filter(topic)), arguments=1)
+    return _make_decorator(FunctionDeclaration(_validate_stream_name(stream), topic=check_filter(topic)), arguments=1)
 
 
 def on_stream(reads: str, stream: str = READINGS) -> Callable[[F], F]:
@@ -187,29 +198,30 @@ def on_stream(reads: str, stream: str = READINGS) -> Callable[[F], F]:
         [{'name': 'boiler', 'value': 95.0}]
     """
     if not isinstance(reads, str):
-        raise RejectError(f'on_stream({quoted(reads)}): give the name of a stream, as @on_stream("readings")')
-    declaration = Declaration(_checked_stream(stream), reads=_checked_stream(reads))
+        raise RejectError(f'on_stream({quote_value(reads)}): give the name of a stream, as @on_stream("readings")')
+    declaration = FunctionDeclaration(_validate_stream_name(stream), reads=_validate_stream_name(reads))
     if declaration.reads == declaration.stream:
         raise RejectError(
-            f"a function on_stream({quoted(reads)}) cannot write {stream} too: it would read its own rows forever; "
+            f"a function on_stream({quote_value(reads)}) cannot write {stream} too: "
+            "it would read its own rows forever; "
             f'give it a stream of its own, as @on_stream("{reads}", stream="derived")'
         )
-    return _declared(declaration, arguments=1)
+    return _make_decorator(declaration, arguments=1)
 
 
-def _checked_stream(name: object) -> str:
+def _validate_stream_name(name: object) -> str:
     if not isinstance(name, str):
-        raise RejectError(f'stream {quoted(name)} is not a string; give a name, such as stream="events"')
-    return check_own_stream(name)
+        raise RejectError(f'stream {quote_value(name)} is not a string; give a name, such as stream="events"')
+    return check_user_stream(name)
 
 
-def _declared(declaration: Declaration, *, arguments: int) -> Callable[[F], F]:
+def _make_decorator(declaration: FunctionDeclaration, *, arguments: int) -> Callable[[F], F]:
     def declare(function: F) -> F:
-        name = getattr(function, "__name__", quoted(function))
+        name = getattr(function, "__name__", quote_value(function))
         candidate: object = function
         if not callable(candidate) or isinstance(candidate, type):
             raise RejectError(f"{name} is not a function; put @{declaration.trigger} above a def")
-        if declaration_of(function) is not None:
+        if get_declaration(function) is not None:
             raise RejectError(f"function {name} has two triggers; write a function for each")
         _check_arguments(function, name, declaration, arguments)
         setattr(function, _ATTRIBUTE, declaration)
@@ -218,12 +230,14 @@ def _declared(declaration: Declaration, *, arguments: int) -> Callable[[F], F]:
     return declare
 
 
-def _check_arguments(function: Callable[..., Any], name: str, declaration: Declaration, passed_count: int) -> None:
+def _check_arguments(
+    function: Callable[..., Any], name: str, declaration: FunctionDeclaration, passed_count: int
+) -> None:
     code = getattr(function, "__code__", None)
     if code is None:
         return
     required_count = code.co_argcount - len(getattr(function, "__defaults__", None) or ())
-    if required_count <= passed_count and (passed_count <= code.co_argcount or code.co_flags & _VARIABLE_ARGUMENTS):
+    if required_count <= passed_count and (passed_count <= code.co_argcount or code.co_flags & _CO_VARARGS):
         return
     if declaration.topic:
         signature = f"def {name}(message)"
@@ -235,13 +249,13 @@ def _check_arguments(function: Callable[..., Any], name: str, declaration: Decla
     )
 
 
-def declaration_of(value: object) -> Declaration | None:
+def get_declaration(value: object) -> FunctionDeclaration | None:
     """Return the declaration that a trigger decorator attached to `value`, or None if it is not decorated."""
     try:
         declaration = getattr(value, _ATTRIBUTE, None)
     except Exception:  # noqa: BLE001 - a proxy in a user's module (Flask's `request`) may raise anything
         return None
-    return declaration if isinstance(declaration, Declaration) else None
+    return declaration if isinstance(declaration, FunctionDeclaration) else None
 
 
 def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values: array[float]) -> Readings:
@@ -272,7 +286,9 @@ def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values:
     """
     for label, column, allowed in (("ts", ts, "q"), ("codes", codes, _CODE_TYPES), ("values", values, "d")):
         if getattr(column, "typecode", None) not in tuple(allowed):
-            raise RejectError(f"readings: {label} is {quoted(column)}; use an array of type {' or '.join(allowed)}")
+            raise RejectError(
+                f"readings: {label} is {quote_value(column)}; use an array of type {' or '.join(allowed)}"
+            )
     if not len(ts) == len(codes) == len(values):
         raise RejectError(
             f"readings: {len(ts)} ts, {len(codes)} codes and {len(values)} values; give equal numbers of each"
@@ -281,17 +297,17 @@ def readings(*, ts: array[int], names: Sequence[str], codes: array[int], values:
         raise LimitError("readings names", len(names), limits.DICTIONARY_ENTRIES_MAX, "return fewer rows at once")
     if len(codes) and not (min(codes) >= 0 and max(codes) < len(names)):
         raise RejectError(f"readings: codes from {min(codes)} to {max(codes)} for {len(names)} names")
-    return Readings(ts, tuple(checked_name(name) for name in names), codes, values)
+    return Readings(ts, tuple(validate_reading_name(name) for name in names), codes, values)
 
 
-def checked_name(name: object) -> str:
+def validate_reading_name(name: object) -> str:
     """Return `name` if it is a string of 1 to STRING_BYTES_MAX bytes of UTF-8. Raise RejectError otherwise."""
     if not isinstance(name, str) or not name:
-        raise RejectError(f"reading name {quoted(name)} is not allowed; use text that is not empty")
+        raise RejectError(f"reading name {quote_value(name)} is not allowed; use text that is not empty")
     try:
         size = len(name) if name.isascii() else len(name.encode())
     except UnicodeEncodeError:
-        raise RejectError(f"reading name {quoted(name)} has a lone surrogate, which is not UTF-8") from None
+        raise RejectError(f"reading name {quote_value(name)} has a lone surrogate, which is not UTF-8") from None
     if size > limits.STRING_BYTES_MAX:
         raise LimitError("reading name bytes", size, limits.STRING_BYTES_MAX, "shorten it")
     return name

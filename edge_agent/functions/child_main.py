@@ -28,47 +28,57 @@ from typing import Protocol
 
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater.protocol import call_messages
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.text.plurals import count_of
 
-from .invocation import Work
+from .invocation import FunctionInvoker
 from .ipc_messages import (
     TEXT_CHARACTERS_MAX,
-    Answer,
-    Batch,
-    Channel,
-    Deliver,
-    Failed,
+    AgentChannel,
+    BatchAck,
+    CounterReport,
+    FunctionBatch,
+    FunctionFailure,
+    InputAck,
     Load,
     Loaded,
-    Noted,
-    Report,
-    Rows,
     Stop,
     Stopped,
-    Taken,
+    StreamInput,
+    TopicInput,
+    ValueWarning,
 )
-from .loader import Program, load_builtin, load_file
+from .loader import FunctionModule, load_builtin, load_file
 from .long_calls import LONG_CALL_S, LongCallWatcher
 
-__all__ = ["IN_HAND_MAX", "UNANSWERED_MAX", "Runner", "die_with", "line_of", "main", "place_of", "serve", "text_of"]
+__all__ = [
+    "INPUTS_IN_FLIGHT_MAX",
+    "UNACKED_BATCHES_MAX",
+    "FunctionRunner",
+    "exit_with_parent",
+    "format_user_error",
+    "locate_error",
+    "locate_function",
+    "main",
+    "serve",
+]
 
-UNANSWERED_MAX = 8
-IN_HAND_MAX = 16
+UNACKED_BATCHES_MAX = 8
+INPUTS_IN_FLIGHT_MAX = 16
 _REPORT_INTERVAL_S = 1.0
-_WAIT_S = 60.0
+_LOAD_MESSAGE_TIMEOUT_S = 60.0
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None).prctl
 
 
-def line_of(path: str, call: object) -> str:
+def locate_function(path: str, call: object) -> str:
     """Return `file:line` of a function defined in `path`, or just the path if the line is unknown."""
     code = getattr(call, "__code__", None)
     return path if code is None else f"{path}:{code.co_firstlineno}"
 
 
-def place_of(error: BaseException, path: str, fallback: str = "") -> str:
+def locate_error(error: BaseException, path: str, fallback: str = "") -> str:
     """Return `file:line` of the last traceback frame in `path`, or else of the last frame.
 
     An EdgewaterError with no frame in `path` is about a function's return value, so its location is `fallback`.
@@ -87,7 +97,7 @@ def place_of(error: BaseException, path: str, fallback: str = "") -> str:
     return fallback if not reached_user_file and isinstance(error, EdgewaterError) else location
 
 
-def text_of(error: BaseException) -> str:
+def format_user_error(error: BaseException) -> str:
     """Return a one-line description of `error`."""
     try:
         text = str(error) if isinstance(error, EdgewaterError) else f"{type(error).__name__}: {error}"
@@ -96,67 +106,69 @@ def text_of(error: BaseException) -> str:
     return text.replace("\n", " ")[:TEXT_CHARACTERS_MAX]
 
 
-class Runner:
+class FunctionRunner:
     """Calls one function according to its trigger until the agent sends Stop."""
 
-    def __init__(self, channel: Channel, load: Load, program: Program, clock: Clock) -> None:
-        self.name, declared = program.function(load.name)
+    def __init__(self, channel: AgentChannel, load: Load, program: FunctionModule, clock: Clock) -> None:
+        self.name, declared = program.get_function(load.name)
         self._path = load.path
-        self._line = line_of(load.path, declared.call)
-        self._work = Work(
+        self._location = locate_function(load.path, declared.call)
+        self._invoker = FunctionInvoker(
             self.name, declared, clock, batch_rows=load.batch_rows, flush_interval_s=load.flush_interval_s
         )
         self._channel = channel
         self._clock = clock
-        self._in_hand: deque[Deliver | Rows | call_messages.Call] = deque()
-        self._made: deque[Batch] = deque()
+        self._inputs: deque[TopicInput | StreamInput | call_messages.Call] = deque()
+        self._unsent_batches: deque[FunctionBatch] = deque()
         """Batches that are held back until earlier ones are acknowledged."""
-        self._unanswered: deque[str] = deque()
+        self._unacked_streams: deque[str] = deque()
         """The stream of each unacknowledged batch, oldest first."""
-        self._trouble = ""
+        self._value_problem = ""
         self._stopping = False
         self._failed = 0
         self._failing = False
-        self._failure_told_s = float("-inf")
+        self._failure_reported_s = float("-inf")
 
     def run(self) -> None:
         """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
-        invoker = self._work
-        invoker.around_call = watcher = LongCallWatcher(self._clock, lambda: invoker.rows > 0, self._flush_during_call)
+        invoker = self._invoker
+        invoker.around_call = watcher = LongCallWatcher(
+            self._clock, lambda: invoker.buffered_rows > 0, self._flush_during_call
+        )
         try:
             self._run_until_stop()
-            for item in list(self._in_hand):
+            for item in list(self._inputs):
                 if isinstance(item, call_messages.Call):
-                    self._answer(item)
+                    self._handle_gateway_call(item)
         finally:
             watcher.close()
         self.flush()
-        self._report()
+        self._report_counters()
         self._channel.send(Stopped())
         invoker.close()
 
     def _run_until_stop(self) -> None:
-        invoker = self._work
+        invoker = self._invoker
         report_at_s = self._clock.monotonic_s() + _REPORT_INTERVAL_S
         while not self._stopping:
             now_s = self._clock.monotonic_s()
-            self._receive(0.0 if self._in_hand else min(invoker.due_s, report_at_s) - now_s)
+            self._receive(0.0 if self._inputs else min(invoker.due_s, report_at_s) - now_s)
             now_s = self._clock.monotonic_s()
             if now_s >= invoker.next_call_s and not self._stopping:
-                self.call()
-                invoker.called()
-            if self._in_hand and not self._stopping:
-                item = self._in_hand.popleft()
+                self.call_on_timer()
+                invoker.schedule_next_call()
+            if self._inputs and not self._stopping:
+                item = self._inputs.popleft()
                 if isinstance(item, call_messages.Call):
-                    self._answer(item)
+                    self._handle_gateway_call(item)
                 else:
-                    self.take(item)
+                    self.call_with_input(item)
                 if self._clock.monotonic_s() - now_s >= LONG_CALL_S:
                     self._receive_pending()  # A Stop must not wait behind more messages that take this long.
             if now_s >= invoker.flush_at_s:
                 self.flush()
             if now_s >= report_at_s:
-                self._report()
+                self._report_counters()
                 report_at_s = now_s + _REPORT_INTERVAL_S
 
     def _receive_pending(self) -> None:
@@ -165,136 +177,140 @@ class Runner:
 
     def _flush_during_call(self) -> None:
         self._receive_pending()
-        if self._stopping or self._clock.monotonic_s() >= self._work.flush_at_s:
+        if self._stopping or self._clock.monotonic_s() >= self._invoker.flush_at_s:
             self.flush()
 
-    def call(self) -> None:
+    def call_on_timer(self) -> None:
         """Make one timer call. A failure is reported to the agent and does not end this process."""
-        self._attempt(self._work.call)
+        self._invoke(self._invoker.call_on_timer)
 
-    def take(self, item: Deliver | Rows) -> None:
+    def call_with_input(self, item: TopicInput | StreamInput) -> None:
         """Call the function with a message or rows.
 
         A failure is reported to the agent and does not end this process.
         """
-        self._attempt(lambda: self._work.take(item))
-        self._channel.send(Taken())
+        self._invoke(lambda: self._invoker.call_with_input(item))
+        self._channel.send(InputAck())
 
-    def _answer(self, call: call_messages.Call) -> None:
+    def _handle_gateway_call(self, call: call_messages.Call) -> None:
         """Run a gateway call.
 
         Its rows are returned as the reply, and also sent in separate batches with its trace id.
         """
         self.flush()
-        if expired_reply := call_messages.too_late(call):
+        if expired_reply := call_messages.reply_if_expired(call):
             self._channel.send(expired_reply)
             return
-        invoker = self._work
-        left_out = invoker.notes.left_out
+        invoker = self._invoker
+        left_out = invoker.value_warnings.dropped_count
         topic = call.path[1:].encode("latin-1", "replace").decode(errors="replace") or invoker.declaration.topic
         try:
             full_batches = (
-                invoker.take(Deliver(topic, call.body, self._clock.time_us()))
+                invoker.call_with_input(TopicInput(topic, call.body, self._clock.time_us()))
                 if invoker.declaration.topic
-                else invoker.call()
+                else invoker.call_on_timer()
             )
             batches = [
-                Batch(batch.stream, batch.rows, batch.body, bytes.fromhex(call.id))
+                FunctionBatch(batch.stream, batch.rows, batch.body, bytes.fromhex(call.id))
                 for batch in (*full_batches, *invoker.flush())
             ]
         except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
-            self._tell(error)
+            self._report_failure(error)
             reason = f"{self.name} raised {type(error).__name__}; see the device's log for details"
-            self._channel.send(call_messages.failure(call.id, "done", 500, reason))
+            self._channel.send(call_messages.error_reply(call.id, "done", 500, reason))
             return
         self._failing = False
-        self._send_all(iter(batches))
-        self._tell_notes(left_out)
-        rows = [row for batch in batches for row in rows_of_body(batch.body, batch.rows)]
-        self._channel.send(call_messages.within_bounds(call_messages.json_reply(call.id, rows)))
+        self._send_batches(iter(batches))
+        self._report_value_warnings(left_out)
+        rows = [row for batch in batches for row in decode_rows(batch.body, batch.rows)]
+        self._channel.send(call_messages.enforce_reply_limits(call_messages.json_reply(call.id, rows)))
 
     def flush(self) -> None:
         """Send the buffered rows to the agent."""
-        self._send_all(self._work.flush())
+        self._send_batches(self._invoker.flush())
 
-    def _attempt(self, call: Callable[[], Iterator[Batch]]) -> None:
-        left_out = self._work.notes.left_out
+    def _invoke(self, call: Callable[[], Iterator[FunctionBatch]]) -> None:
+        left_out = self._invoker.value_warnings.dropped_count
         try:
             batches = call()
         except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
-            self._tell(error)
+            self._report_failure(error)
             return
         self._failing = False
-        self._send_all(batches)
-        self._tell_notes(left_out)
+        self._send_batches(batches)
+        self._report_value_warnings(left_out)
 
-    def _send_all(self, batches: Iterator[Batch]) -> None:
+    def _send_batches(self, batches: Iterator[FunctionBatch]) -> None:
         try:
-            self._made.extend(batches)
+            self._unsent_batches.extend(batches)
         except RejectError as error:
-            self._tell(error)
-        while self._made:
-            stream = self._made[0].stream
-            while self._unanswered.count(stream) >= UNANSWERED_MAX:
+            self._report_failure(error)
+        while self._unsent_batches:
+            stream = self._unsent_batches[0].stream
+            while self._unacked_streams.count(stream) >= UNACKED_BATCHES_MAX:
                 self._receive(_REPORT_INTERVAL_S)
-                if self._unanswered.count(stream) >= UNANSWERED_MAX:
-                    self._report()
-            self._channel.send(self._made.popleft())
-            self._unanswered.append(stream)
+                if self._unacked_streams.count(stream) >= UNACKED_BATCHES_MAX:
+                    self._report_counters()
+            self._channel.send(self._unsent_batches.popleft())
+            self._unacked_streams.append(stream)
 
     def _receive(self, timeout_s: float) -> bool:
         message = self._channel.receive(timeout_s)
-        if isinstance(message, Answer):
-            self._unanswered.popleft()
+        if isinstance(message, BatchAck):
+            self._unacked_streams.popleft()
             if message.refused:
-                self._tell(RejectError(message.refused))
-        elif isinstance(message, (Deliver, Rows, call_messages.Call)):
-            self._in_hand.append(message)
+                self._report_failure(RejectError(message.refused))
+        elif isinstance(message, (TopicInput, StreamInput, call_messages.Call)):
+            self._inputs.append(message)
         elif isinstance(message, Stop):
             self._stopping = True
         return message is not None
 
-    def _tell_notes(self, left_out_before: int) -> None:
-        value_warnings = self._work.notes
-        self._trouble = ""
-        if value_warnings.left_out > left_out_before:
-            self._trouble = f"{count_of(value_warnings.left_out, 'value')} left out; the last: {value_warnings.last}"[
-                :TEXT_CHARACTERS_MAX
-            ]
-        for text in value_warnings.take():
-            self._channel.send(Noted(text[:TEXT_CHARACTERS_MAX], self._line))
+    def _report_value_warnings(self, left_out_before: int) -> None:
+        value_warnings = self._invoker.value_warnings
+        self._value_problem = ""
+        if value_warnings.dropped_count > left_out_before:
+            self._value_problem = (
+                f"{count_of(value_warnings.dropped_count, 'value')} left out; the last: {value_warnings.last_reason}"[
+                    :TEXT_CHARACTERS_MAX
+                ]
+            )
+        for text in value_warnings.pop_pending():
+            self._channel.send(ValueWarning(text[:TEXT_CHARACTERS_MAX], self._location))
 
-    def _tell(self, error: BaseException) -> None:
+    def _report_failure(self, error: BaseException) -> None:
         self._failed += 1
         self._failing = True
         now_s = self._clock.monotonic_s()
-        if now_s - self._failure_told_s >= _REPORT_INTERVAL_S:
-            self._failure_told_s = now_s
-            self._channel.send(Failed(False, text_of(error), place_of(error, self._path, self._line)))
+        if now_s - self._failure_reported_s >= _REPORT_INTERVAL_S:
+            self._failure_reported_s = now_s
+            self._channel.send(
+                FunctionFailure(False, format_user_error(error), locate_error(error, self._path, self._location))
+            )
 
-    def _report(self) -> None:
-        invoker = self._work
-        buffered = sum(batch.rows for batch in self._made) + invoker.rows
+    def _report_counters(self) -> None:
+        invoker = self._invoker
+        buffered = sum(batch.rows for batch in self._unsent_batches) + invoker.buffered_rows
         self._channel.send(
-            Report(
+            CounterReport(
                 invoker.calls,
                 self._failed,
                 invoker.missed_by_now,
                 self._failing,
-                held=buffered if self._made else 0,
-                left_out=invoker.notes.left_out,
-                trouble=self._trouble,
+                held=buffered if self._unsent_batches else 0,
+                left_out=invoker.value_warnings.dropped_count,
+                trouble=self._value_problem,
                 buffered=buffered,
             )
         )
 
 
-class _Runs(Protocol):
+class _Runnable(Protocol):
     def run(self) -> None:
         """Run until the agent sends Stop."""
 
 
-def die_with(parent_pid: int) -> None:
+def exit_with_parent(parent_pid: int) -> None:
     """Ask the kernel to kill this process when its parent exits. Raise SystemExit if `parent_pid` is already gone."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent_pid:
@@ -303,33 +319,33 @@ def die_with(parent_pid: int) -> None:
 
 def main(descriptor: int, agent_pid: int) -> None:
     """Serve the agent on the socket `descriptor` until it sends Stop."""
-    die_with(agent_pid)
-    channel = Channel(socket.socket(fileno=descriptor))
+    exit_with_parent(agent_pid)
+    channel = AgentChannel(socket.socket(fileno=descriptor))
     try:
         serve(channel)
     except (EOFError, BrokenPipeError, ConnectionResetError):
         raise SystemExit(0) from None
 
 
-def _runner(channel: Channel, load: Load, program: Program, name: str) -> _Runs:
+def _create_runner(channel: AgentChannel, load: Load, program: FunctionModule, name: str) -> _Runnable:
     if program.functions[name].declaration.http:
         from .http_runner import HttpRunner
 
         return HttpRunner(channel, load.path, program.functions[name].call)
-    return Runner(channel, load, program, SystemClock())
+    return FunctionRunner(channel, load, program, SystemClock())
 
 
-def serve(channel: Channel) -> None:
+def serve(channel: AgentChannel) -> None:
     """Load the function that the first message names, and run it until Stop."""
-    load = channel.receive(_WAIT_S)
+    load = channel.receive(_LOAD_MESSAGE_TIMEOUT_S)
     if not isinstance(load, Load):
         return
     try:
         program = load_builtin(load.path) if load.builtin else load_file(Path(load.path))
-        name, _ = program.function(load.name)
-        runner = None if load.check else _runner(channel, load, program, name)
+        name, _ = program.get_function(load.name)
+        runner = None if load.check else _create_runner(channel, load, program, name)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
-        channel.send(Failed(True, text_of(error), place_of(error, load.path)))
+        channel.send(FunctionFailure(True, format_user_error(error), locate_error(error, load.path)))
         raise SystemExit(1) from None
     channel.send(Loaded(name, program.declarations, program.version))
     if runner is not None:

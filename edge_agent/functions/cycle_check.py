@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from .api import Declaration
+from .api import FunctionDeclaration
 
-__all__ = ["cycle_text"]
+__all__ = ["describe_cycle"]
 
 
-def cycle_text(functions: Mapping[str, Declaration]) -> str:
+def describe_cycle(functions: Mapping[str, FunctionDeclaration]) -> str:
     """Return an error message if the functions' streams form a cycle, or else an empty string."""
     readers = [
         (name, declaration.reads, declaration.stream) for name, declaration in functions.items() if declaration.reads

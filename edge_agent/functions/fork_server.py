@@ -23,15 +23,15 @@ import os
 import socket
 import struct
 
-from .child_main import die_with, main
-from .fork_warmup import rehearse
+from .child_main import exit_with_parent, main
+from .fork_warmup import warm_up
 
-__all__ = ["ANSWER", "FORK", "REAP", "REAP_REQUEST", "run"]
+__all__ = ["FORK", "FORK_REPLY", "REAP", "REAP_REQUEST", "run"]
 
 FORK = b"F"
 REAP = b"R"
 REAP_REQUEST = struct.Struct("<ci")
-ANSWER = struct.Struct("<i")
+FORK_REPLY = struct.Struct("<i")
 _PRELOADED = ("datetime", "json")
 """Modules that functions commonly import, in addition to the imports of `child_main.py`.
 
@@ -41,10 +41,10 @@ _PRELOADED = ("datetime", "json")
 
 def run(descriptor: int, agent_pid: int) -> None:
     """Serve the agent on the socket `descriptor` until it closes. In a child, return when the function has stopped."""
-    die_with(agent_pid)
+    exit_with_parent(agent_pid)
     for name in _PRELOADED:
         importlib.import_module(name)
-    rehearse()
+    warm_up()
     server_pid = os.getpid()
     control = socket.socket(fileno=descriptor)
     gc.collect()
@@ -53,7 +53,7 @@ def run(descriptor: int, agent_pid: int) -> None:
         request, descriptors, _, _ = socket.recv_fds(control, REAP_REQUEST.size, 1)
         if request == FORK:
             (child_descriptor,) = descriptors
-            pid = _forked()
+            pid = _try_fork()
             if pid == 0:
                 control.close()
                 os.set_inheritable(child_descriptor, False)
@@ -61,22 +61,22 @@ def run(descriptor: int, agent_pid: int) -> None:
                 main(child_descriptor, server_pid)
                 return
             os.close(child_descriptor)
-            control.send(ANSWER.pack(pid))
+            control.send(FORK_REPLY.pack(pid))
         elif len(request) == REAP_REQUEST.size:
             _, pid = REAP_REQUEST.unpack(request)
-            control.send(ANSWER.pack(_reaped(pid)))
+            control.send(FORK_REPLY.pack(_reap_child(pid)))
         else:
             return
 
 
-def _forked() -> int:
+def _try_fork() -> int:
     try:
         return os.fork()
     except OSError as error:
         return -(error.errno or 1)
 
 
-def _reaped(pid: int) -> int:
+def _reap_child(pid: int) -> int:
     try:
         return os.waitpid(pid, 0)[1]
     except ChildProcessError:

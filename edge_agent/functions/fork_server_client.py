@@ -24,12 +24,12 @@ import socket
 import subprocess
 import sys
 
-from .fork_server import ANSWER, FORK, REAP, REAP_REQUEST
-from .process_handle import ROOT, Process, functions_environment, start_process
+from .fork_server import FORK, FORK_REPLY, REAP, REAP_REQUEST
+from .process_handle import ROOT, ChildProcess, build_function_environment, start_process
 
-__all__ = ["WarmParent"]
+__all__ = ["ForkServerClient"]
 
-ANSWER_S = 20.0
+REPLY_TIMEOUT_S = 20.0
 _BOOT = (
     "import sys; sys.path.insert(0, sys.argv[1]); from edge_agent.functions.fork_server import run; "
     "run(int(sys.argv[2]), int(sys.argv[3]))"
@@ -38,10 +38,10 @@ _BOOT = (
 log = logging.getLogger("edgewater.functions")
 
 
-class _Parent:
+class _ForkServerProcess:
     def __init__(self) -> None:
         self.control, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self.control.settimeout(ANSWER_S)
+        self.control.settimeout(REPLY_TIMEOUT_S)
         with server_end:
             descriptor = server_end.fileno()
             self.process = subprocess.Popen(
@@ -50,21 +50,21 @@ class _Parent:
                 stdin=subprocess.DEVNULL,
                 stdout=2,
                 start_new_session=True,
-                env=functions_environment(),
+                env=build_function_environment(),
             )
 
-    def ask(self, request: bytes, descriptors: tuple[int, ...] = ()) -> int:
+    def request(self, request: bytes, descriptors: tuple[int, ...] = ()) -> int:
         """Send a request and return the reply. If there is no reply, kill the fork server and raise OSError."""
         try:
             socket.send_fds(self.control, [request], list(descriptors))
-            reply = self.control.recv(ANSWER.size)
-            if len(reply) != ANSWER.size:
+            reply = self.control.recv(FORK_REPLY.size)
+            if len(reply) != FORK_REPLY.size:
                 raise BrokenPipeError("the parent of the function processes has ended")
         except OSError:
             # A late reply would be mistaken for the reply to the next request.
             self.close()
             raise
-        (number,) = ANSWER.unpack(reply)
+        (number,) = FORK_REPLY.unpack(reply)
         return int(number)
 
     def close(self) -> None:
@@ -74,10 +74,10 @@ class _Parent:
         self.process.wait()
 
 
-class _Forked:
+class _ForkedProcess:
     """A function's process that was forked by the fork server."""
 
-    def __init__(self, parent: _Parent, pid: int) -> None:
+    def __init__(self, parent: _ForkServerProcess, pid: int) -> None:
         self._parent = parent
         self.pid = pid
         # The child is not reaped until `wait()` requests it, so this pid still refers to it even if it has exited.
@@ -92,7 +92,7 @@ class _Forked:
 
     def wait(self) -> int | None:
         try:
-            return os.waitstatus_to_exitcode(self._parent.ask(REAP_REQUEST.pack(REAP, self.pid)))
+            return os.waitstatus_to_exitcode(self._parent.request(REAP_REQUEST.pack(REAP, self.pid)))
         except (OSError, ValueError):
             return None  # It died with the fork server, so its exit status is unknown.
         finally:
@@ -100,18 +100,18 @@ class _Forked:
             self._pidfd = -1
 
 
-class WarmParent:
+class ForkServerClient:
     """Starts function processes. Use it from one thread only, because the processes die when that thread exits."""
 
     def __init__(self) -> None:
-        self._parent: _Parent | None = None
+        self._server: _ForkServerProcess | None = None
 
     @property
     def pid(self) -> int:
         """The fork server's pid, or 0 if it is not running."""
-        return 0 if self._parent is None else self._parent.process.pid
+        return 0 if self._server is None else self._server.process.pid
 
-    def start(self) -> tuple[Process, socket.socket]:
+    def start(self) -> tuple[ChildProcess, socket.socket]:
         """Return a new function process and the agent's end of its socket. Start a new interpreter if forking fails."""
         if not hasattr(os, "pidfd_open"):
             return start_process()
@@ -122,18 +122,18 @@ class WarmParent:
                 log.warning("function processes cannot be forked: %s", error)
         return start_process()
 
-    def _fork(self) -> tuple[Process, socket.socket]:
-        if self._parent is not None and self._parent.process.poll() is not None:
+    def _fork(self) -> tuple[ChildProcess, socket.socket]:
+        if self._server is not None and self._server.process.poll() is not None:
             log.warning("the parent of the function processes has ended; starting another")
             self.close()
-        self._parent = self._parent or _Parent()
+        self._server = self._server or _ForkServerProcess()
         agent_end, child_end = socket.socketpair()
         try:
             with child_end:
-                pid = self._parent.ask(FORK, (child_end.fileno(),))
+                pid = self._server.request(FORK, (child_end.fileno(),))
             if pid < 0:
                 raise OSError(-pid, os.strerror(-pid))
-            process = _Forked(self._parent, pid)
+            process = _ForkedProcess(self._server, pid)
         except OSError:
             agent_end.close()
             raise
@@ -142,6 +142,6 @@ class WarmParent:
 
     def close(self) -> None:
         """Kill the fork server, and with it every process that it forked."""
-        if self._parent is not None:
-            self._parent.close()
-            self._parent = None
+        if self._server is not None:
+            self._server.close()
+            self._server = None

@@ -14,16 +14,16 @@ from edgewater.system.clock import SystemClock
 
 from . import ipc_messages
 from .child_main import serve
-from .invocation import Work
+from .invocation import FunctionInvoker
 from .loader import load_file
 
-__all__ = ["rehearse"]
+__all__ = ["warm_up"]
 
 ROUNDS = 20
 """This exceeds the eight calls after which CPython 3.11 starts to specialize bytecode."""
 
 
-def rehearse() -> None:
+def warm_up() -> None:
     """Exercise the code paths of a function's process: load a file, serve until Stop, call the function and encode."""
     file = Path(__file__).with_name("fork_warmup_function.py")
     original_sys_path = list(sys.path)
@@ -34,14 +34,14 @@ def rehearse() -> None:
                 ipc_messages.encode(ipc_messages.Load(False, str(file), "", 10, 0.1))
                 + ipc_messages.encode(ipc_messages.Stop())
             )
-            channel = ipc_messages.Channel(child_end)
+            channel = ipc_messages.AgentChannel(child_end)
             serve(channel)
-            agent_end.sendall(ipc_messages.encode(ipc_messages.Answer()))
+            agent_end.sendall(ipc_messages.encode(ipc_messages.BatchAck()))
             channel.receive(1.0)
         program = load_file(file)
         (declared,) = program.functions.values()
-        invoker = Work("warm_up_function", declared, SystemClock(), batch_rows=10, flush_interval_s=0.1)
-        list(invoker.call())
+        invoker = FunctionInvoker("warm_up_function", declared, SystemClock(), batch_rows=10, flush_interval_s=0.1)
+        list(invoker.call_on_timer())
         for batch in invoker.flush():
             ipc_messages.encode(batch)
         invoker.close()

@@ -9,7 +9,7 @@ from .process_handle import FunctionProcess
 
 __all__ = ["describe_function"]
 
-_WAITS = "waiting for the spool"
+_STATE_WAITING_FOR_SPOOL = "waiting for the spool"
 
 
 def describe_function(
@@ -21,12 +21,12 @@ def describe_function(
     return {
         "name": function.name or function.source.path,
         **(http if declaration is not None and declaration.http else {}),
-        "state": _WAITS if function.state == "running" and function.held_rows else function.state,
+        "state": _STATE_WAITING_FOR_SPOOL if function.state == "running" and function.held_rows else function.state,
         "version": function.version.hex(),
         "starts": function.starts,
         "calls": function.calls,
         "failed": function.failed,
-        "missed": function.missed_in_all + sum(old.missed_messages for old in predecessors),
+        "missed": function.missed_total + sum(old.missed_messages for old in predecessors),
         "values_left_out": function.left_out,
         "waiting": sum(len(owner.mailbox) for owner in (function, *predecessors) if owner.mailbox is not None),
         "trigger": declaration.trigger if declaration else "",

@@ -17,13 +17,13 @@ FILE_BYTES_MAX = 256 * 1024
 DEVICES_MAX = 64
 _SECTOR_BYTES = 512
 """The unit of /proc/diskstats, regardless of the disk's own sector size."""
-_NO_DISKS = ("loop", "ram", "zram", "sr", "fd", "dm-", "md")
+_IGNORED_BLOCK_DEVICES = ("loop", "ram", "zram", "sr", "fd", "dm-", "md")
 """Prefixes of block devices that are backed by memory or whose traffic is already counted on the underlying disks."""
 
 Values = dict[str, float]
 
 
-def numbers(fields: Sequence[str]) -> list[float]:
+def parse_numbers(fields: Sequence[str]) -> list[float]:
     """Return the fields as floats, or an empty list if any is not a number, which means that the file is malformed."""
     try:
         return [float(field) for field in fields]
@@ -31,13 +31,13 @@ def numbers(fields: Sequence[str]) -> list[float]:
         return []
 
 
-def cpu_times(text: str) -> dict[str, tuple[float, float]]:
+def parse_cpu_times(text: str) -> dict[str, tuple[float, float]]:
     """Parse /proc/stat into (busy, total) ticks since boot for `cpu`, `cpu0` and so on. I/O wait counts as idle."""
     times = {}
     for line in text.splitlines():
         name, _, rest = line.partition(" ")
         # The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in user.
-        ticks = numbers(rest.split()[:8])
+        ticks = parse_numbers(rest.split()[:8])
         if not name.startswith("cpu") or len(ticks) < 4:
             continue
         idle = sum(ticks[3:5])
@@ -47,7 +47,7 @@ def cpu_times(text: str) -> dict[str, tuple[float, float]]:
     return times
 
 
-def cpu_percent(before: dict[str, tuple[float, float]], now: dict[str, tuple[float, float]]) -> Values:
+def compute_cpu_percent(before: dict[str, tuple[float, float]], now: dict[str, tuple[float, float]]) -> Values:
     """Return each processor's utilization between two samples, omitting processors whose ticks did not advance."""
     values = {}
     for name, (busy, total) in now.items():
@@ -58,16 +58,16 @@ def cpu_percent(before: dict[str, tuple[float, float]], now: dict[str, tuple[flo
     return values
 
 
-def loads(text: str) -> Values:
+def parse_loadavg(text: str) -> Values:
     """Parse /proc/loadavg, for example `0.31 0.25 0.20 2/345 6789`."""
     fields = text.replace("/", " ").split()
-    values = numbers(fields[:5])
+    values = parse_numbers(fields[:5])
     if len(values) < 5:
         return {}
     return {"load_1m": values[0], "load_5m": values[1], "load_15m": values[2], "threads": values[4]}
 
 
-def memory(text: str) -> Values:
+def parse_meminfo(text: str) -> Values:
     """Parse /proc/meminfo, whose numbers are in KiB although they are labeled kB."""
     sizes = {}
     for line in text.splitlines():
@@ -84,31 +84,31 @@ def memory(text: str) -> Values:
     return values
 
 
-def disk_bytes(text: str, disks: set[str]) -> dict[str, float]:
+def parse_diskstats(text: str, disks: set[str]) -> dict[str, float]:
     """Parse /proc/diskstats into the bytes read and written since boot by each of `disks` (not their partitions)."""
     totals: dict[str, float] = {}
     for line in text.splitlines():
         fields = line.split()
-        counts = numbers(fields[3:10])
+        counts = parse_numbers(fields[3:10])
         if len(counts) == 7 and fields[2] in disks and len(totals) < 2 * DEVICES_MAX:
             totals[f"disk_{fields[2]}_read_bytes_per_s"] = counts[2] * _SECTOR_BYTES
             totals[f"disk_{fields[2]}_written_bytes_per_s"] = counts[6] * _SECTOR_BYTES
     return totals
 
 
-def network_bytes(text: str) -> dict[str, float]:
+def parse_net_dev(text: str) -> dict[str, float]:
     """Parse /proc/net/dev into the bytes received and sent since boot by each interface except loopback."""
     totals: dict[str, float] = {}
     for line in text.splitlines()[2:]:
         name, _, rest = line.partition(":")
-        counts = numbers(rest.split()[:9])
+        counts = parse_numbers(rest.split()[:9])
         if len(counts) == 9 and name.strip() != "lo" and len(totals) < 2 * DEVICES_MAX:
             totals[f"network_{name.strip()}_received_bytes_per_s"] = counts[0]
             totals[f"network_{name.strip()}_sent_bytes_per_s"] = counts[8]
     return totals
 
 
-def rates(before: dict[str, float], now: dict[str, float], seconds: float) -> Values:
+def compute_rates(before: dict[str, float], now: dict[str, float], seconds: float) -> Values:
     """Return the per-second rate of each counter in both samples. Omit a counter that decreased (a replaced device)."""
     return {
         name: round((count - before[name]) / seconds, 1)
@@ -117,7 +117,7 @@ def rates(before: dict[str, float], now: dict[str, float], seconds: float) -> Va
     }
 
 
-def temperature(text: str) -> float | None:
+def parse_temperature(text: str) -> float | None:
     """Convert a thermal zone's `temp` from millidegrees to degrees Celsius. Return None if it is implausible."""
     try:
         degrees = int(text) / 1000
@@ -135,7 +135,7 @@ def read_text(path: Path) -> str:
         return ""
 
 
-def names_in(path: Path) -> list[str]:
+def list_folder(path: Path) -> list[str]:
     """Return the sorted names in a folder, or an empty list if it is missing."""
     try:
         return sorted(os.listdir(path))
@@ -143,7 +143,7 @@ def names_in(path: Path) -> list[str]:
         return []
 
 
-class Host:
+class HostSampler:
     """Samples the system metrics below `root`, and keeps the previous counters to compute rates."""
 
     def __init__(self, root: Path, monotonic_s: Callable[[], float]) -> None:
@@ -155,38 +155,38 @@ class Host:
         self._counters: dict[str, float] = {}
         self._read_at_s = 0.0
 
-    def values(self) -> Values:
+    def sample(self) -> Values:
         """Return all available metrics. Rates and CPU percentages appear from the second sample on."""
-        cpu = cpu_times(read_text(self._proc / "stat"))
-        disks = {name for name in names_in(self._sys / "block") if not name.startswith(_NO_DISKS)}
-        counters = disk_bytes(read_text(self._proc / "diskstats"), disks)
-        counters |= network_bytes(read_text(self._proc / "net/dev"))
+        cpu = parse_cpu_times(read_text(self._proc / "stat"))
+        disks = {name for name in list_folder(self._sys / "block") if not name.startswith(_IGNORED_BLOCK_DEVICES)}
+        counters = parse_diskstats(read_text(self._proc / "diskstats"), disks)
+        counters |= parse_net_dev(read_text(self._proc / "net/dev"))
         now_s = self._monotonic_s()
-        values = cpu_percent(self._cpu, cpu) | rates(self._counters, counters, now_s - self._read_at_s)
+        values = compute_cpu_percent(self._cpu, cpu) | compute_rates(self._counters, counters, now_s - self._read_at_s)
         self._cpu = cpu
         self._counters = counters
         self._read_at_s = now_s
-        values |= loads(read_text(self._proc / "loadavg")) | memory(read_text(self._proc / "meminfo"))
-        values |= dict(self._temperatures())
-        values |= self._disk_usage()
-        uptime = numbers(read_text(self._proc / "uptime").split())
+        values |= parse_loadavg(read_text(self._proc / "loadavg")) | parse_meminfo(read_text(self._proc / "meminfo"))
+        values |= dict(self._read_temperatures())
+        values |= self._read_disk_usage()
+        uptime = parse_numbers(read_text(self._proc / "uptime").split())
         if uptime:
             values["uptime_s"] = uptime[0]
-        processes = sum(name.isdigit() for name in names_in(self._proc))
+        processes = sum(name.isdigit() for name in list_folder(self._proc))
         if processes:
             values["processes"] = processes
         return values
 
-    def _temperatures(self) -> Iterator[tuple[str, float]]:
+    def _read_temperatures(self) -> Iterator[tuple[str, float]]:
         folder = self._sys / "class/thermal"
-        zones = [name for name in names_in(folder) if name.startswith("thermal_zone")]
+        zones = [name for name in list_folder(folder) if name.startswith("thermal_zone")]
         for zone in zones[:DEVICES_MAX]:
-            degrees = temperature(read_text(folder / zone / "temp"))
+            degrees = parse_temperature(read_text(folder / zone / "temp"))
             if degrees is not None:
                 kind = read_text(folder / zone / "type").strip() or "unknown"
                 yield f"temperature_{zone.removeprefix('thermal_zone')}_{kind}_celsius", degrees
 
-    def _disk_usage(self) -> Values:
+    def _read_disk_usage(self) -> Values:
         try:
             stats = os.statvfs(self._root)
         except OSError:
@@ -204,10 +204,10 @@ class Host:
         }
 
 
-_HOST = Host(Path("/"), time.monotonic)
+_HOST = HostSampler(Path("/"), time.monotonic)
 
 
 @every(0.2)
 def host() -> Values:
     """Return the system metrics of the machine that the agent runs on."""
-    return _HOST.values()
+    return _HOST.sample()

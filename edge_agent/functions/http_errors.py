@@ -27,7 +27,7 @@ from http import HTTPStatus
 from types import TracebackType
 from typing import Any
 
-__all__ = ["Counts", "JsonErrors", "json_answer"]
+__all__ = ["JsonErrorMiddleware", "RequestCounters", "build_json_error"]
 
 _TRACEBACK_INTERVAL_S = 1.0
 
@@ -38,14 +38,14 @@ Environ = dict[str, Any]
 ExcInfo = tuple[type[BaseException], BaseException, TracebackType] | tuple[None, None, None] | None
 StartResponse = Callable[..., Callable[[bytes], object]]
 App = Callable[[Environ, StartResponse], Iterable[bytes]]
-Own = Callable[[str], bool]
+IsAppFile = Callable[[str], bool]
 """Returns True if a filename belongs to the app itself rather than to a library."""
-Tell = Callable[[str, str], None]
+ReportError = Callable[[str, str], None]
 """Receives the message and the `file:line` of an error in the app."""
 
 
 @dataclass(slots=True)
-class Counts:
+class RequestCounters:
     """The request and error counts of one app since its process started. All threads share it."""
 
     requests: int = 0
@@ -57,7 +57,7 @@ class Counts:
     """For each thread, the monotonic time at which its current request started."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def answered(self, status: int) -> None:
+    def count_response(self, status: int) -> None:
         with self._lock:
             self.requests += 1
             self.errors_4xx += 400 <= status < 500
@@ -65,7 +65,7 @@ class Counts:
             self.failing = status >= 500 or (self.failing and status >= 400)
 
 
-class _Exchange:
+class _RequestState:
     """One request in flight, and the parts of the response that the app has provided so far."""
 
     __slots__ = ("environ", "exc_info", "flask_error", "headers", "status", "written")
@@ -94,40 +94,40 @@ class _Exchange:
         return int(digits) if digits.isascii() and digits.isdigit() else 500
 
     @property
-    def line(self) -> str:
+    def request_line(self) -> str:
         """The method and path, escaped and truncated for a log line."""
         return ascii(f"{self.environ.get('REQUEST_METHOD')} {self.environ.get('PATH_INFO')}")[1:-1][:200]
 
-    def is_flasks_page(self, body: bytes) -> bool:
+    def is_flask_error_page(self, body: bytes) -> bool:
         """Return True if `body` is Flask's default page for an unhandled exception."""
         page = sys.modules["werkzeug.exceptions"].InternalServerError().get_body().encode()
         # The response to a HEAD request has no body, so only its length can be compared.
         return body == page or (not body and ("Content-Length", str(len(page))) in self.headers)
 
 
-_current: ContextVar[_Exchange | None] = ContextVar("edgewater_exchange", default=None)
+_current: ContextVar[_RequestState | None] = ContextVar("edgewater_exchange", default=None)
 
 
-def json_answer(code: int, text: str, **more: str) -> tuple[str, Headers, bytes]:
+def build_json_error(code: int, text: str, **more: str) -> tuple[str, Headers, bytes]:
     """Return the status, headers and body of a JSON error response."""
     body = json.dumps({"error": text, **more}).encode() + b"\n"
     phrase = HTTPStatus(code).phrase if code in HTTPStatus._value2member_map_ else "Error"
     return f"{code} {phrase}", [("Content-Type", "application/json"), ("Content-Length", str(len(body)))], body
 
 
-class JsonErrors:
+class JsonErrorMiddleware:
     """Wraps `app`. `own` identifies the app's source files, and `tell` reports an error to the agent."""
 
-    def __init__(self, app: App, *, own: Own, counts: Counts, tell: Tell) -> None:
+    def __init__(self, app: App, *, own: IsAppFile, counts: RequestCounters, tell: ReportError) -> None:
         self._app = app
-        self._own = own
+        self._is_app_file = own
         self._counts = counts
-        self._tell = tell
+        self._report_error = tell
         self._traceback_at_s = float("-inf")
         self._flask_seen = False
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        exchange = _Exchange(environ)
+        exchange = _RequestState(environ)
         self._watch_flask()
         thread = threading.get_ident()
         self._counts.running[thread] = time.monotonic()
@@ -136,24 +136,26 @@ class JsonErrors:
             result = self._app(environ, exchange.start_response)
             if exchange.status and not exchange.written and not exchange.flask_error and type(result) in (list, tuple):
                 # Return the sequence unwrapped, so that the server can compute its length.
-                self._start(exchange, start_response)
+                self._start_response(exchange, start_response)
                 self._counts.running.pop(thread, None)
                 return result
         except BaseException as error:  # noqa: BLE001 - the client gets a response even after SystemExit
             self._counts.running.pop(thread, None)
-            return self._failed(exchange, error, start_response)
+            return self._respond_with_500(exchange, error, start_response)
         finally:
             _current.reset(token)
-        return self._stream(exchange, result, start_response)
+        return self._stream_response(exchange, result, start_response)
 
-    def _start(self, exchange: _Exchange, start_response: StartResponse) -> None:
+    def _start_response(self, exchange: _RequestState, start_response: StartResponse) -> None:
         if exchange.exc_info:
             start_response(exchange.status, exchange.headers, exchange.exc_info)
         else:
             start_response(exchange.status, exchange.headers)
-        self._counts.answered(exchange.code)
+        self._counts.count_response(exchange.code)
 
-    def _stream(self, exchange: _Exchange, result: Iterable[bytes], start_response: StartResponse) -> Iterator[bytes]:
+    def _stream_response(
+        self, exchange: _RequestState, result: Iterable[bytes], start_response: StartResponse
+    ) -> Iterator[bytes]:
         """Yield the app's response.
 
         Headers are delayed until the first byte, so an earlier failure can become a 500.
@@ -166,20 +168,20 @@ class JsonErrors:
                 raise AssertionError("the app did not call start_response before it answered")
             first = exchange.written + first
             if exchange.flask_error is not None:
-                if exchange.is_flasks_page(first):
-                    yield from self._failed(exchange, exchange.flask_error, start_response, exchange.headers)
+                if exchange.is_flask_error_page(first):
+                    yield from self._respond_with_500(exchange, exchange.flask_error, start_response, exchange.headers)
                     return
-                self._log(exchange, exchange.flask_error, "answered by the app's error handler")
-            self._start(exchange, start_response)
+                self._log_error(exchange, exchange.flask_error, "answered by the app's error handler")
+            self._start_response(exchange, start_response)
             started = True
             if first:
                 yield first
             yield from chunks
         except (Exception, SystemExit) as error:  # GeneratorExit comes from the server and must propagate.
             if started:
-                self._log(exchange, error, "the answer is cut off")
+                self._log_error(exchange, error, "the answer is cut off")
                 raise
-            yield from self._failed(exchange, error, start_response)
+            yield from self._respond_with_500(exchange, error, start_response)
         finally:
             self._counts.running.pop(threading.get_ident(), None)
             close = getattr(result, "close", None)
@@ -187,9 +189,9 @@ class JsonErrors:
                 with contextlib.suppress(Exception):
                     close()
 
-    def _failed(
+    def _respond_with_500(
         self,
-        exchange: _Exchange,
+        exchange: _RequestState,
         error: BaseException,
         start_response: StartResponse,
         app_headers: Headers | None = None,
@@ -199,22 +201,24 @@ class JsonErrors:
         Keep the `app_headers` that do not describe the body.
         """
         error_id = secrets.token_hex(4)
-        self._log(exchange, error, f"id {error_id}")
-        status, headers, body = json_answer(500, "internal error", id=error_id)
+        self._log_error(exchange, error, f"id {error_id}")
+        status, headers, body = build_json_error(500, "internal error", id=error_id)
         headers += [header for header in app_headers or [] if not header[0].lower().startswith("content-")]
         # Passing the exception makes the server accept this call even after it rejected a status or headers.
         start_response(status, headers, (type(error), error, error.__traceback__))
-        self._counts.answered(500)
+        self._counts.count_response(500)
         return [] if exchange.environ.get("REQUEST_METHOD") == "HEAD" else [body]
 
-    def _log(self, exchange: _Exchange, error: BaseException, note: str) -> None:
+    def _log_error(self, exchange: _RequestState, error: BaseException, note: str) -> None:
         now_s = time.monotonic()
-        text = f"{exchange.line}: {type(error).__name__}: {error} ({note})"
+        text = f"{exchange.request_line}: {type(error).__name__}: {error} ({note})"
         frames = traceback.extract_tb(error.__traceback__)
         error_frame = next(
-            (frame for frame in reversed(frames) if self._own(frame.filename)), frames[-1] if frames else None
+            (frame for frame in reversed(frames) if self._is_app_file(frame.filename)), frames[-1] if frames else None
         )
-        self._tell(" ".join(text.split()), f"{error_frame.filename}:{error_frame.lineno}" if error_frame else "")
+        self._report_error(
+            " ".join(text.split()), f"{error_frame.filename}:{error_frame.lineno}" if error_frame else ""
+        )
         if now_s - self._traceback_at_s >= _TRACEBACK_INTERVAL_S:
             self._traceback_at_s = now_s
             log.error("%s", text, exc_info=error)
@@ -229,20 +233,20 @@ class JsonErrors:
             return
         signal = getattr(sys.modules["flask"], "got_request_exception", None)
         if signal is not None:
-            signal.connect(_flask_raised)
+            signal.connect(_on_flask_exception)
             self._flask_seen = True
 
 
-def _flask_raised(sender: Any, exception: Exception, **_: object) -> None:
+def _on_flask_exception(sender: Any, exception: Exception, **_: object) -> None:
     exchange = _current.get()
     if exchange is not None:
         exchange.flask_error = exception
         logger = getattr(sender, "logger", None)
-        if isinstance(logger, logging.Logger) and _is_not_ours not in logger.filters:
-            logger.addFilter(_is_not_ours)
+        if isinstance(logger, logging.Logger) and _should_flask_log not in logger.filters:
+            logger.addFilter(_should_flask_log)
 
 
-def _is_not_ours(record: logging.LogRecord) -> bool:
+def _should_flask_log(record: logging.LogRecord) -> bool:
     """Filter out Flask's own log record of an exception, because the middleware logs it with its id."""
     exchange = _current.get()
     return exchange is None or not record.exc_info or record.exc_info[1] is not exchange.flask_error

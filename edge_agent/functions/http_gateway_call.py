@@ -10,15 +10,15 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from edgewater.protocol.call_messages import BODY_BYTES_MAX, Call, Reply, within_bounds
+from edgewater.protocol.call_messages import BODY_BYTES_MAX, Call, Reply, enforce_reply_limits
 from edgewater.protocol.http_headers import combine_headers
 
 from .http_errors import App
 
-__all__ = ["called"]
+__all__ = ["call_wsgi_app"]
 
 
-def called(app: App, call: Call) -> Reply:
+def call_wsgi_app(app: App, call: Call) -> Reply:
     """Return the app's response as a Reply. Exceptions from the app propagate."""
     body = bytearray()
     response_heads = []
@@ -27,7 +27,7 @@ def called(app: App, call: Call) -> Reply:
         response_heads.append((int(status[:3]), [(str(name), str(value)) for name, value in headers]))
         return body.extend
 
-    result = app(_environ(call), start_response)
+    result = app(_build_environ(call), start_response)
     try:
         for chunk in result:
             body.extend(chunk)
@@ -38,10 +38,10 @@ def called(app: App, call: Call) -> Reply:
             result.close()
     if not response_heads or not 200 <= response_heads[-1][0] <= 599:
         raise ValueError("the app gave no status from 200 to 599")
-    return within_bounds(Reply(call.id, "done", *response_heads[-1], bytes(body)))
+    return enforce_reply_limits(Reply(call.id, "done", *response_heads[-1], bytes(body)))
 
 
-def _environ(call: Call) -> dict[str, Any]:
+def _build_environ(call: Call) -> dict[str, Any]:
     headers = {
         "CONTENT_TYPE" if name == "content-type" else f"HTTP_{name.upper().replace('-', '_')}": value
         for name, value in combine_headers(call.headers).items()

@@ -17,15 +17,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.errors import SettingsError, StopError, quoted
+from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.system.last_good_files import locate
 
-__all__ = ["BACKLOG_MAX", "HttpPorts", "HttpSettings", "listening_socket", "may_have_app", "url_of"]
+__all__ = ["BACKLOG_MAX", "HttpPorts", "HttpSettings", "get_socket_url", "may_have_app", "open_listening_socket"]
 
 LOOPBACK = ("127.", "localhost", "::1", "ip6-localhost")
 BACKLOG_MAX = 512
 _PORT_MAX = 65_535
-_NAMES_APP = re.compile(
+_APP_NAME_PATTERN = re.compile(
     rb"(?m)^(?:app|application)\b|^def (?:app|application)\b|^from\b.*\bimport\b.*\b(?:app|application)\b"
 )
 
@@ -45,12 +45,12 @@ class HttpSettings:
 def may_have_app(path: str) -> bool:
     """Return True if a function file appears to define or import the name `app` or `application`."""
     try:
-        return _NAMES_APP.search(locate(Path(path)).read_bytes()) is not None
+        return _APP_NAME_PATTERN.search(locate(Path(path)).read_bytes()) is not None
     except OSError:
         return False
 
 
-def listening_socket(host: str, port: int) -> socket.socket:
+def open_listening_socket(host: str, port: int) -> socket.socket:
     """Listen on `host` and `port`, where 0 means any free port. Raise StopError if that fails."""
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(
@@ -58,7 +58,7 @@ def listening_socket(host: str, port: int) -> socket.socket:
         )[0]
         listener = socket.socket(family, kind, protocol)
     except OSError as error:
-        raise StopError(f"http_host {quoted(host)} is not an address of this machine: {error}") from None
+        raise StopError(f"http_host {quote_value(host)} is not an address of this machine: {error}") from None
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(address)
@@ -72,7 +72,7 @@ def listening_socket(host: str, port: int) -> socket.socket:
     return listener
 
 
-def url_of(listening: socket.socket) -> str:
+def get_socket_url(listening: socket.socket) -> str:
     """Return `http://host:port` for a listening socket."""
     host, port = listening.getsockname()[:2]
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
@@ -85,36 +85,36 @@ class HttpPorts:
         """`paths` are the function files in command-line order."""
         self.settings = settings
         self._sockets: dict[str, socket.socket] = {}
-        self._expected = [path for path in paths if may_have_app(path)]
+        self._app_paths = [path for path in paths if may_have_app(path)]
 
     def open(self, name: str, path: str) -> socket.socket:
         """Return the listening socket of function `name` in file `path`. Raise StopError if its port is unavailable."""
         listener = self._sockets.get(name)
         if listener is None:
-            listener = self._sockets[name] = listening_socket(self.settings.host, self._port(path))
-            log.info("%s serves %s", url_of(listener), name)
+            listener = self._sockets[name] = open_listening_socket(self.settings.host, self._assign_port(path))
+            log.info("%s serves %s", get_socket_url(listener), name)
             if not self.settings.host.startswith(LOOPBACK):
                 log.warning(
                     "%s can be reached from other machines (http_host %s) and has no authentication: put an "
                     "authenticating proxy in front of it, or set http_host to 127.0.0.1",
-                    url_of(listener),
+                    get_socket_url(listener),
                     self.settings.host,
                 )
         return listener
 
-    def _port(self, path: str) -> int:
+    def _assign_port(self, path: str) -> int:
         if not self.settings.port:
             return 0
-        if path not in self._expected:
-            self._expected.append(path)
-        port = self.settings.port + self._expected.index(path)
+        if path not in self._app_paths:
+            self._app_paths.append(path)
+        port = self.settings.port + self._app_paths.index(path)
         if port > _PORT_MAX:
             raise SettingsError(f"http_port {self.settings.port} leaves no port for the app of {path}; lower it")
         return port
 
     def url(self, name: str) -> str:
         """Return the URL of function `name`, or an empty string if it does not serve HTTP."""
-        return url_of(self._sockets[name]) if name in self._sockets else ""
+        return get_socket_url(self._sockets[name]) if name in self._sockets else ""
 
     def release(self, name: str) -> None:
         """Close the socket of a function that no longer serves HTTP, so that callers are refused and do not hang."""

@@ -26,24 +26,24 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S
 from edgewater.protocol.http_headers import combine_headers
 
-from .http_errors import App, Counts, JsonErrors, Tell, json_answer
+from .http_errors import App, JsonErrorMiddleware, ReportError, RequestCounters, build_json_error
 from .http_ports import BACKLOG_MAX
 
-__all__ = ["THREADS", "Service", "check_app", "own_files", "require_waitress"]
+__all__ = ["THREADS", "WsgiService", "check_app", "make_app_file_predicate", "require_waitress"]
 
 THREADS = 4
 HEAD_BYTES_MAX = 32 * 1024
-IDLE_S = 30.0
-REQUEST_S = 60.0
+IDLE_TIMEOUT_S = 30.0
+REQUEST_TIMEOUT_S = 60.0
 STUCK_S = 60.0
 STOP_S = 1.0
 _FIRST_BYTE_S = 1.0
 """While stopping, a connection that was just accepted gets this long to start its request."""
-_UPKEEP_S = 2
+_CLEANUP_INTERVAL_S = 2
 _OUTPUT_BYTES_MAX = 4 * 1024 * 1024
 
 log = logging.getLogger("edgewater.functions.http")
@@ -60,7 +60,7 @@ def require_waitress() -> None:
 def check_app(app: object, where: str) -> App:
     """Return `app` if it is callable as a WSGI app. Raise RejectError for an ASGI app, a class or a wrong signature."""
     if not callable(app) or inspect.isclass(app):
-        raise RejectError(f"{where}: app is {quoted(app)}, which cannot be called as a WSGI app")
+        raise RejectError(f"{where}: app is {quote_value(app)}, which cannot be called as a WSGI app")
     if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__):
         raise RejectError(f"{where}: app is an ASGI app; only WSGI apps are served (Flask, Bottle, Django's wsgi)")
     try:
@@ -72,7 +72,7 @@ def check_app(app: object, where: str) -> App:
     return app
 
 
-def own_files(path: str) -> Callable[[str], bool]:
+def make_app_file_predicate(path: str) -> Callable[[str], bool]:
     """Return a predicate for the app's source files: those under the folder of `path`, except installed packages."""
     folder = str(Path(path).resolve().parent) + "/"
 
@@ -82,16 +82,23 @@ def own_files(path: str) -> Callable[[str], bool]:
     return is_app_file
 
 
-class Service:
+class WsgiService:
     """Serves one app on waitress threads. Call `start()`, then poll `get_failure()` and `counts`."""
 
     def __init__(
-        self, app: App, listening: socket.socket, *, path: str, body_bytes_max: int, connections_max: int, tell: Tell
+        self,
+        app: App,
+        listening: socket.socket,
+        *,
+        path: str,
+        body_bytes_max: int,
+        connections_max: int,
+        tell: ReportError,
     ) -> None:
         """Raise RejectError if waitress is not installed."""
-        self.counts = Counts()
-        self.app = JsonErrors(app, own=own_files(path), counts=self.counts, tell=tell)
-        self._server = _server(self.app, listening, self.counts, body_bytes_max, connections_max)
+        self.counts = RequestCounters()
+        self.app = JsonErrorMiddleware(app, own=make_app_file_predicate(path), counts=self.counts, tell=tell)
+        self._server = _create_waitress_server(self.app, listening, self.counts, body_bytes_max, connections_max)
         self._thread = threading.Thread(target=self._run, name="http", daemon=True)
         self._ended = False
         self._stopping = False
@@ -120,7 +127,7 @@ class Service:
         finally:
             del self._call_deadlines_s[thread]
 
-    def failure(self) -> str:
+    def get_failure(self) -> str:
         """Return the reason why this process must be restarted, or an empty string if it is healthy."""
         if self._ended and not self._stopping:
             return "the HTTP server ended"
@@ -154,7 +161,9 @@ def is_stuck(started_s: dict[int, float], deadlines_s: dict[int, float], now_s: 
     return False
 
 
-def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: int, connections_max: int) -> Any:
+def _create_waitress_server(
+    app: App, listening: socket.socket, counts: RequestCounters, body_bytes_max: int, connections_max: int
+) -> Any:
     require_waitress()
     from waitress.adjustments import Adjustments
     from waitress.channel import HTTPChannel
@@ -167,8 +176,8 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
 
         def execute(self) -> None:
             error = self.request.error
-            counts.answered(error.code)
-            self.status, headers, body = json_answer(error.code, _refusal(error, body_bytes_max))
+            counts.count_response(error.code)
+            self.status, headers, body = build_json_error(error.code, _describe_rejection(error, body_bytes_max))
             self.response_headers.extend(headers)
             self.set_close_on_finish()
             self.content_length = len(body)
@@ -229,8 +238,10 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
 
         def maintenance(self, now: float) -> None:
             for channel in list(self.active_channels.values()):
-                idle = channel.last_activity < now - IDLE_S and (not channel.requests or channel.total_outbufs_len)
-                slow = channel.request is not None and channel.request_began_s < time.monotonic() - REQUEST_S
+                idle = channel.last_activity < now - IDLE_TIMEOUT_S and (
+                    not channel.requests or channel.total_outbufs_len
+                )
+                slow = channel.request is not None and channel.request_began_s < time.monotonic() - REQUEST_TIMEOUT_S
                 if idle or slow:
                     # Close immediately. `will_close` waits until the socket is writable, which may never happen.
                     channel.handle_close()
@@ -248,8 +259,8 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
         ident="edgewater",
         backlog=BACKLOG_MAX,
         connection_limit=connections_max,
-        cleanup_interval=_UPKEEP_S,
-        channel_timeout=int(IDLE_S),
+        cleanup_interval=_CLEANUP_INTERVAL_S,
+        channel_timeout=int(IDLE_TIMEOUT_S),
         max_request_header_size=HEAD_BYTES_MAX,
         # Waitress rejects a body equal to its limit. Buffers never overflow to files, which would wear out flash.
         max_request_body_size=body_bytes_max + 1,
@@ -268,7 +279,7 @@ def _server(app: App, listening: socket.socket, counts: Counts, body_bytes_max: 
     )
 
 
-def _refusal(error: Any, body_bytes_max: int) -> str:
+def _describe_rejection(error: Any, body_bytes_max: int) -> str:
     if error.code == 413:
         return f"the body exceeds http_body_bytes_max of {body_bytes_max} bytes"
     if error.code == 431:

@@ -13,29 +13,29 @@ import types
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
 
 from .api import Message
-from .ipc_messages import Batch, Deliver, Rows
-from .loader import Declared
-from .readings_collector import collector
+from .ipc_messages import FunctionBatch, StreamInput, TopicInput
+from .loader import DeclaredFunction
+from .readings_collector import create_collector
 from .table_collector import CALL_ROWS_MAX
-from .value_warnings import ValueNotes
+from .value_warnings import ValueWarnings
 
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["Work"]
+__all__ = ["FunctionInvoker"]
 
 _NEVER_S = float("inf")
 
 
-class Work:
+class FunctionInvoker:
     """Calls one function and buffers its rows. Callers must exhaust each iterator of batches that it returns."""
 
     def __init__(
-        self, name: str, declared: Declared, clock: Clock, *, batch_rows: int, flush_interval_s: float
+        self, name: str, declared: DeclaredFunction, clock: Clock, *, batch_rows: int, flush_interval_s: float
     ) -> None:
         self.name = name
         self.declaration = declared.declaration
@@ -43,7 +43,7 @@ class Work:
         self.missed = 0
         self._call: Callable[..., Any] = declared.call
         self._clock = clock
-        self._collector = collector(name, self.declaration.stream, batch_rows)
+        self._collector = create_collector(name, self.declaration.stream, batch_rows)
         self._flush_interval_s = flush_interval_s
         self._loop: asyncio.Runner | None = None
         self.around_call: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
@@ -57,60 +57,60 @@ class Work:
         return min(self.next_call_s, self.flush_at_s)
 
     @property
-    def notes(self) -> ValueNotes:
+    def value_warnings(self) -> ValueWarnings:
         """The warnings about the values that the function has returned."""
         return self._collector.notes
 
     @property
-    def rows(self) -> int:
+    def buffered_rows(self) -> int:
         return self._collector.rows
 
     @property
     def missed_by_now(self) -> int:
         """The number of skipped timer calls, including those that the call in progress is delaying."""
-        return self.missed + self._late()
+        return self.missed + self._count_overdue_calls()
 
-    def _late(self) -> int:
+    def _count_overdue_calls(self) -> int:
         interval_s = self.declaration.interval_s
         return max(0, int((self._clock.monotonic_s() - self.next_call_s) / interval_s)) if interval_s else 0
 
-    def call(self) -> Iterator[Batch]:
+    def call_on_timer(self) -> Iterator[FunctionBatch]:
         """Make one timer call. The function's exceptions propagate, and an invalid result raises RejectError."""
-        return self._added(self._call)
+        return self._call_and_collect(self._call)
 
-    def called(self) -> None:
+    def schedule_next_call(self) -> None:
         """Schedule the next timer call, skipping and counting the intervals that have passed completely."""
-        skipped = self._late()
+        skipped = self._count_overdue_calls()
         self.missed += skipped
         self.next_call_s += (skipped + 1) * self.declaration.interval_s
 
-    def take(self, item: Deliver | Rows) -> Iterator[Batch]:
+    def call_with_input(self, item: TopicInput | StreamInput) -> Iterator[FunctionBatch]:
         """Call the function with a message or with another function's rows. Errors are as for `call_on_timer()`."""
-        if isinstance(item, Deliver):
-            return self._added(self._call, Message(item.topic, item.payload, item.time_us, item.retained))
-        return self._added(self._call, rows_of_body(item.body, item.rows))
+        if isinstance(item, TopicInput):
+            return self._call_and_collect(self._call, Message(item.topic, item.payload, item.time_us, item.retained))
+        return self._call_and_collect(self._call, decode_rows(item.body, item.rows))
 
-    def _added(self, call: Callable[..., Any], *arguments: object) -> Iterator[Batch]:
+    def _call_and_collect(self, call: Callable[..., Any], *arguments: object) -> Iterator[FunctionBatch]:
         self.calls += 1
         started_us = self._clock.time_us()
         with self.around_call:
             result = call(*arguments)
             if isinstance(result, (types.CoroutineType, Awaitable, AsyncIterator)):
-                result = self._awaited(result)
+                result = self._run_async(result)
             if isinstance(result, Iterator):
                 # A generator's body is user code too. One row over the limit lets the collector reject the call.
                 result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
         batches = self._collector.add(result, started_us)
-        return self._watched(batches)
+        return self._yield_and_schedule_flush(batches)
 
-    def _watched(self, batches: Iterator[Batch]) -> Iterator[Batch]:
+    def _yield_and_schedule_flush(self, batches: Iterator[FunctionBatch]) -> Iterator[FunctionBatch]:
         yield from batches
         if not self._collector.rows:
             self.flush_at_s = _NEVER_S
         elif self.flush_at_s == _NEVER_S:
             self.flush_at_s = self._clock.monotonic_s() + self._flush_interval_s
 
-    def _awaited(self, result: object) -> object:
+    def _run_async(self, result: object) -> object:
         # asyncio costs 2 MB, so it is imported only for async functions.
         import asyncio
 
@@ -125,7 +125,7 @@ class Work:
 
         return self._loop.run(await_result())
 
-    def flush(self) -> Iterator[Batch]:
+    def flush(self) -> Iterator[FunctionBatch]:
         """Yield the buffered rows as one batch per stream."""
         self.flush_at_s = _NEVER_S
         yield from self._collector.flush()

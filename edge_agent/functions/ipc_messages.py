@@ -26,28 +26,28 @@ import msgspec
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
 from edgewater.protocol.call_messages import Call, Reply
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-from .api import Declaration
+from .api import FunctionDeclaration
 
 __all__ = [
-    "Answer",
-    "Batch",
-    "Channel",
-    "Deliver",
-    "Failed",
+    "AgentChannel",
+    "BatchAck",
+    "CounterReport",
     "FrameReader",
     "FromAgent",
     "FromFunction",
+    "FunctionBatch",
+    "FunctionFailure",
+    "InputAck",
     "Listen",
     "Load",
     "Loaded",
-    "Noted",
-    "Report",
-    "Rows",
     "Stop",
     "Stopped",
-    "Taken",
+    "StreamInput",
+    "TopicInput",
+    "ValueWarning",
     "decode_from_function",
     "encode",
 ]
@@ -73,13 +73,13 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     check: bool = False
 
 
-class Answer(msgspec.Struct, array_like=True, tag="answer", frozen=True):
+class BatchAck(msgspec.Struct, array_like=True, tag="answer", frozen=True):
     """The oldest unacknowledged batch was accepted, or was permanently rejected for the reason in `refused`."""
 
     refused: str = ""
 
 
-class Deliver(msgspec.Struct, array_like=True, tag="deliver", frozen=True):
+class TopicInput(msgspec.Struct, array_like=True, tag="deliver", frozen=True):
     """An MQTT message for an `on_topic` function, with the time at which the agent received it."""
 
     topic: str
@@ -88,7 +88,7 @@ class Deliver(msgspec.Struct, array_like=True, tag="deliver", frozen=True):
     retained: bool = False
 
 
-class Rows(msgspec.Struct, array_like=True, tag="rows", frozen=True):
+class StreamInput(msgspec.Struct, array_like=True, tag="rows", frozen=True):
     """A spooled batch for an `on_stream` function. `body` is encoded exactly as the producing function sent it."""
 
     stream: str
@@ -115,11 +115,11 @@ class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
     """The file has loaded and the function `name` is about to run. `functions` has all declarations of the file."""
 
     name: str
-    functions: dict[str, Declaration]
+    functions: dict[str, FunctionDeclaration]
     version: bytes
 
 
-class Batch(msgspec.Struct, array_like=True, tag="batch", frozen=True):
+class FunctionBatch(msgspec.Struct, array_like=True, tag="batch", frozen=True):
     """The encoded body of one batch, with the trace id of the gateway call that produced it, if any."""
 
     stream: str
@@ -128,11 +128,11 @@ class Batch(msgspec.Struct, array_like=True, tag="batch", frozen=True):
     trace: bytes = b""
 
 
-class Taken(msgspec.Struct, array_like=True, tag="taken", frozen=True):
+class InputAck(msgspec.Struct, array_like=True, tag="taken", frozen=True):
     """The process has finished with its oldest input."""
 
 
-class Failed(msgspec.Struct, array_like=True, tag="failed", frozen=True):
+class FunctionFailure(msgspec.Struct, array_like=True, tag="failed", frozen=True):
     """An error in user code. `place` is `file:line`. After an error during loading, the process exits."""
 
     loading: bool
@@ -140,14 +140,14 @@ class Failed(msgspec.Struct, array_like=True, tag="failed", frozen=True):
     place: str
 
 
-class Noted(msgspec.Struct, array_like=True, tag="noted", frozen=True):
+class ValueWarning(msgspec.Struct, array_like=True, tag="noted", frozen=True):
     """A warning about a value that the function returned. `place` is `file:line`."""
 
     text: str
     place: str
 
 
-class Report(msgspec.Struct, array_like=True, tag="report", frozen=True):
+class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     """Counters since the process started.
 
     Attributes:
@@ -173,10 +173,14 @@ class Report(msgspec.Struct, array_like=True, tag="report", frozen=True):
     buffered: int = 0
 
 
-FromAgent: TypeAlias = Load | Answer | Deliver | Rows | Listen | Call | Stop
-FromFunction: TypeAlias = Loaded | Batch | Taken | Failed | Noted | Report | Reply | Stopped
-_from_agent = msgspec.msgpack.Decoder(Load | Answer | Deliver | Rows | Listen | Call | Stop)
-_from_function = msgspec.msgpack.Decoder(Loaded | Batch | Taken | Failed | Noted | Report | Reply | Stopped)
+FromAgent: TypeAlias = Load | BatchAck | TopicInput | StreamInput | Listen | Call | Stop
+FromFunction: TypeAlias = (
+    Loaded | FunctionBatch | InputAck | FunctionFailure | ValueWarning | CounterReport | Reply | Stopped
+)
+_from_agent = msgspec.msgpack.Decoder(Load | BatchAck | TopicInput | StreamInput | Listen | Call | Stop)
+_from_function = msgspec.msgpack.Decoder(
+    Loaded | FunctionBatch | InputAck | FunctionFailure | ValueWarning | CounterReport | Reply | Stopped
+)
 _encoder = msgspec.msgpack.Encoder()
 
 
@@ -192,7 +196,7 @@ def decode_from_function(data: bytes) -> FromFunction:
     """Decode a frame from a function's process. Raise DecodeError if it is invalid."""
     try:
         message: FromFunction = _from_function.decode(data)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise DecodeError(f"frame of {len(data)} bytes: {error}") from None
     return message
 
@@ -222,12 +226,12 @@ class FrameReader:
         return frames
 
 
-class Channel:
+class AgentChannel:
     """The function's end of the socket. Sending blocks, and receiving has a timeout."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
-        self._sending = _thread.allocate_lock()  # `threading` would make each forked process larger
+        self._send_lock = _thread.allocate_lock()  # `threading` would make each forked process larger
         self._reader = FrameReader()
         self._received: list[FromAgent] = []
         self.descriptors: list[int] = []
@@ -235,7 +239,7 @@ class Channel:
 
     def send(self, message: FromFunction) -> None:
         """Send a message, blocking while the agent is not reading. Raise OSError if the agent is gone."""
-        with self._sending:
+        with self._send_lock:
             self._connection.sendall(encode(message))
 
     def receive(self, timeout_s: float) -> FromAgent | None:

@@ -26,13 +26,13 @@ from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.protocol.names import check_function
 from edgewater.system.last_good_files import compile_source, locate, version_of
 
-from .api import Declaration, declaration_of
-from .cycle_check import cycle_text
+from .api import FunctionDeclaration, get_declaration
+from .cycle_check import describe_cycle
 
 __all__ = [
     "FILE_BYTES_MAX",
-    "Declared",
-    "Program",
+    "DeclaredFunction",
+    "FunctionModule",
     "check_syntax",
     "load_builtin",
     "load_file",
@@ -41,7 +41,7 @@ __all__ = [
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
 _APP_NAMES = ("app", "application")
-_FLASK_RUNS = "FLASK_RUN_FROM_CLI"
+_FLASK_CLI_VARIABLE = "FLASK_RUN_FROM_CLI"
 _NOTHING_DECLARED = (
     '{} declares no function; put @every(10), @on_topic("sensors/#") or @on_stream("readings", stream=...) from '
     "edgewater above one, or name a WSGI application app; `edgewater functions new NAME` writes an example"
@@ -49,21 +49,21 @@ _NOTHING_DECLARED = (
 
 
 @dataclass(frozen=True, slots=True)
-class Declared:
+class DeclaredFunction:
     """A function or WSGI app, together with its declaration."""
 
     call: Callable[..., Any]
-    declaration: Declaration
+    declaration: FunctionDeclaration
 
 
 @dataclass(frozen=True, slots=True)
-class Program:
+class FunctionModule:
     """The functions of one file by name, in order, and the file's 8-byte version."""
 
-    functions: dict[str, Declared]
+    functions: dict[str, DeclaredFunction]
     version: bytes
 
-    def function(self, name: str) -> tuple[str, Declared]:
+    def get_function(self, name: str) -> tuple[str, DeclaredFunction]:
         """Return the named function, or the first one if `name` is empty. Raise RejectError if it does not exist."""
         chosen = name or next(iter(self.functions))
         if chosen not in self.functions:
@@ -76,44 +76,44 @@ class Program:
         return next((declared.call for declared in self.functions.values() if declared.declaration.http), None)
 
     @property
-    def declarations(self) -> dict[str, Declaration]:
+    def declarations(self) -> dict[str, FunctionDeclaration]:
         """The declarations by function name."""
         return {name: declared.declaration for name, declared in self.functions.items()}
 
 
 def _is_wsgi(value: object) -> bool:
     """Return True if `value` looks like a WSGI app: an undecorated callable that takes two arguments."""
-    if isinstance(value, type) or not callable(value) or declaration_of(value) is not None:
+    if isinstance(value, type) or not callable(value) or get_declaration(value) is not None:
         return False
     code = getattr(value, "__code__", None)
     return code is None or code.co_argcount == 2
 
 
-def _application(module: types.ModuleType, functions: dict[str, Declared]) -> dict[str, Declared]:
+def _find_wsgi_app(module: types.ModuleType, functions: dict[str, DeclaredFunction]) -> dict[str, DeclaredFunction]:
     for attribute in _APP_NAMES:
         if attribute in vars(module) and _is_wsgi(vars(module)[attribute]):
             stem = module.__name__.rpartition(".")[2]
             name = check_function(f"{stem}.app" if stem in functions else stem)
-            return {name: Declared(vars(module)[attribute], Declaration(http=True))}
+            return {name: DeclaredFunction(vars(module)[attribute], FunctionDeclaration(http=True))}
     return {}
 
 
-def _program(module: types.ModuleType, source: bytes, where: str) -> Program:
-    functions: dict[str, Declared] = {}
+def _collect_functions(module: types.ModuleType, source: bytes, where: str) -> FunctionModule:
+    functions: dict[str, DeclaredFunction] = {}
     for name, value in list(vars(module).items()):
-        declaration = declaration_of(value)
+        declaration = get_declaration(value)
         if declaration is not None and getattr(value, "__module__", None) == module.__name__:
-            functions[check_function(name)] = Declared(value, declaration)
-    functions |= _application(module, functions)
+            functions[check_function(name)] = DeclaredFunction(value, declaration)
+    functions |= _find_wsgi_app(module, functions)
     if not functions:
         raise RejectError(_NOTHING_DECLARED.format(where))
-    program = Program(functions, version_of(source))
-    if cycle := cycle_text(program.declarations):
+    program = FunctionModule(functions, version_of(source))
+    if cycle := describe_cycle(program.declarations):
         raise RejectError(f"{where}: {cycle}")
     return program
 
 
-def _nearest(path: Path) -> str:
+def _suggest_path(path: Path) -> str:
     """Return a hint about which file the user may have meant by a path that does not exist."""
     import difflib
 
@@ -125,7 +125,7 @@ def _nearest(path: Path) -> str:
     return f"did you mean {path.parent / close_matches[0]}?" if close_matches else "check the path"
 
 
-def _read(path: Path) -> bytes:
+def _read_source(path: Path) -> bytes:
     source = locate(path)
     try:
         size = source.stat().st_size
@@ -133,7 +133,7 @@ def _read(path: Path) -> bytes:
             raise LimitError(f"function file {path} bytes", size, FILE_BYTES_MAX, "keep data in files of its own")
         return source.read_bytes()
     except FileNotFoundError:
-        raise StopError(f"function file {path} does not exist; {_nearest(path)}") from None
+        raise StopError(f"function file {path} does not exist; {_suggest_path(path)}") from None
     except OSError as error:
         raise StopError(f"function file {path} cannot be read: {error.strerror}; check the path") from None
 
@@ -141,7 +141,7 @@ def _read(path: Path) -> bytes:
 def check_syntax(path: Path) -> None:
     """Check that the file compiles and has a usable name, without running it. Raise StopError with file and line."""
     try:
-        source = _read(path)
+        source = _read_source(path)
         _check_stem(path)
         compile(source, str(path), "exec", dont_inherit=True)
     except SyntaxError as error:
@@ -161,49 +161,49 @@ def _check_stem(path: Path) -> None:
         )
 
 
-def load_file(path: Path) -> Program:
+def load_file(path: Path) -> FunctionModule:
     """Execute the file as a module named after it, with its folder on `sys.path` as for a script.
 
     Raise RejectError if it declares no function, and StopError if it cannot be read. The file's own exceptions
     propagate.
     """
     _check_stem(path)
-    source = _read(path)
+    source = _read_source(path)
     folder = str(path.resolve().parent)
     if folder not in sys.path:
         sys.path.insert(0, folder)
     module = types.ModuleType(path.stem)
     module.__file__ = str(path)
     sys.modules[module.__name__] = module
-    with _run_returns():
+    with _disable_flask_run():
         exec(compile_source(source, path), vars(module))  # noqa: S102 - running the user's file is what this is for
-    return _program(module, source, str(path))
+    return _collect_functions(module, source, str(path))
 
 
 @contextlib.contextmanager
-def _run_returns() -> Iterator[None]:
+def _disable_flask_run() -> Iterator[None]:
     """Make Flask's `app.run()` return immediately, as under `flask run`, because a file may call it without a
     `__main__` guard.
     """
-    previous = os.environ.get(_FLASK_RUNS)
-    os.environ[_FLASK_RUNS] = "true"
+    previous = os.environ.get(_FLASK_CLI_VARIABLE)
+    os.environ[_FLASK_CLI_VARIABLE] = "true"
     try:
         yield
     finally:
         if previous is None:
-            del os.environ[_FLASK_RUNS]
+            del os.environ[_FLASK_CLI_VARIABLE]
         else:
-            os.environ[_FLASK_RUNS] = previous
+            os.environ[_FLASK_CLI_VARIABLE] = previous
 
 
-def load_module(module: types.ModuleType) -> Program:
+def load_module(module: types.ModuleType) -> FunctionModule:
     """Return the functions of a module that is already imported."""
     file = getattr(module, "__file__", None)
-    return _program(module, Path(file).read_bytes() if file else b"", f"module {module.__name__}")
+    return _collect_functions(module, Path(file).read_bytes() if file else b"", f"module {module.__name__}")
 
 
-def load_builtin(name: str) -> Program:
+def load_builtin(name: str) -> FunctionModule:
     """Return the functions of a built-in module, such as `host`."""
     module = importlib.import_module(f"{__package__}.{name}")
     assert module.__file__ is not None, "built-in functions are files"
-    return _program(module, Path(module.__file__).read_bytes(), f"built-in {name}")
+    return _collect_functions(module, Path(module.__file__).read_bytes(), f"built-in {name}")

@@ -7,13 +7,13 @@ from dataclasses import dataclass
 
 from edgewater.text.plurals import count_of
 
-__all__ = ["Losses"]
+__all__ = ["LossCounters"]
 
 log = logging.getLogger("edgewater.functions")
 
 
 @dataclass(slots=True)
-class Losses:
+class LossCounters:
     """Totals since the agent started. A batch for an `on_stream` function counts as one message."""
 
     rows: int = 0

@@ -18,94 +18,96 @@ from collections.abc import Sequence
 
 from edgewater import limits
 
-from .ipc_messages import Deliver, Rows
+from .ipc_messages import StreamInput, TopicInput
 from .topic_filter import matches
 
-__all__ = ["MESSAGE_BYTES_MAX", "Mailbox", "Mailboxes"]
+__all__ = ["MESSAGE_BYTES_MAX", "Mailbox", "MailboxRegistry"]
 
 MESSAGES_MAX = 1000
-WAITING_BYTES_MAX = 8 * limits.MIB
+QUEUED_BYTES_MAX = 8 * limits.MIB
 MESSAGE_BYTES_MAX = 1 * limits.MIB
-TOPICS_KNOWN_MAX = 1000
+TRACKED_TOPICS_MAX = 1000
 
-assert WAITING_BYTES_MAX > limits.BODY_RAW_BYTES_MAX > MESSAGE_BYTES_MAX
+assert QUEUED_BYTES_MAX > limits.BODY_RAW_BYTES_MAX > MESSAGE_BYTES_MAX
 
 
-def _size(item: Deliver | Rows) -> int:
-    return len(item.body) if isinstance(item, Rows) else len(item.topic) + len(item.payload)
+def _get_input_size(item: TopicInput | StreamInput) -> int:
+    return len(item.body) if isinstance(item, StreamInput) else len(item.topic) + len(item.payload)
 
 
 class Mailbox:
     """The queued inputs of one function, oldest first."""
 
     def __init__(self) -> None:
-        self._things: deque[Deliver | Rows] = deque()
+        self._items: deque[TopicInput | StreamInput] = deque()
         self._bytes = 0
-        self._latest: OrderedDict[str, int] = OrderedDict()
+        self._latest_payload_hashes: OrderedDict[str, int] = OrderedDict()
         """The hash of each topic's latest payload. The most recently used topic comes last."""
         self.missed = 0
 
     def __len__(self) -> int:
-        return len(self._things)
+        return len(self._items)
 
-    def put(self, item: Deliver | Rows) -> None:
+    def put(self, item: TopicInput | StreamInput) -> None:
         """Queue an input, dropping the oldest ones if the mailbox is full."""
-        self._things.append(item)
-        self._bytes += _size(item)
+        self._items.append(item)
+        self._bytes += _get_input_size(item)
         self._trim()
 
-    def put_back(self, items: Sequence[Deliver | Rows]) -> None:
+    def put_back(self, items: Sequence[TopicInput | StreamInput]) -> None:
         """Return unprocessed messages to the front of the queue, in their order."""
-        self._things.extendleft(reversed(items))
-        self._bytes += sum(map(_size, items))
+        self._items.extendleft(reversed(items))
+        self._bytes += sum(map(_get_input_size, items))
         self._trim()
 
     def keep_matching(self, topic: str, reads: str) -> int:
         """Drop the messages that do not match this trigger, count them as missed, and return their number."""
-        before = len(self._things)
-        self._things = deque(
+        before = len(self._items)
+        self._items = deque(
             item
-            for item in self._things
-            if (item.stream == reads if isinstance(item, Rows) else topic and matches(topic, item.topic))
+            for item in self._items
+            if (item.stream == reads if isinstance(item, StreamInput) else topic and matches(topic, item.topic))
         )
-        self._bytes = sum(map(_size, self._things))
-        dropped = before - len(self._things)
+        self._bytes = sum(map(_get_input_size, self._items))
+        dropped = before - len(self._items)
         self.missed += dropped
         return dropped
 
     def forget_delivered(self) -> None:
         """Accept retained messages again, except on topics that still have a message in the queue."""
-        queued = {item.topic for item in self._things if isinstance(item, Deliver)}
-        self._latest = OrderedDict((topic, payload) for topic, payload in self._latest.items() if topic in queued)
+        queued = {item.topic for item in self._items if isinstance(item, TopicInput)}
+        self._latest_payload_hashes = OrderedDict(
+            (topic, payload) for topic, payload in self._latest_payload_hashes.items() if topic in queued
+        )
 
     def _trim(self) -> None:
-        while len(self._things) > MESSAGES_MAX or self._bytes > WAITING_BYTES_MAX:
-            self._bytes -= _size(self._things.popleft())
+        while len(self._items) > MESSAGES_MAX or self._bytes > QUEUED_BYTES_MAX:
+            self._bytes -= _get_input_size(self._items.popleft())
             self.missed += 1
 
-    def message(self, message: Deliver) -> None:
+    def put_message(self, message: TopicInput) -> None:
         """Queue a message unless it is a retained duplicate. Brokers resend retained messages on every subscription."""
         if len(message.payload) > MESSAGE_BYTES_MAX:
             self.missed += 1
             return
         payload_hash = hash(message.payload)
-        previous_hash = self._latest.pop(message.topic, None)
-        self._latest[message.topic] = payload_hash
-        if len(self._latest) > TOPICS_KNOWN_MAX:
-            self._latest.popitem(last=False)
+        previous_hash = self._latest_payload_hashes.pop(message.topic, None)
+        self._latest_payload_hashes[message.topic] = payload_hash
+        if len(self._latest_payload_hashes) > TRACKED_TOPICS_MAX:
+            self._latest_payload_hashes.popitem(last=False)
         if not message.retained or payload_hash != previous_hash:
             self.put(message)
 
-    def take(self) -> Deliver | Rows | None:
+    def pop(self) -> TopicInput | StreamInput | None:
         """Remove and return the oldest input, or None if the mailbox is empty."""
-        if not self._things:
+        if not self._items:
             return None
-        item = self._things.popleft()
-        self._bytes -= _size(item)
+        item = self._items.popleft()
+        self._bytes -= _get_input_size(item)
         return item
 
 
-class Mailboxes:
+class MailboxRegistry:
     """The mailboxes of all `on_topic` and `on_stream` functions, by function name. It is thread-safe."""
 
     def __init__(self) -> None:
@@ -141,7 +143,7 @@ class Mailboxes:
                     registry[old_name][1].forget_delivered()
                     registry[new_name] = registry.pop(old_name)
 
-    def put_back(self, mailbox: Mailbox, items: Sequence[Deliver | Rows]) -> None:
+    def put_back(self, mailbox: Mailbox, items: Sequence[TopicInput | StreamInput]) -> None:
         """Return unprocessed messages to the front of `mailbox`."""
         with self._lock:
             mailbox.put_back(items)
@@ -157,11 +159,11 @@ class Mailboxes:
         with self._lock:
             return tuple(topic for topic, _ in self._topics.values())
 
-    def reads(self, stream: str) -> bool:
+    def has_reader(self, stream: str) -> bool:
         """Return True if any function reads `stream`."""
         return any(reads == stream for reads, _ in tuple(self._streams.values()))
 
-    def message(self, message: Deliver, filters: tuple[str, ...] = ()) -> bool:
+    def route_message(self, message: TopicInput, filters: tuple[str, ...] = ()) -> bool:
         """Queue a message for each function whose filter matches, and return True if there was one.
 
         If `filters` is given, only those subscriptions are considered, because the broker sends the others their own
@@ -172,17 +174,17 @@ class Mailboxes:
             for topic_filter, mailbox in self._topics.values():
                 if (not filters or topic_filter in filters) and matches(topic_filter, message.topic):
                     matched = True
-                    mailbox.message(message)
+                    mailbox.put_message(message)
         return matched
 
-    def rows(self, rows: Rows) -> None:
+    def route_rows(self, rows: StreamInput) -> None:
         """Queue an accepted batch for each function that reads its stream."""
         with self._lock:
             for reads, mailbox in self._streams.values():
                 if reads == rows.stream:
                     mailbox.put(rows)
 
-    def take(self, mailbox: Mailbox) -> Deliver | Rows | None:
+    def pop(self, mailbox: Mailbox) -> TopicInput | StreamInput | None:
         """Remove and return the oldest input of `mailbox`, or None if it is empty."""
         with self._lock:
-            return mailbox.take()
+            return mailbox.pop()

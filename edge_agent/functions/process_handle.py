@@ -27,34 +27,34 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S, Call, Reply, device_clock_s
 from edgewater.system.backoff import Backoff
 
-from .api import Declaration
-from .child_main import IN_HAND_MAX, UNANSWERED_MAX
+from .api import FunctionDeclaration
+from .child_main import INPUTS_IN_FLIGHT_MAX, UNACKED_BATCHES_MAX
 from .ipc_messages import (
-    Answer,
-    Batch,
-    Deliver,
+    BatchAck,
     FrameReader,
     FromAgent,
     FromFunction,
+    FunctionBatch,
+    InputAck,
     Listen,
     Load,
-    Rows,
     Stop,
     Stopped,
-    Taken,
+    StreamInput,
+    TopicInput,
     decode_from_function,
     encode,
 )
 from .mailbox import Mailbox
 
-__all__ = ["ROOT", "FunctionProcess", "Process", "Source", "Start", "start_process"]
+__all__ = ["ROOT", "ChildProcess", "FunctionProcess", "FunctionSource", "ProcessFactory", "start_process"]
 
 RESTART_MIN_S = 0.2
 RESTART_MAX_S = 30.0
-RAN_WELL_S = 10.0
+HEALTHY_RUN_S = 10.0
 _EXIT_TIMEOUT_S = 2.0
 _LOADING_GRACE_S = 0.2
-_RESTARTS = Backoff(RESTART_MIN_S, RESTART_MAX_S)
+_RESTART_BACKOFF = Backoff(RESTART_MIN_S, RESTART_MAX_S)
 _RECEIVE_BYTES = 256 * 1024
 ROOT = Path(__file__).resolve().parents[2]
 # -I keeps the environment and the current folder from affecting imports, so the package's path is passed explicitly. -u
@@ -65,7 +65,7 @@ _BOOT = (
 )
 
 
-class Process(Protocol):
+class ChildProcess(Protocol):
     """A function's OS process. Its pid, which is also its group id, is not reused until `wait()` has returned."""
 
     pid: int
@@ -77,10 +77,10 @@ class Process(Protocol):
         """Wait for the process and return its exit status: negative for a signal, or None if it is unknown."""
 
 
-Start = Callable[[], tuple[Process, socket.socket]]
+ProcessFactory = Callable[[], tuple[ChildProcess, socket.socket]]
 
 
-class FreshProcess(subprocess.Popen[bytes]):
+class SpawnedProcess(subprocess.Popen[bytes]):
     """A function's process that the agent started as a new interpreter, without the fork server."""
 
     def kill_group(self) -> None:
@@ -89,31 +89,31 @@ class FreshProcess(subprocess.Popen[bytes]):
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class FunctionSource:
     """A function file, or the name of a module in this package if `builtin` is set."""
 
     path: str
     builtin: bool = False
 
 
-def functions_environment() -> dict[str, str]:
+def build_function_environment() -> dict[str, str]:
     """Return the agent's environment without the broker URLs, so that functions cannot see their passwords."""
     return {name: value for name, value in os.environ.items() if not (name.startswith("EDGEWATER_") and "://" in value)}
 
 
-def start_process() -> tuple[FreshProcess, socket.socket]:
+def start_process() -> tuple[SpawnedProcess, socket.socket]:
     """Start `child_main.py` in a new session, and return the process and the agent's end of its socket."""
     agent_end, child_end = socket.socketpair()
     with child_end:
         descriptor = child_end.fileno()
-        process = FreshProcess(
+        process = SpawnedProcess(
             [sys.executable, "-I", "-u", "-c", _BOOT, str(ROOT), str(descriptor), str(os.getpid())],
             pass_fds=(descriptor,),
             stdin=subprocess.DEVNULL,
             # A function's output goes to stderr, together with the agent's log.
             stdout=2,
             start_new_session=True,
-            env=functions_environment(),
+            env=build_function_environment(),
         )
     agent_end.setblocking(False)
     return process, agent_end
@@ -123,11 +123,11 @@ def start_process() -> tuple[FreshProcess, socket.socket]:
 class FunctionProcess:
     """One function and its current process. `name` is empty until the source's first process has reported it."""
 
-    source: Source
+    source: FunctionSource
     name: str
     batch_rows: int
     flush_interval_s: float
-    start_process: Start = start_process
+    start_process: ProcessFactory = start_process
     state: str = "new"
     version: bytes = b""
     run_number: int = 0
@@ -140,7 +140,7 @@ class FunctionProcess:
     loaded: bool = False
     finished: bool = False
     """Whether the process has confirmed that it sent everything after Stop."""
-    unanswered: deque[str] = field(default_factory=deque)
+    unacked_streams: deque[str] = field(default_factory=deque)
     """The stream of each unacknowledged batch, oldest first."""
     submitted_rows: int = 0
     """The rows in all unacknowledged batches, including those of earlier processes."""
@@ -157,9 +157,9 @@ class FunctionProcess:
     """Why values of the most recent call were dropped, if any were."""
     rows: int = 0
     last_error: str = ""
-    declaration: Declaration | None = None
+    declaration: FunctionDeclaration | None = None
     mailbox: Mailbox | None = None
-    given: deque[Deliver | Rows] = field(default_factory=deque)
+    inputs_in_flight: deque[TopicInput | StreamInput] = field(default_factory=deque)
     """The inputs that were sent to the process and are not yet acknowledged, oldest first."""
     call_deadlines_s: dict[str, float] = field(default_factory=dict)
     """The deadlines of gateway calls in flight, by call id."""
@@ -169,11 +169,11 @@ class FunctionProcess:
     """Why another function of the same file is not run."""
     duplicates: set[str] = field(default_factory=set)
     """Functions of the same file that are not run because another file uses their names."""
-    unheard: bool = False
+    rejected: bool = False
     """True if the function must not run. Anything that its process sent before it was killed is ignored."""
     topic_refused: str = ""
     """Why the broker does not let the agent subscribe to the function's topic."""
-    process: Process | None = None
+    process: ChildProcess | None = None
     connection: socket.socket | None = None
     reader: FrameReader = field(default_factory=FrameReader)
     unsent: bytearray = field(default_factory=bytearray)
@@ -184,7 +184,7 @@ class FunctionProcess:
         self.reader = FrameReader()
         self.state = "starting"
         self.started_at_s = now_s
-        self.unanswered = deque()
+        self.unacked_streams = deque()
         self.unsent.clear()
         self.run_number += 1
         self.starts += 1
@@ -202,7 +202,7 @@ class FunctionProcess:
             self.unsent += encode(message)
             self.send_unsent()
 
-    def listen(self, listening: socket.socket, message: Listen) -> None:
+    def send_listening_socket(self, listening: socket.socket, message: Listen) -> None:
         """Pass the listening socket of its WSGI app to the process. The agent keeps the socket open too."""
         if self.connection is not None:
             try:
@@ -227,13 +227,13 @@ class FunctionProcess:
             del self.unsent[:sent]
 
     @property
-    def in_hand(self) -> int:
-        return len(self.given)
+    def inputs_in_flight_count(self) -> int:
+        return len(self.inputs_in_flight)
 
     @property
     def backlog(self) -> int:
         """The largest number of batches of one stream for which the process awaits the spool's answer."""
-        return max(Counter(self.unanswered).values(), default=0) if self.process is not None else 0
+        return max(Counter(self.unacked_streams).values(), default=0) if self.process is not None else 0
 
     @property
     def calls_remaining_s(self) -> float:
@@ -242,8 +242,8 @@ class FunctionProcess:
         return min(remaining_s, TIMEOUT_MAX_S) + REPLY_MARGIN_S
 
     @property
-    def takes_more(self) -> bool:
-        return self.state == "running" and self.in_hand < IN_HAND_MAX and not self.unsent
+    def can_accept_input(self) -> bool:
+        return self.state == "running" and self.inputs_in_flight_count < INPUTS_IN_FLIGHT_MAX and not self.unsent
 
     @property
     def problem(self) -> str:
@@ -251,7 +251,7 @@ class FunctionProcess:
         return self.last_error or self.trouble or self.topic_refused or self.not_run
 
     @property
-    def missed_in_all(self) -> int:
+    def missed_total(self) -> int:
         """The number of skipped timer calls plus the number of missed messages."""
         return self.missed + self.missed_messages
 
@@ -260,22 +260,22 @@ class FunctionProcess:
         """Messages that were dropped from the mailbox or whose call was cut short."""
         return self.lost + (0 if self.mailbox is None else self.mailbox.missed)
 
-    def give(self, item: Deliver | Rows) -> None:
+    def send_input(self, item: TopicInput | StreamInput) -> None:
         """Send a message or rows to the process. Check `can_accept_input` first."""
-        self.given.append(item)
+        self.inputs_in_flight.append(item)
         self.send(item)
 
-    def give_call(self, call: Call) -> None:
+    def send_call(self, call: Call) -> None:
         """Send the process a gateway call."""
         self.call_deadlines_s[call.id] = call.deadline_s
         self.send(call)
 
-    def reclaim_messages(self) -> tuple[list[Deliver | Rows], int]:
+    def reclaim_messages(self) -> tuple[list[TopicInput | StreamInput], int]:
         """Return the messages that an ended process never started on, and the number that are lost."""
         # Messages are processed in order, so only the oldest can have been in a call.
-        lost = 0 if self.finished else min(1, len(self.given))
-        unprocessed = list(self.given)[lost:]
-        self.given.clear()
+        lost = 0 if self.finished else min(1, len(self.inputs_in_flight))
+        unprocessed = list(self.inputs_in_flight)[lost:]
+        self.inputs_in_flight.clear()
         self.lost += lost
         return unprocessed, lost
 
@@ -293,27 +293,27 @@ class FunctionProcess:
         if not data:
             raise EOFError("the process has ended")
         messages = [decode_from_function(frame) for frame in self.reader.feed(data)]
-        self.unanswered += [message.stream for message in messages if isinstance(message, Batch)]
+        self.unacked_streams += [message.stream for message in messages if isinstance(message, FunctionBatch)]
         for message in messages:
-            if isinstance(message, Taken):
-                if not self.given:
+            if isinstance(message, InputAck):
+                if not self.inputs_in_flight:
                     raise DecodeError("the process acknowledged a message that it was never sent")
-                self.given.popleft()
+                self.inputs_in_flight.popleft()
             elif isinstance(message, Reply):
                 self.call_deadlines_s.pop(message.id, None)
             elif isinstance(message, Stopped):
                 self.finished = True
-        if any(count > UNANSWERED_MAX for count in Counter(self.unanswered).values()):
+        if any(count > UNACKED_BATCHES_MAX for count in Counter(self.unacked_streams).values()):
             raise DecodeError(
-                f"{len(self.unanswered)} batches without an answer; {UNANSWERED_MAX} of a stream are allowed"
+                f"{len(self.unacked_streams)} batches without an answer; {UNACKED_BATCHES_MAX} of a stream are allowed"
             )
         return messages
 
-    def answer(self, run_number: int, refused: str) -> None:
+    def acknowledge_batch(self, run_number: int, refused: str) -> None:
         """Acknowledge the oldest batch of run `run_number`, unless that process has ended."""
         if run_number == self.run_number and self.connection is not None:
-            self.unanswered.popleft()
-            self.send(Answer(refused))
+            self.unacked_streams.popleft()
+            self.send(BatchAck(refused))
 
     def stop(self, now_s: float, timeout_s: float) -> None:
         """Ask the process to send its rows and exit within `timeout_s`. A second call can only shorten that time."""
@@ -345,7 +345,7 @@ class FunctionProcess:
         if self.process is not None:
             self.process.kill_group()
 
-    def ended(self, now_s: float) -> int | None:
+    def reap(self, now_s: float) -> int | None:
         """Close the socket, kill and reap the process, schedule its restart, and return its exit status."""
         assert self.process is not None, "only a process that was started can end"
         if self.connection is not None:
@@ -356,7 +356,7 @@ class FunctionProcess:
         self.process = None
         self.call_deadlines_s.clear()
         self.unsent.clear()
-        self.failures = 1 if now_s - self.started_at_s >= RAN_WELL_S else self.failures + 1
-        self.start_at_s = now_s + _RESTARTS.after_s(self.failures)
+        self.failures = 1 if now_s - self.started_at_s >= HEALTHY_RUN_S else self.failures + 1
+        self.start_at_s = now_s + _RESTART_BACKOFF.after_s(self.failures)
         self.state = "stopped" if self.state == "stopping" else "waiting"
         return status

@@ -29,67 +29,67 @@ from array import array
 from collections.abc import Iterable, Iterator
 from typing import Protocol, SupportsFloat, SupportsIndex
 
-from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol import columns, wire
-from edgewater.protocol.reading_values import reading_value
+from edgewater.protocol.reading_values import to_reading_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
-from .api import Readings, checked_name
-from .ipc_messages import Batch
-from .table_collector import CALL_ROWS_MAX, TableCollector, fields_of, is_row
-from .value_conversion import time_of_row
-from .value_warnings import ValueNotes
+from .api import Readings, validate_reading_name
+from .ipc_messages import FunctionBatch
+from .table_collector import CALL_ROWS_MAX, TableCollector, get_row_fields, is_row
+from .value_conversion import convert_row_timestamp
+from .value_warnings import ValueWarnings
 
-__all__ = ["BULK_ROWS_MAX", "Collector", "ReadingsCollector", "collector"]
+__all__ = ["BULK_ROWS_MAX", "ReadingsCollector", "RowCollector", "create_collector"]
 
 BULK_ROWS_MAX = 16_384
 """The rows per batch for `readings(...)`. At 17 bytes per row this is 278 KiB, below BATCH_BYTES_MAX even uncompressed.
 """
 _NAME_BYTES_MAX = 256 * 1024
-_TIME_US_PLAIN = range(10**14, 10**17)
+_MICROSECOND_TIMESTAMPS = range(10**14, 10**17)
 """The range of timestamps whose magnitude shows that they are in microseconds."""
 
-GivenRow = tuple[object, object, object]
+RawReading = tuple[object, object, object]
 """An unvalidated (timestamp, name, value). A timestamp of None means the time of the call."""
 
 
-class Collector(Protocol):
+class RowCollector(Protocol):
     """Buffers the rows of one function until they fill a batch."""
 
-    notes: ValueNotes
+    notes: ValueWarnings
 
     @property
     def rows(self) -> int:
         """The number of buffered rows."""
         ...
 
-    def add(self, result: object, ts_us: int) -> Iterator[Batch]:
+    def add(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
         """Add the result of a call that started at `ts_us`, and yield the batches that become full."""
         ...
 
-    def flush(self) -> Iterator[Batch]:
+    def flush(self) -> Iterator[FunctionBatch]:
         """Yield the buffered rows as one batch per stream."""
         ...
 
 
-def collector(function: str, stream: str, batch_rows: int) -> Collector:
+def create_collector(function: str, stream: str, batch_rows: int) -> RowCollector:
     """Return the appropriate collector for `stream`."""
     if stream == READINGS:
         return ReadingsCollector(batch_rows, function)
     return TableCollector(function, stream, batch_rows)
 
 
-def _own_stream(what: str, function: str) -> RejectError:
+def _not_a_reading_error(what: str, function: str) -> RejectError:
     return RejectError(
         f"{what} is not a reading; return a value, a mapping name -> value or pairs (name, value), or give function "
-        f"{function} a stream of its own for rows with columns, as stream={quoted(function + '_rows')}"
+        f"{function} a stream of its own for rows with columns, as stream={quote_value(function + '_rows')}"
     )
 
 
-def rows_of(result: object, function: str) -> Iterator[GivenRow]:
+def iterate_raw_readings(result: object, function: str) -> Iterator[RawReading]:
     """Yield the readings in a call's result. Raise RejectError if it has none of the shapes listed above."""
     if is_row(result):
-        for name, value in fields_of(result).items():
+        for name, value in get_row_fields(result).items():
             yield None, name, value
         return
     if isinstance(result, (str, SupportsFloat, SupportsIndex)) and (
@@ -98,32 +98,38 @@ def rows_of(result: object, function: str) -> Iterator[GivenRow]:
         yield None, function, result
         return
     if isinstance(result, bytes) or not isinstance(result, Iterable):
-        raise _own_stream(f"function {function} returned {quoted(result)}, which", function)
+        raise _not_a_reading_error(f"function {function} returned {quote_value(result)}, which", function)
     for index, row in enumerate(result):
         if index >= CALL_ROWS_MAX:
             raise LimitError(f"rows of one call of function {function}", index + 1, CALL_ROWS_MAX, "return fewer")
         if not isinstance(row, (tuple, list)) or len(row) not in (2, 3):
-            raise _own_stream(f"row {quoted(row)}, not (name, value) or (ts, name, value),", function)
+            raise _not_a_reading_error(f"row {quote_value(row)}, not (name, value) or (ts, name, value),", function)
         yield (None, *row) if len(row) == 2 else (row[0], row[1], row[2])
 
 
-def _narrowed(codes: array[int], entries: int) -> array[int]:
+def _narrow_codes(codes: array[int], entries: int) -> array[int]:
     typecode = "B" if entries <= 256 else "h" if entries <= 32_768 else "i"
     return codes if codes.typecode == typecode else array(typecode, codes)
 
 
-def encoded(ts: array[int], names: tuple[str, ...], codes: array[int], values: array[float]) -> Batch:
+def encode_readings_batch(
+    ts: array[int], names: tuple[str, ...], codes: array[int], values: array[float]
+) -> FunctionBatch:
     body = wire.encode_columns(
-        [columns.timestamps("ts", ts), columns.dictionary("name", codes, names), columns.floats("value", values)]
+        [
+            columns.timestamp_column("ts", ts),
+            columns.dictionary_column("name", codes, names),
+            columns.float_column("value", values),
+        ]
     )
-    return Batch(READINGS, len(ts), body)
+    return FunctionBatch(READINGS, len(ts), body)
 
 
 class ReadingsCollector:
     """Buffers numbers for the stream `readings` and strings for `readings_text` until they fill a batch."""
 
     def __init__(self, batch_rows: int, function: str) -> None:
-        self.notes = ValueNotes(function)
+        self.notes = ValueWarnings(function)
         self._batch_rows = batch_rows
         self._function = function
         self._texts = TableCollector(function, READINGS_TEXT, batch_rows, self.notes)
@@ -141,7 +147,7 @@ class ReadingsCollector:
         """The number of buffered rows."""
         return len(self._ts) + self._texts.rows
 
-    def add(self, result: object, ts_us: int) -> Iterator[Batch]:
+    def add(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
         """Add the result of a call, and yield the batches that become full.
 
         All rows are validated before the first batch is yielded. The caller must exhaust the iterator.
@@ -149,46 +155,46 @@ class ReadingsCollector:
         if result is None:
             return iter(())
         if isinstance(result, Readings):
-            return self._bulk(result, ts_us)
+            return self._add_columns(result, ts_us)
         numbers: list[tuple[int, str, float]] = []
         texts: list[tuple[int, str, str]] = []
-        for raw_reading in list(rows_of(result, self._function)):
+        for raw_reading in list(iterate_raw_readings(result, self._function)):
             try:
-                ts, name, number, text = self._checked(raw_reading, ts_us)
+                ts, name, number, text = self._validate_reading(raw_reading, ts_us)
             except RejectError as error:
-                self.notes.leave_out(raw_reading[1], error)
+                self.notes.record_dropped_value(raw_reading[1], error)
                 continue
             if number is not None:
                 numbers.append((ts, name, number))
             if text is not None:
                 texts.append((ts, name, text))
-        return itertools.chain(self._single(numbers), self._text_rows(texts))
+        return itertools.chain(self._add_numeric_rows(numbers), self._add_text_rows(texts))
 
-    def _text_rows(self, rows: list[tuple[int, str, str]]) -> Iterator[Batch]:
+    def _add_text_rows(self, rows: list[tuple[int, str, str]]) -> Iterator[FunctionBatch]:
         for ts, name, text in rows:
             yield from self._texts.add({"name": name, "value": text}, ts)
 
-    def _checked(self, raw_reading: GivenRow, clock_us: int) -> tuple[int, str, float | None, str | None]:
+    def _validate_reading(self, raw_reading: RawReading, clock_us: int) -> tuple[int, str, float | None, str | None]:
         ts, name, value = raw_reading
         if ts is None:
             ts = clock_us
-        elif type(ts) is not int or ts not in _TIME_US_PLAIN:
+        elif type(ts) is not int or ts not in _MICROSECOND_TIMESTAMPS:
             try:
-                ts = time_of_row(ts, clock_us, self.notes)
+                ts = convert_row_timestamp(ts, clock_us, self.notes)
             except RejectError as error:
                 raise RejectError(
-                    f"time stamp {quoted(ts)} of {quoted(name)} of function {self._function} {error}"
+                    f"time stamp {quote_value(ts)} of {quote_value(name)} of function {self._function} {error}"
                 ) from None
-        name = checked_name(name)
+        name = validate_reading_name(name)
         if type(value) is float and not math.isnan(value):
             return ts, name, value, None
         try:
-            number, text = reading_value(value)
+            number, text = to_reading_value(value)
         except RejectError as error:
-            raise RejectError(f"reading {quoted(name)} of function {self._function}: {error}") from None
+            raise RejectError(f"reading {quote_value(name)} of function {self._function}: {error}") from None
         return ts, name, number, text
 
-    def _single(self, rows: list[tuple[int, str, float]]) -> Iterator[Batch]:
+    def _add_numeric_rows(self, rows: list[tuple[int, str, float]]) -> Iterator[FunctionBatch]:
         for ts, name, value in rows:
             code = self._names.get(name)
             if code is None:
@@ -198,25 +204,25 @@ class ReadingsCollector:
             self._codes.append(code)
             self._values.append(value)
             if len(self._ts) >= self._batch_rows or self._name_bytes >= _NAME_BYTES_MAX:
-                yield self._take()
+                yield self._pop_batch()
 
-    def _bulk(self, rows: Readings, clock_us: int) -> Iterator[Batch]:
+    def _add_columns(self, rows: Readings, clock_us: int) -> Iterator[FunctionBatch]:
         yield from self.flush()
         times = rows.ts
-        if times and not (min(times) in _TIME_US_PLAIN and max(times) in _TIME_US_PLAIN):
-            times = array("q", [self.notes.time_us(time, clock_us) for time in times])
+        if times and not (min(times) in _MICROSECOND_TIMESTAMPS and max(times) in _MICROSECOND_TIMESTAMPS):
+            times = array("q", [self.notes.convert_timestamp(time, clock_us) for time in times])
         for start in range(0, len(times), BULK_ROWS_MAX):
             part = slice(start, start + BULK_ROWS_MAX)
-            yield encoded(times[part], rows.names, rows.codes[part], rows.values[part])
+            yield encode_readings_batch(times[part], rows.names, rows.codes[part], rows.values[part])
 
-    def flush(self) -> Iterator[Batch]:
+    def flush(self) -> Iterator[FunctionBatch]:
         """Yield the buffered rows as one batch for each of the two streams."""
         if self._ts:
-            yield self._take()
+            yield self._pop_batch()
         yield from self._texts.flush()
 
-    def _take(self) -> Batch:
+    def _pop_batch(self) -> FunctionBatch:
         names = tuple(self._names)
-        batch = encoded(self._ts, names, _narrowed(self._codes, len(names)), self._values)
+        batch = encode_readings_batch(self._ts, names, _narrow_codes(self._codes, len(names)), self._values)
         self._clear()
         return batch

@@ -17,16 +17,16 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from .api import Declaration
-from .child_main import UNANSWERED_MAX
-from .losses import Losses
-from .mailbox import Mailboxes
-from .process_handle import FunctionProcess, Source
+from .api import FunctionDeclaration
+from .child_main import UNACKED_BATCHES_MAX
+from .losses import LossCounters
+from .mailbox import MailboxRegistry
+from .process_handle import FunctionProcess, FunctionSource
 
-__all__ = ["RELOAD_TIMEOUT_S", "Reloads"]
+__all__ = ["RELOAD_TIMEOUT_S", "ReloadCoordinator"]
 
 RELOAD_TIMEOUT_S = 30.0
-_BACKLOG_BATCHES = UNANSWERED_MAX - 1
+_BACKLOG_BATCHES = UNACKED_BATCHES_MAX - 1
 """With this backlog there is no room for both the buffered rows and the rows of a call in progress."""
 _REPORT_AFTER_S = 5.0
 
@@ -39,26 +39,26 @@ class _Predecessor(NamedTuple):
     """Its mailbox's count of dropped messages when its process had ended."""
 
 
-class Reloads:
+class ReloadCoordinator:
     """The reloads in progress. Use it from the supervisor's thread only."""
 
-    def __init__(self, mailboxes: Mailboxes, losses: Losses) -> None:
+    def __init__(self, mailboxes: MailboxRegistry, losses: LossCounters) -> None:
         self._mailboxes = mailboxes
         self._losses = losses
-        self._postponed: dict[Source, float] = {}
-        self._stopping: set[Source] = set()
-        self._loading: set[Source] = set()
+        self._postponed: dict[FunctionSource, float] = {}
+        self._stopping: set[FunctionSource] = set()
+        self._loading: set[FunctionSource] = set()
         self._predecessors: dict[str, _Predecessor] = {}
-        self._reported: set[Source] = set()
+        self._reported: set[FunctionSource] = set()
         self.unspooled: list[FunctionProcess] = []
         """Replaced functions whose last batches the spool has not accepted yet."""
 
-    def request(self, source: Source, now_s: float) -> None:
+    def request(self, source: FunctionSource, now_s: float) -> None:
         """Reload `source` as soon as that is safe."""
         if source not in self._stopping:
             self._postponed.setdefault(source, now_s)
 
-    def advance(self, functions: Sequence[FunctionProcess], now_s: float) -> list[Source]:
+    def advance(self, functions: Sequence[FunctionProcess], now_s: float) -> list[FunctionSource]:
         """Take the next step of each reload, and return the sources that must now be loaded again."""
         self.unspooled = [function for function in self.unspooled if function.submitted_rows]
         for source, requested_s in list(self._postponed.items()):
@@ -82,35 +82,35 @@ class Reloads:
         """Keep a stopping process from being killed while it waits for the spool."""
         for function in functions:
             stopping = function.source in self._stopping and function.state == "stopping" and not function.finished
-            if stopping and function.backlog >= UNANSWERED_MAX:
+            if stopping and function.backlog >= UNACKED_BATCHES_MAX:
                 function.kill_at_s = max(function.kill_at_s, now_s + RELOAD_TIMEOUT_S)
 
-    def problem(self, source: Source) -> str:
+    def problem(self, source: FunctionSource) -> str:
         """Return why the reload of `source` is overdue, or an empty string."""
         if source not in self._reported:
             return ""
         return "the reload is postponed until the spool accepts the rows of the running version"
 
-    def _has_backlog(self, source: Source, functions: Sequence[FunctionProcess]) -> bool:
+    def _has_backlog(self, source: FunctionSource, functions: Sequence[FunctionProcess]) -> bool:
         # Waiting for the previous reload's batches keeps repeated reloads from piling them up in memory.
         return any(function.source == source for function in self.unspooled) or any(
             function.source == source and function.backlog >= _BACKLOG_BATCHES for function in functions
         )
 
-    def _retire(self, source: Source, old: Sequence[FunctionProcess]) -> None:
+    def _retire(self, source: FunctionSource, old: Sequence[FunctionProcess]) -> None:
         self._stopping.remove(source)
         self._loading.add(source)
         self.unspooled += [function for function in old if function.submitted_rows]
         for function in old:
-            if function.name and (function.mailbox is not None or not function.unheard):
+            if function.name and (function.mailbox is not None or not function.rejected):
                 missed = 0 if function.mailbox is None else function.mailbox.missed
                 self._predecessors[function.name] = _Predecessor(function, missed)
 
-    def predecessors(self, source: Source | None = None) -> list[FunctionProcess]:
+    def predecessors(self, source: FunctionSource | None = None) -> list[FunctionProcess]:
         """Return the old functions of `source`, or of all sources, that have no successor yet."""
         return [old for old, _ in self._predecessors.values() if source in (None, old.source)]
 
-    def hand_over(self, function: FunctionProcess, declarations: Mapping[str, Declaration]) -> None:
+    def hand_over(self, function: FunctionProcess, declarations: Mapping[str, FunctionDeclaration]) -> None:
         """Give a new function its predecessor's mailbox and loss count. `declarations` are those of its whole file."""
         name = function.name if function.name in self._predecessors else self._find_old_name(function, declarations)
         if name is None:
@@ -121,7 +121,7 @@ class Reloads:
             self._mailboxes.hand_over(name, function.name)
             function.mailbox = old.mailbox
 
-    def _find_old_name(self, function: FunctionProcess, declarations: Mapping[str, Declaration]) -> str | None:
+    def _find_old_name(self, function: FunctionProcess, declarations: Mapping[str, FunctionDeclaration]) -> str | None:
         declaration = declarations.get(function.name)
         if declaration is None:
             return None
@@ -131,13 +131,13 @@ class Reloads:
                 return old.name
         return None
 
-    def finish(self, source: Source, functions: Sequence[FunctionProcess], now_s: float) -> list[str]:
+    def finish(self, source: FunctionSource, functions: Sequence[FunctionProcess], now_s: float) -> list[str]:
         """Note that `source` has loaded, close the mailboxes of removed functions, and return their names."""
         if source not in self._loading:
             return []
         self._loading.remove(source)
         # A function that moved to another file was rejected there as a duplicate if that file loaded first.
-        names = {function.name for function in functions if not function.unheard}
+        names = {function.name for function in functions if not function.rejected}
         for function in functions:
             if function.duplicates - names:
                 self.request(function.source, now_s)

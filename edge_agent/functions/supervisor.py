@@ -29,27 +29,38 @@ from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.call_messages import Reply
 from edgewater.system.clock import Clock
 
-from .api import Declaration
-from .cycle_check import cycle_text
+from .api import FunctionDeclaration
+from .cycle_check import describe_cycle
 from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
-from .ipc_messages import Batch, Deliver, Failed, FromFunction, Listen, Loaded, Noted, Report, Rows, Stopped
-from .losses import Losses
-from .mailbox import Mailboxes
-from .process_handle import RAN_WELL_S, FunctionProcess, Source, Start, start_process
-from .reloads import Reloads
+from .ipc_messages import (
+    CounterReport,
+    FromFunction,
+    FunctionBatch,
+    FunctionFailure,
+    Listen,
+    Loaded,
+    Stopped,
+    StreamInput,
+    TopicInput,
+    ValueWarning,
+)
+from .losses import LossCounters
+from .mailbox import MailboxRegistry
+from .process_handle import HEALTHY_RUN_S, FunctionProcess, FunctionSource, ProcessFactory, start_process
+from .reloads import ReloadCoordinator
 from .topic_filter import check_filter
 
-__all__ = ["FUNCTIONS_MAX", "Source", "Submit", "Supervisor", "Token", "Want"]
+__all__ = ["FUNCTIONS_MAX", "BatchToken", "FunctionSource", "FunctionSupervisor", "SetTopicFilters", "SubmitBatch"]
 
 FUNCTIONS_MAX = 64
-STOP_PATIENCE_S = 2.0
-LOAD_PATIENCE_S = 120.0
+STOP_TIMEOUT_S = 2.0
+LOAD_TIMEOUT_S = 120.0
 
 log = logging.getLogger("edgewater.functions")
 
 
-class Token(NamedTuple):
+class BatchToken(NamedTuple):
     """Identifies the process to which a batch must be acknowledged.
 
     `batch` is set only if a function reads its stream.
@@ -58,82 +69,82 @@ class Token(NamedTuple):
     function: FunctionProcess
     run_number: int
     rows: int
-    batch: Batch | None
+    batch: FunctionBatch | None
 
 
-Submit = Callable[[Token, str, bytes, Batch], None]
+SubmitBatch = Callable[[BatchToken, str, bytes, FunctionBatch], None]
 """Receives the token for the acknowledgement, the function's name, its version and the batch."""
-Want = Callable[[tuple[str, ...]], None]
+SetTopicFilters = Callable[[tuple[str, ...]], None]
 """Receives all topic filters of the functions whenever they change. It is called in the main thread."""
 
 
-def _nobody_subscribes(_filters: tuple[str, ...]) -> None:
+def _ignore_topic_filters(_filters: tuple[str, ...]) -> None:
     """Do nothing. This is the default where there is no MQTT connection, as in tests."""
 
 
-class Supervisor:
+class FunctionSupervisor:
     """Runs the functions of the given sources until `stop()` is called."""
 
     def __init__(
         self,
-        sources: Sequence[Source],
-        submit: Submit,
+        sources: Sequence[FunctionSource],
+        submit: SubmitBatch,
         clock: Clock,
         *,
         batch_rows: int,
         flush_interval_s: float,
-        want: Want = _nobody_subscribes,
+        want: SetTopicFilters = _ignore_topic_filters,
         http: HttpSettings | None = None,
-        start: Start = start_process,
+        start: ProcessFactory = start_process,
     ) -> None:
         self._submit = submit
         self._clock = clock
         self._batch_rows = batch_rows
         self._flush_interval_s = flush_interval_s
-        self._want = want
+        self._set_topic_filters = want
         self._start = start
-        self._mailboxes = Mailboxes()
+        self._mailboxes = MailboxRegistry()
         self._ports = HttpPorts(http or HttpSettings(), [source.path for source in sources if not source.builtin])
         self._selector = selectors.DefaultSelector()
         self._wake_receive, self._wake_send = socket.socketpair()
         self._wake_receive.setblocking(False)
         self._wake_send.setblocking(False)
         self._selector.register(self._wake_receive, selectors.EVENT_READ, None)
-        self._answers: deque[tuple[Token, str]] = deque()
-        self._subscriptions: deque[tuple[str, str]] = deque()
-        self._unloaded: dict[str, str] = {}
+        self._pending_acks: deque[tuple[BatchToken, str]] = deque()
+        self._subscription_results: deque[tuple[str, str]] = deque()
+        self._load_errors: dict[str, str] = {}
         """The load error of each source. Errors are recorded only until any source has loaded."""
         self._loaded_once = False
         self._stopping = False
         self._stop_by_s = float("inf")
-        self.losses = Losses()
-        self._reloads = Reloads(self._mailboxes, self.losses)
+        self.losses = LossCounters()
+        self._reloads = ReloadCoordinator(self._mailboxes, self.losses)
         self.resubscribe: Callable[[str], None] = lambda _topic_filter: None
         """Asks the broker to send the retained messages of a topic filter again."""
-        self.replied: Callable[[Reply], None] = lambda _reply: None
-        self.functions = [self._function(source, "") for source in sources]
+        self.on_reply: Callable[[Reply], None] = lambda _reply: None
+        self.functions = [self._create_function(source, "") for source in sources]
 
-    def _function(self, source: Source, name: str) -> FunctionProcess:
+    def _create_function(self, source: FunctionSource, name: str) -> FunctionProcess:
         return FunctionProcess(source, name, self._batch_rows, self._flush_interval_s, self._start)
 
     # -- from other threads ------------------------------------------------------------------------------------
 
-    def answer(self, token: Token, refused: str) -> None:
+    def acknowledge_batch(self, token: BatchToken, refused: str) -> None:
         """Record that a batch was accepted, or permanently rejected for the reason `refused`. This is thread-safe."""
-        self._answers.append((token, refused))
+        self._pending_acks.append((token, refused))
         self.wake()
 
-    def message(self, topic: str, payload: bytes, retained: bool = False, filters: tuple[str, ...] = ()) -> None:
+    def on_message(self, topic: str, payload: bytes, retained: bool = False, filters: tuple[str, ...] = ()) -> None:
         """Queue an MQTT message for the functions. This is thread-safe and never waits for a function.
 
         `filters` are the subscriptions that the message matched, if the broker reports them.
         """
-        if self._mailboxes.message(Deliver(topic, payload, self._clock.time_us(), retained), filters):
+        if self._mailboxes.route_message(TopicInput(topic, payload, self._clock.time_us(), retained), filters):
             self.wake()
 
-    def subscribed(self, topic_filter: str, refused: str) -> None:
+    def on_subscription_result(self, topic_filter: str, refused: str) -> None:
         """Record that the broker granted a subscription, or denied it for the reason `refused`. This is thread-safe."""
-        self._subscriptions.append((topic_filter, refused))
+        self._subscription_results.append((topic_filter, refused))
         self.wake()
 
     def wake(self) -> None:
@@ -157,31 +168,31 @@ class Supervisor:
         """
         now_s = self._clock.monotonic_s()
         self._start_and_kill(now_s)
-        for key, events in self._selector.select(max(0.0, min(timeout_s, self._pause_s(now_s)))):
+        for key, events in self._selector.select(max(0.0, min(timeout_s, self._time_until_next_deadline_s(now_s)))):
             if key.data is None:
                 self._wake_receive.recv(4096)
                 continue
             if events & selectors.EVENT_WRITE:
                 key.data.send_unsent()
             if events & selectors.EVENT_READ:
-                self._listen(key.data)
-        while self._answers:
-            (function, run_number, rows, batch), refused = self._answers.popleft()
+                self._read_messages(key.data)
+        while self._pending_acks:
+            (function, run_number, rows, batch), refused = self._pending_acks.popleft()
             function.submitted_rows -= rows
-            function.answer(run_number, refused)
+            function.acknowledge_batch(run_number, refused)
             if refused and (run_number != function.run_number or function.state != "running"):
                 self.losses.add_rows(rows, function.name, refused)  # Its process can no longer report the failure.
             if batch is not None and not refused:
-                self._mailboxes.rows(Rows(batch.stream, batch.rows, batch.body))
-        while self._subscriptions:
-            self._subscription(*self._subscriptions.popleft())
+                self._mailboxes.route_rows(StreamInput(batch.stream, batch.rows, batch.body))
+        while self._subscription_results:
+            self._apply_subscription_result(*self._subscription_results.popleft())
         if not self._stopping:
             for source in self._reloads.advance(self.functions, self._clock.monotonic_s()):
                 others = [function for function in self.functions if function.source != source]
-                self.functions = [*others, self._function(source, "")]
+                self.functions = [*others, self._create_function(source, "")]
                 self.wake()
         for function in self.functions:
-            self.give(function)
+            self.send_queued_inputs(function)
 
     def _start_and_kill(self, now_s: float) -> None:
         if not self._stopping:
@@ -191,29 +202,29 @@ class Supervisor:
                 self._selector.register(function.start(now_s), selectors.EVENT_READ, function)
             elif now_s >= function.kill_at_s:
                 function.kill()
-            elif function.state == "starting" and now_s >= function.started_at_s + LOAD_PATIENCE_S:
+            elif function.state == "starting" and now_s >= function.started_at_s + LOAD_TIMEOUT_S:
                 function.last_error = (
-                    f"its file {function.source.path} did not finish loading in {LOAD_PATIENCE_S:g} s; put "
+                    f"its file {function.source.path} did not finish loading in {LOAD_TIMEOUT_S:g} s; put "
                     'long-running code, such as a server or a loop, under if __name__ == "__main__"'
                 )
                 function.kill()
 
-    def renew(self, source: Source) -> None:
+    def reload_source(self, source: FunctionSource) -> None:
         """Reload one source during the following polls. The functions of other sources keep running."""
         self._reloads.request(source, self._clock.monotonic_s())
         self.wake()
 
-    def give(self, function: FunctionProcess) -> None:
+    def send_queued_inputs(self, function: FunctionProcess) -> None:
         """Send a function its queued inputs, and poll its socket for writability if some bytes did not fit."""
         if function.mailbox is not None:
-            while function.takes_more and (item := self._mailboxes.take(function.mailbox)) is not None:
-                function.give(item)
+            while function.can_accept_input and (item := self._mailboxes.pop(function.mailbox)) is not None:
+                function.send_input(item)
         if function.connection is not None:
             events = selectors.EVENT_READ | (selectors.EVENT_WRITE if function.unsent else 0)
             if self._selector.get_key(function.connection).events != events:
                 self._selector.modify(function.connection, events, function)
 
-    def _subscription(self, topic_filter: str, refused: str) -> None:
+    def _apply_subscription_result(self, topic_filter: str, refused: str) -> None:
         for function in self.functions:
             if function.declaration is not None and function.declaration.topic == topic_filter:
                 function.topic_refused = refused and (
@@ -222,56 +233,56 @@ class Supervisor:
                 if refused:
                     log.warning("function %s: %s", function.name, function.topic_refused)
 
-    def _pause_s(self, now_s: float) -> float:
+    def _time_until_next_deadline_s(self, now_s: float) -> float:
         due = [function.start_at_s for function in self.functions if function.state == "waiting" and not self._stopping]
         due += [function.kill_at_s for function in self.functions if function.process is not None]
-        due += [function.started_at_s + LOAD_PATIENCE_S for function in self.functions if function.state == "starting"]
+        due += [function.started_at_s + LOAD_TIMEOUT_S for function in self.functions if function.state == "starting"]
         return min(due, default=float("inf")) - now_s
 
-    def _listen(self, function: FunctionProcess) -> None:
+    def _read_messages(self, function: FunctionProcess) -> None:
         try:
             for message in function.receive():
-                if not function.unheard:
-                    self._heard(function, message)
+                if not function.rejected:
+                    self._handle_message(function, message)
         except EOFError:
-            self._ended(function, "")
+            self._handle_exit(function, "")
         except DecodeError as error:
-            self._ended(function, str(error))
+            self._handle_exit(function, str(error))
 
-    def _heard(self, function: FunctionProcess, message: FromFunction) -> None:
-        if isinstance(message, Batch):
+    def _handle_message(self, function: FunctionProcess, message: FromFunction) -> None:
+        if isinstance(message, FunctionBatch):
             function.rows += message.rows
             function.submitted_rows += message.rows
             function.held_rows = max(0, function.held_rows - message.rows)
             function.buffered_rows = max(0, function.buffered_rows - message.rows)
-            batch_for_readers = message if self._mailboxes.reads(message.stream) else None
+            batch_for_readers = message if self._mailboxes.has_reader(message.stream) else None
             self._submit(
-                Token(function, function.run_number, message.rows, batch_for_readers),
+                BatchToken(function, function.run_number, message.rows, batch_for_readers),
                 function.name,
                 function.version,
                 message,
             )
         elif isinstance(message, Reply):
-            self.replied(message)
-        elif isinstance(message, Report):
-            self._reported(function, message)
-        elif isinstance(message, Failed):
+            self.on_reply(message)
+        elif isinstance(message, CounterReport):
+            self._handle_report(function, message)
+        elif isinstance(message, FunctionFailure):
             function.last_error = f"{message.text} ({message.place})" if message.place else message.text
             log.warning("function %s: %s", function.name or function.source.path, function.last_error)
             if message.loading and not self._loaded_once:
-                self._unloaded[function.source.path] = (
+                self._load_errors[function.source.path] = (
                     f"{message.place}: {message.text}" if message.place else message.text
                 )
-        elif isinstance(message, Noted):
+        elif isinstance(message, ValueWarning):
             log.warning("function %s: %s (%s)", function.name, message.text, message.place)
         elif isinstance(message, Loaded):
-            self._loaded(function, message)
+            self._handle_loaded(function, message)
         elif isinstance(message, Stopped):
             function.expect_exit(self._clock.monotonic_s())
 
-    def _reported(self, function: FunctionProcess, report: Report) -> None:
+    def _handle_report(self, function: FunctionProcess, report: CounterReport) -> None:
         no_new_failures = report.calls > 0 and report.failed == function.failed
-        has_run_long_enough = self._clock.monotonic_s() - function.started_at_s >= RAN_WELL_S
+        has_run_long_enough = self._clock.monotonic_s() - function.started_at_s >= HEALTHY_RUN_S
         if (no_new_failures or has_run_long_enough) and not report.failing:
             # The function has recovered from its last error.
             function.last_error = ""
@@ -284,11 +295,11 @@ class Supervisor:
         function.left_out = report.left_out
         function.trouble = report.trouble
 
-    def _loaded(self, function: FunctionProcess, message: Loaded) -> None:
+    def _handle_loaded(self, function: FunctionProcess, message: Loaded) -> None:
         self._loaded_once = True
         if not function.name:
             self._add_functions(function, message)
-        if function.unheard:
+        if function.rejected:
             return
         if function.state == "stopping":
             function.mark_loaded(message.version)
@@ -297,18 +308,18 @@ class Supervisor:
         problem = (
             "its process reported no declaration for it"
             if declaration is None
-            else self._listens(function, declaration)
+            else self._register_trigger(function, declaration)
         )
         if problem:
             function.last_error = problem
             log.error("function %s: %s", function.name, problem)
-            self._end_unheard(function)
+            self._reject_function(function)
             return
         function.mark_loaded(message.version)
         if function.declaration is not None and function.declaration.http:
             settings = self._ports.settings
             listen_message = Listen(settings.body_bytes_max, settings.connections_max)
-            function.listen(self._ports.open(function.name, function.source.path), listen_message)
+            function.send_listening_socket(self._ports.open(function.name, function.source.path), listen_message)
         else:
             self._ports.release(function.name)
         log.info("function %s of version %s runs", function.name, function.version.hex())
@@ -316,14 +327,14 @@ class Supervisor:
     def _add_functions(self, first: FunctionProcess, message: Loaded) -> None:
         """Name the first process of a source, and add the other functions that the source declares."""
         first.name = message.name
-        names_in_use = {other.name for other in self.functions if other is not first and not other.unheard}
+        names_in_use = {other.name for other in self.functions if other is not first and not other.rejected}
         for name in message.functions:
             if name in names_in_use:
                 first.duplicates.add(name)
                 first.not_run = f"another file has a function {name} too; rename one of them"
                 log.error("function file %s: %s", first.source.path, first.not_run)
                 if name == first.name:
-                    self._end_unheard(first)
+                    self._reject_function(first)
                     break
             elif name != first.name and len(self.functions) >= FUNCTIONS_MAX:
                 first.not_run = (
@@ -331,34 +342,34 @@ class Supervisor:
                 )
                 log.error("function file %s: %s", first.source.path, first.not_run)
             elif name != first.name:
-                self.functions.append(self._function(first.source, name))
+                self.functions.append(self._create_function(first.source, name))
                 if first.state == "stopping":
                     self.functions[-1].stop(self._clock.monotonic_s(), 0.0)
         for function in self.functions:
-            if function.source == first.source and not function.unheard:
+            if function.source == first.source and not function.rejected:
                 self._reloads.hand_over(function, message.functions)
         if removed := self._reloads.finish(first.source, self.functions, self._clock.monotonic_s()):
             for name in removed:
                 self._ports.release(name)
-            self._want(self._mailboxes.filters)
+            self._set_topic_filters(self._mailboxes.filters)
 
-    def _end_unheard(self, function: FunctionProcess) -> None:
+    def _reject_function(self, function: FunctionProcess) -> None:
         """Kill a function and ignore its output.
 
         It started when it loaded, so its first rows may already have arrived.
         """
-        function.unheard = True
+        function.rejected = True
         function.stop(self._clock.monotonic_s(), 0.0)
         function.kill()
 
-    def _listens(self, function: FunctionProcess, declaration: Declaration) -> str:
+    def _register_trigger(self, function: FunctionProcess, declaration: FunctionDeclaration) -> str:
         """Open the mailbox for a function's trigger. Return why the trigger is not allowed, or an empty string."""
         others = {
             other.name: other.declaration
             for other in self.functions
             if other is not function and other.declaration is not None and other.state != "stopped"
         }
-        if declaration.reads and (cycle := cycle_text({**others, function.name: declaration})):
+        if declaration.reads and (cycle := describe_cycle({**others, function.name: declaration})):
             return cycle
         if declaration.topic:
             try:
@@ -379,16 +390,16 @@ class Supervisor:
         if function.mailbox is None:
             function.lost += mailbox.missed
         if topic != old_topic:
-            self._want(self._mailboxes.filters)
+            self._set_topic_filters(self._mailboxes.filters)
         elif topic:
             self.resubscribe(topic)
 
-    def _ended(self, function: FunctionProcess, protocol_error: str) -> None:
+    def _handle_exit(self, function: FunctionProcess, protocol_error: str) -> None:
         assert function.connection is not None, "the exit was detected on this connection"
         self._selector.unregister(function.connection)
         stopping = function.state == "stopping"
-        status = function.ended(self._clock.monotonic_s())
-        if stopping and function.loaded and not (function.finished or function.unheard or function.held_rows):
+        status = function.reap(self._clock.monotonic_s())
+        if stopping and function.loaded and not (function.finished or function.rejected or function.held_rows):
             log.warning("function %s was stopped before its call had finished; that call has no result", function.name)
         self._reclaim(function)
         if not stopping:
@@ -399,7 +410,7 @@ class Supervisor:
                 "function %s: process ended (%s); next start in %.1f s", name, protocol_error or status, restart_delay_s
             )
             if not self._loaded_once and not function.name:
-                self._unloaded.setdefault(function.source.path, f"{name}: {function.last_error}")
+                self._load_errors.setdefault(function.source.path, f"{name}: {function.last_error}")
 
     def _reclaim(self, function: FunctionProcess) -> None:
         """Keep the unprocessed messages of a process that has ended, and count what ended with it."""
@@ -413,27 +424,27 @@ class Supervisor:
     def stop(self) -> None:
         """Ask all processes to send their rows and exit. Keep calling `poll()` until `has_stopped` is true."""
         self._stopping = True
-        self._stop_by_s = self._clock.monotonic_s() + STOP_PATIENCE_S
+        self._stop_by_s = self._clock.monotonic_s() + STOP_TIMEOUT_S
         for function in self.functions:
-            function.stop(self._clock.monotonic_s(), STOP_PATIENCE_S)
+            function.stop(self._clock.monotonic_s(), STOP_TIMEOUT_S)
 
     @property
-    def unloadable(self) -> str:
+    def fatal_load_error(self) -> str:
         """The load errors if every source failed at its first start.
 
         It is empty if any source has loaded or still may.
         """
-        if self._loaded_once or len(self._unloaded) < len({function.source.path for function in self.functions}):
+        if self._loaded_once or len(self._load_errors) < len({function.source.path for function in self.functions}):
             return ""
-        return "; ".join(self._unloaded.values())
+        return "; ".join(self._load_errors.values())
 
     @property
-    def settled(self) -> bool:
+    def has_started(self) -> bool:
         """Whether every function is either running or has failed to start."""
         return all(function.state not in ("new", "starting") for function in self.functions)
 
     @property
-    def ended(self) -> bool:
+    def has_stopped(self) -> bool:
         """After `stop()`, whether all processes have exited and their last rows are spooled or have timed out."""
         if any(function.process is not None for function in self.functions):
             return False
@@ -441,15 +452,15 @@ class Supervisor:
         return not unspooled or self._clock.monotonic_s() >= self._stop_by_s
 
     @property
-    def deserted(self) -> bool:
+    def all_functions_stopped(self) -> bool:
         """Whether every function has stopped permanently."""
         return all(function.state == "stopped" and function.process is None for function in self.functions)
 
-    def tell_lost(self) -> None:
+    def record_shutdown_losses(self) -> None:
         """Count and log the rows and messages that end with the agent. Call it after the sender has stopped."""
-        for token, _ in self._answers:
+        for token, _ in self._pending_acks:
             token.function.submitted_rows -= token.rows
-        self._answers.clear()
+        self._pending_acks.clear()
         for function in (*self.functions, *self._reloads.unspooled):
             self.losses.add_rows(function.submitted_rows, function.name, "the agent stopped before the spool had room")
         for function in (*self.functions, *self._reloads.predecessors()):
@@ -462,7 +473,7 @@ class Supervisor:
         for function in self.functions:
             if function.process is not None:
                 function.state = "stopping"
-                function.ended(self._clock.monotonic_s())
+                function.reap(self._clock.monotonic_s())
                 self._reclaim(function)
         self._selector.close()
         self._wake_receive.close()
@@ -479,7 +490,7 @@ class Supervisor:
     def _get_problem(self, function: FunctionProcess) -> str:
         return function.problem or self._reloads.problem(function.source)
 
-    def states(self) -> list[dict[str, Any]]:
+    def describe_functions(self) -> list[dict[str, Any]]:
         """Return each function's entry for the status file."""
         return [
             describe_function(

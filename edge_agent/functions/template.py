@@ -5,7 +5,7 @@ Edgewater's tests run both generated files unchanged.
 
 from __future__ import annotations
 
-__all__ = ["function_file", "test_file"]
+__all__ = ["render_function_file", "render_test_file"]
 
 _FUNCTIONS = '''"""Functions of this device. Check them:  edgewater functions check NAME.py
 Run them:  edgewater agent run NAME.py --device my-device --mqtt mqtt://127.0.0.1:1883
@@ -76,11 +76,11 @@ def test_nonsense_is_an_error(kit):
 '''
 
 
-def function_file(name: str) -> str:
+def render_function_file(name: str) -> str:
     """Return the contents of `<name>.py`."""
     return _FUNCTIONS.replace("NAME", name)
 
 
-def test_file(name: str) -> str:
+def render_test_file(name: str) -> str:
     """Return the contents of `test_<name>.py`."""
     return _TEST.replace("NAME", name)

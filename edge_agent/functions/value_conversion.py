@@ -15,22 +15,22 @@ from datetime import UTC, date, datetime, timedelta
 from typing import SupportsFloat
 
 from edgewater import limits
-from edgewater.errors import LimitError, RejectError, quoted
-from edgewater.protocol.reading_values import whole
+from edgewater.errors import LimitError, RejectError, quote_value
+from edgewater.protocol.reading_values import as_integer
 
-from .value_warnings import ValueNotes
+from .value_warnings import ValueWarnings
 
-__all__ = ["Cell", "cell", "microseconds", "text_bytes", "time_of_row"]
+__all__ = ["TypedValue", "convert_row_timestamp", "convert_value", "datetime_to_microseconds", "utf8_size"]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
-Cell = tuple[str, bool | int | float | str]
+TypedValue = tuple[str, bool | int | float | str]
 """The name of a column type in the wire format, and a value of that type."""
 
 
-def text_bytes(text: str) -> int:
+def utf8_size(text: str) -> int:
     """Return the size of `text` in UTF-8. Raise RejectError if it has a lone surrogate."""
     if text.isascii():
         return len(text)
@@ -40,26 +40,26 @@ def text_bytes(text: str) -> int:
         raise RejectError("has a lone surrogate, which is not UTF-8") from None
 
 
-def time_of_row(value: object, clock_us: int, value_warnings: ValueNotes) -> int:
+def convert_row_timestamp(value: object, clock_us: int, value_warnings: ValueWarnings) -> int:
     """Convert a row's timestamp to microseconds since 1970-01-01 UTC. Raise RejectError if it is invalid.
 
     `value` is a datetime with a time zone, or a Unix time whose unit is inferred from its magnitude (see
     `ValueWarnings.convert_timestamp`).
     """
     if isinstance(value, datetime):
-        return microseconds(value)
-    number = whole(value)
+        return datetime_to_microseconds(value)
+    number = as_integer(value)
     if number is None:
         if isinstance(value, (bool, str)) or not isinstance(value, SupportsFloat):
             raise RejectError("is neither a number since 1970 nor a datetime with a time zone")
         try:
-            return value_warnings.time_us(float(value), clock_us)
+            return value_warnings.convert_timestamp(float(value), clock_us)
         except (TypeError, ValueError):
             raise RejectError("is not a valid time") from None
-    return value_warnings.time_us(number, clock_us)
+    return value_warnings.convert_timestamp(number, clock_us)
 
 
-def microseconds(value: datetime) -> int:
+def datetime_to_microseconds(value: datetime) -> int:
     """Return microseconds since 1970-01-01 UTC. Raise RejectError for a naive or invalid datetime."""
     try:
         zone = value.utcoffset()
@@ -76,14 +76,14 @@ def _is_numpy_bool(value: object) -> bool:
     return kind.__module__ == "numpy" and kind.__name__ in ("bool", "bool_")
 
 
-def _text(value: str, column: str, function: str) -> Cell:
+def _convert_string(value: str, column: str, function: str) -> TypedValue:
     try:
-        size = text_bytes(value)
+        size = utf8_size(value)
     except RejectError as error:
-        raise RejectError(f"{_whose(value, column, function)} {error}") from None
+        raise RejectError(f"{_describe_value(value, column, function)} {error}") from None
     if size > limits.STRING_BYTES_MAX:
         raise LimitError(
-            f"bytes of the text in column {quoted(column)} of function {function}",
+            f"bytes of the text in column {quote_value(column)} of function {function}",
             size,
             limits.STRING_BYTES_MAX,
             "shorten it, or send it in parts",
@@ -91,11 +91,11 @@ def _text(value: str, column: str, function: str) -> Cell:
     return "string", value if type(value) is str else str.__str__(value)
 
 
-def _whose(value: object, column: str, function: str) -> str:
-    return f"value {quoted(value)} of column {quoted(column)} of function {function}"
+def _describe_value(value: object, column: str, function: str) -> str:
+    return f"value {quote_value(value)} of column {quote_value(column)} of function {function}"
 
 
-def cell(value: object, column: str, function: str) -> Cell | None:
+def convert_value(value: object, column: str, function: str) -> TypedValue | None:
     """Return the column type and the wire value, or None for null. Raise RejectError if no column type can hold it."""
     kind = type(value)
     if kind is float:
@@ -107,33 +107,39 @@ def cell(value: object, column: str, function: str) -> Cell | None:
     if kind is bool:
         return "bool", value  # type: ignore[return-value]
     if isinstance(value, str):
-        return _text(value, column, function)
+        return _convert_string(value, column, function)
     if isinstance(value, bool) or _is_numpy_bool(value):
         return "bool", bool(value)
     if isinstance(value, datetime):
         try:
-            return "timestamp", microseconds(value)
+            return "timestamp", datetime_to_microseconds(value)
         except RejectError as error:
-            raise RejectError(f"{_whose(value, column, function)} {error}") from None
-    number = whole(value)
+            raise RejectError(f"{_describe_value(value, column, function)} {error}") from None
+    number = as_integer(value)
     if number is not None:
         if not _INT64_MIN <= number <= _INT64_MAX:
-            raise RejectError(f"{_whose(value, column, function)} is beyond 64 bits; send it as text: str(value)")
+            raise RejectError(
+                f"{_describe_value(value, column, function)} is beyond 64 bits; send it as text: str(value)"
+            )
         return "int64", number
     if isinstance(value, SupportsFloat) and not isinstance(value, complex):
         try:
             return "float64", float(value)
         except Exception as error:  # noqa: BLE001 - a user's __float__ may raise anything
-            raise RejectError(f"{_whose(value, column, function)} cannot be converted to float: {error}") from None
-    raise RejectError(f"{_whose(value, column, function)} is {_named(kind)}; {_instead(value)}")
+            raise RejectError(
+                f"{_describe_value(value, column, function)} cannot be converted to float: {error}"
+            ) from None
+    raise RejectError(
+        f"{_describe_value(value, column, function)} is {_type_name_with_article(kind)}; {_suggest_alternative(value)}"
+    )
 
 
-def _named(kind: type) -> str:
+def _type_name_with_article(kind: type) -> str:
     name = kind.__name__
     return f"{'an' if name[0] in 'aeiouAEIOU' else 'a'} {name}"
 
 
-def _instead(value: object) -> str:
+def _suggest_alternative(value: object) -> str:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return "a column takes numbers, text, booleans, times or None: send value.hex() or text"
     if isinstance(value, (dict, list, tuple, set)):

@@ -7,62 +7,62 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from edgewater.errors import RejectError, quoted
-from edgewater.protocol.time_units import TIME_UNITS, TimeUnit, microseconds_since_1970, time_unit
+from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.time_units import TIME_UNITS, TimeUnit, guess_time_unit, microseconds_since_1970
 
-__all__ = ["ValueNotes"]
+__all__ = ["ValueWarnings"]
 
-TOLD_MAX = 100
+WARNINGS_MAX = 100
 SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def _nearest_unit(number: float, clock_us: int) -> TimeUnit:
+def _guess_unit_from_clock(number: float, clock_us: int) -> TimeUnit:
     """Return the unit that puts `number` closest to the clock. Near 1970, the magnitude does not reveal the unit."""
     return min(TIME_UNITS, key=lambda unit: abs(microseconds_since_1970(number, unit) - clock_us))
 
 
-class ValueNotes:
+class ValueWarnings:
     """The warnings and the count of dropped values for one function."""
 
     def __init__(self, function: str) -> None:
         self._function = function
-        self._told: set[object] = set()
-        self._new: list[str] = []
-        self.left_out = 0
-        self.last = ""
+        self._warned_keys: set[object] = set()
+        self._pending: list[str] = []
+        self.dropped_count = 0
+        self.last_reason = ""
         """Why the most recent value was dropped."""
 
-    def leave_out(self, name: object, error: RejectError) -> None:
-        self.left_out += 1
-        self.last = str(error)
-        self._tell(name if isinstance(name, str) else None, f"{self.last}; it is left out")
+    def record_dropped_value(self, name: object, error: RejectError) -> None:
+        self.dropped_count += 1
+        self.last_reason = str(error)
+        self._warn_once(name if isinstance(name, str) else None, f"{self.last_reason}; it is left out")
 
-    def time_us(self, number: float, clock_us: int) -> int:
+    def convert_timestamp(self, number: float, clock_us: int) -> int:
         """Convert a Unix time of unknown unit to microseconds, and warn if it was in another unit.
 
         `clock_us` is the device's time at the call. Raise RejectError if the time is out of range.
         """
         try:
-            unit = time_unit(number) if clock_us >= SET_CLOCK_US else _nearest_unit(number, clock_us)
+            unit = guess_time_unit(number) if clock_us >= SET_CLOCK_US else _guess_unit_from_clock(number, clock_us)
             timestamp_us = microseconds_since_1970(number, unit)
         except ValueError:
             raise RejectError("is outside the years 1 to 9999") from None
         if unit != "us":
-            self._tell(
+            self._warn_once(
                 ("unit", unit),
-                f"timestamps are interpreted as {TIME_UNITS[unit]} since 1970: {quoted(number)} is "
+                f"timestamps are interpreted as {TIME_UNITS[unit]} since 1970: {quote_value(number)} is "
                 f"{_EPOCH + timedelta(microseconds=timestamp_us):%Y-%m-%d %H:%M:%S} UTC",
             )
         return timestamp_us
 
-    def _tell(self, key: object, text: str) -> None:
-        if key not in self._told and len(self._told) < TOLD_MAX:
-            self._told.add(key)
-            self._new.append(text)
+    def _warn_once(self, key: object, text: str) -> None:
+        if key not in self._warned_keys and len(self._warned_keys) < WARNINGS_MAX:
+            self._warned_keys.add(key)
+            self._pending.append(text)
 
-    def take(self) -> list[str]:
+    def pop_pending(self) -> list[str]:
         """Return the warnings that were added since the last call."""
-        new, self._new = self._new, []
+        new, self._pending = self._pending, []
         return new

@@ -23,9 +23,9 @@ from pathlib import Path
 from edgewater.errors import SettingsError, StopError
 
 from . import open_bundle
-from .program_files import PARTS, THIS_PYTHON, Program, write_wheel
+from .program_files import DISTRIBUTIONS, THIS_PYTHON, ProgramFiles, write_wheel
 
-__all__ = ["PLATFORMS", "PYTHONS", "make_bundle"]
+__all__ = ["PLATFORMS", "PYTHONS", "build_bundle"]
 
 PLATFORMS = {
     "aarch64": ("aarch64", ("manylinux2014_aarch64", "manylinux_2_28_aarch64", "linux_aarch64")),
@@ -38,7 +38,7 @@ PYTHONS = ("3.11", "3.13")
 _PIP_TIMEOUT_S = 600.0
 
 
-def _download(wheel: Path, tags: tuple[str, ...], python: str, folder: Path, platform: str) -> None:
+def _download_wheels(wheel: Path, tags: tuple[str, ...], python: str, folder: Path, platform: str) -> None:
     command = [
         sys.executable,
         "-m",
@@ -68,7 +68,7 @@ def _download(wheel: Path, tags: tuple[str, ...], python: str, folder: Path, pla
         raise StopError(f"no bundle for {platform} with Python {python}: {stderr}\n{hint}")
 
 
-def make_bundle(program: Program, platform: str, pythons: tuple[str, ...], out: Path) -> Path:
+def build_bundle(program: ProgramFiles, platform: str, pythons: tuple[str, ...], out: Path) -> Path:
     """Write the bundle to `out` and return its path. Raise StopError if a wheel is unavailable.
 
     If `out` is a folder, the file is named after the version and platform.
@@ -86,11 +86,11 @@ def make_bundle(program: Program, platform: str, pythons: tuple[str, ...], out: 
         for python in pythons:
             folder = Path(temporary_folder) / python
             folder.mkdir()
-            if (machine, python) == (open_bundle.machine(), THIS_PYTHON):
-                for distribution in PARTS:
+            if (machine, python) == (open_bundle.machine_architecture(), THIS_PYTHON):
+                for distribution in DISTRIBUTIONS:
                     write_wheel(program, distribution, folder)
             else:
-                _download(edgewater_wheel, tags, python, folder, platform)
+                _download_wheels(edgewater_wheel, tags, python, folder, platform)
             wheel_data = {path.name: path.read_bytes() for path in sorted(folder.glob("*.whl"))}
             contents[python] = {wheel: hashlib.sha256(data).hexdigest() for wheel, data in wheel_data.items()}
             # Wheels are keyed by digest, because two Python versions may have different wheels with the same name.
@@ -101,7 +101,7 @@ def make_bundle(program: Program, platform: str, pythons: tuple[str, ...], out: 
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as bundle:
             bundle.writestr("__main__.py", Path(open_bundle.__file__).read_text("utf-8"))
             manifest = {"version": program.version, "machine": machine, "pythons": contents}
-            bundle.writestr(open_bundle.CONTENTS, json.dumps(manifest, indent=1))
+            bundle.writestr(open_bundle.MANIFEST_NAME, json.dumps(manifest, indent=1))
             for digest, data in wheels.items():
                 bundle.writestr(zipfile.ZipInfo(f"wheels/{digest}"), data)
         file.flush()

@@ -12,15 +12,15 @@ from dataclasses import dataclass, field
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
-__all__ = ["BrokerEvidence", "Evidence", "judge"]
+__all__ = ["BrokerEvidence", "DeviceEvidence", "evaluate_device"]
 
-CLOCK_OFF_S = 5.0
+CLOCK_SKEW_WARN_S = 5.0
 """With more skew than this, rows have visibly wrong timestamps."""
-CLOCK_WRONG_S = 3600.0
+CLOCK_SKEW_FAIL_S = 3600.0
 EXPIRES_SOON_DAYS = 14.0
-SPOOL_FULL = 0.8
-DISK_LEFT_BYTES = 64 * 1024 * 1024
-DISK_LOW_BYTES = 512 * 1024 * 1024
+SPOOL_WARN_FRACTION = 0.8
+DISK_FREE_FAIL_BYTES = 64 * 1024 * 1024
+DISK_FREE_WARN_BYTES = 512 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +48,7 @@ class BrokerEvidence:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Evidence:
+class DeviceEvidence:
     """The facts collected on this device."""
 
     device: str
@@ -86,28 +86,28 @@ class Evidence:
     skipped: tuple[str, ...] = field(default=())
 
 
-def judge(evidence: Evidence) -> Iterator[Finding]:
+def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
     """Yield all findings, with causes before their effects, so that the first failure is the one to fix first."""
-    yield _clock(evidence)
-    yield _disk(evidence)
-    yield _rights(evidence)
+    yield _check_clock(evidence)
+    yield _check_disk(evidence)
+    yield _check_permissions(evidence)
     for broker in evidence.brokers:
-        yield from _broker(evidence, broker)
+        yield from _check_broker(evidence, broker)
     if evidence.identity:
-        yield _identity(evidence)
-    yield _agent(evidence)
-    yield _bridge(evidence)
-    yield _spool(evidence)
+        yield _check_certificate(evidence)
+    yield _check_agent(evidence)
+    yield _check_bridge(evidence)
+    yield _check_spool(evidence)
 
 
-def _clock(evidence: Evidence) -> Finding:
+def _check_clock(evidence: DeviceEvidence) -> Finding:
     fix = "sudo timedatectl set-ntp true"
     if evidence.bridge_time_s is not None:
         skew_s = evidence.time_s - evidence.bridge_time_s
         text = f"{abs(skew_s):.1f} s {'ahead of' if skew_s > 0 else 'behind'} the bridge's"
-        if abs(skew_s) <= CLOCK_OFF_S:
+        if abs(skew_s) <= CLOCK_SKEW_WARN_S:
             return Finding("clock", "ok", text)
-        return Finding("clock", "fail" if abs(skew_s) >= CLOCK_WRONG_S else "warn", text, fix)
+        return Finding("clock", "fail" if abs(skew_s) >= CLOCK_SKEW_FAIL_S else "warn", text, fix)
     if evidence.time_s < evidence.program_time_s:
         behind_h = (evidence.program_time_s - evidence.time_s) / 3600
         return Finding("clock", "fail", f"{behind_h:.1f} h before the program was installed", fix)
@@ -118,13 +118,13 @@ def _clock(evidence: Evidence) -> Finding:
     )
 
 
-def _disk(evidence: Evidence) -> Finding:
+def _check_disk(evidence: DeviceEvidence) -> Finding:
     free = f"{evidence.disk_free_bytes / 1e6:,.0f} MB free on the disk of the spool {evidence.spool}"
     if evidence.disk_problem:
         return Finding("disk", "fail", evidence.disk_problem, f"dmesg | tail; mount | grep ' {evidence.spool}\\| / '")
-    if evidence.disk_free_bytes < DISK_LEFT_BYTES:
+    if evidence.disk_free_bytes < DISK_FREE_FAIL_BYTES:
         return Finding("disk", "fail", free, "sudo journalctl --vacuum-size=50M; sudo apt-get clean")
-    if evidence.disk_free_bytes < max(DISK_LOW_BYTES, evidence.spool_bytes_max - evidence.spool_bytes):
+    if evidence.disk_free_bytes < max(DISK_FREE_WARN_BYTES, evidence.spool_bytes_max - evidence.spool_bytes):
         spool_headroom = f"{(evidence.spool_bytes_max - evidence.spool_bytes) / 1e6:,.0f} MB"
         return Finding(
             "disk",
@@ -135,7 +135,7 @@ def _disk(evidence: Evidence) -> Finding:
     return Finding("disk", "ok", free)
 
 
-def _rights(evidence: Evidence) -> Finding:
+def _check_permissions(evidence: DeviceEvidence) -> Finding:
     if not evidence.rights:
         return Finding("rights", "ok", f"folders and files belong to {evidence.owner}")
     return Finding(
@@ -143,7 +143,7 @@ def _rights(evidence: Evidence) -> Finding:
     )
 
 
-def _broker(evidence: Evidence, broker: BrokerEvidence) -> Iterator[Finding]:
+def _check_broker(evidence: DeviceEvidence, broker: BrokerEvidence) -> Iterator[Finding]:
     if broker.resolving:
         fix = f"getent hosts {broker.host}; cat /etc/resolv.conf   # or write an address into {evidence.settings}"
         yield Finding("name", "fail", f"{broker.host}: {broker.resolving}", fix)
@@ -155,7 +155,7 @@ def _broker(evidence: Evidence, broker: BrokerEvidence) -> Iterator[Finding]:
         return
     yield Finding("network", "ok", f"{broker.host}:{broker.port} answers in {broker.connect_ms:.0f} ms")
     if broker.tls:
-        yield _tls(broker)
+        yield _check_tls(broker)
     if broker.session:
         fix = f"sudoedit {evidence.settings}   # the setting mqtt, or the broker's users and ACL"
         yield Finding("broker", "fail", f"{broker.name}: {broker.session}", fix)
@@ -163,7 +163,7 @@ def _broker(evidence: Evidence, broker: BrokerEvidence) -> Iterator[Finding]:
         yield Finding("broker", "ok", f"{broker.name} accepts this device and its subscription")
 
 
-def _tls(broker: BrokerEvidence) -> Finding:
+def _check_tls(broker: BrokerEvidence) -> Finding:
     command = f"openssl s_client -connect {broker.host}:{broker.port} -servername {broker.host} </dev/null"
     if broker.handshake:
         return Finding("TLS", "fail", f"{broker.name}: {broker.handshake}", command)
@@ -175,7 +175,7 @@ def _tls(broker: BrokerEvidence) -> Finding:
     return Finding("TLS", "ok", text)
 
 
-def _identity(evidence: Evidence) -> Finding:
+def _check_certificate(evidence: DeviceEvidence) -> Finding:
     fix = (
         f"sudo edgewater agent enroll TOKEN --identity {evidence.identity}   "
         f"# TOKEN: edgewater enroll {evidence.device}"
@@ -189,7 +189,7 @@ def _identity(evidence: Evidence) -> Finding:
     return Finding("identity", "ok", text)
 
 
-def _agent(evidence: Evidence) -> Finding:
+def _check_agent(evidence: DeviceEvidence) -> Finding:
     journal = f"{evidence.systemctl.replace('systemctl', 'journalctl')} -u {evidence.unit} -n 50"
     trial = f"; {evidence.trial}" if evidence.trial else ""
     if not evidence.running:
@@ -202,7 +202,7 @@ def _agent(evidence: Evidence) -> Finding:
     return Finding("agent", "ok", f"running{restarts}{trial}")
 
 
-def _bridge(evidence: Evidence) -> Finding:
+def _check_bridge(evidence: DeviceEvidence) -> Finding:
     fix = "edgewater status   # on the bridge's machine: check that it runs and uses the same broker"
     if evidence.running_answered:
         return Finding("bridge", "ok", "the running agent receives acknowledgements")
@@ -221,7 +221,7 @@ def _bridge(evidence: Evidence) -> Finding:
     return Finding("bridge", "warn", "not checked: no broker was reached", "fix the lines above first")
 
 
-def _spool(evidence: Evidence) -> Finding:
+def _check_spool(evidence: DeviceEvidence) -> Finding:
     command = f"edgewater agent spool --dir {evidence.spool}"
     if evidence.spool_problem:
         return Finding("spool", "fail", evidence.spool_problem, command)
@@ -232,7 +232,7 @@ def _spool(evidence: Evidence) -> Finding:
     backlog += f"; {share:.0%} full"
     if evidence.skipped:
         return Finding("spool", "warn", f"{backlog}; lost: {'; '.join(evidence.skipped)}", command)
-    if share >= SPOOL_FULL:
+    if share >= SPOOL_WARN_FRACTION:
         return Finding(
             "spool",
             "fail" if share >= 1 else "warn",

@@ -18,23 +18,32 @@ from pathlib import Path
 
 from edge_agent.enrollment.client import enroll, join
 from edge_agent.functions.loader import check_syntax
-from edge_agent.settings import AgentSettings, checked
-from edgewater.errors import EdgewaterError, SettingsError, StopError, redacted
+from edge_agent.settings import AgentSettings, validate_agent_settings
+from edgewater.errors import EdgewaterError, SettingsError, StopError, redact_url
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
-from edgewater.settings.loading import load
+from edgewater.settings.loading import load_settings
 from edgewater.tls.identity import CERTIFICATE
-from edgewater.tls.join_token import Joining
+from edgewater.tls.join_token import JoinToken
 
 from . import launch
-from .doctor_probes import certificate_days
-from .paths import USER, Layout
-from .program_files import Program, place, starter
-from .steps import Owner, Step, call, owned_folder, owner_in, systemd_runs, systemd_version, write_file
-from .systemd_unit import unit_text
+from .doctor_probes import certificate_days_left
+from .paths import USER, InstallLayout
+from .program_files import ProgramFiles, install_version, render_wrapper_script
+from .steps import (
+    FileOwner,
+    InstallAction,
+    create_owned_folder,
+    is_systemd_running,
+    look_up_user,
+    run_system_command,
+    systemd_version,
+    write_file,
+)
+from .systemd_unit import render_unit
 
-__all__ = ["Wanted", "check", "install_steps", "restart_step", "settings_text"]
+__all__ = ["InstallOptions", "install_steps", "render_settings", "restart_step", "validate_install_options"]
 
-_SETTINGS = """\
+_SETTINGS_TEMPLATE = """\
 # Written by `edgewater agent install`. `edgewater settings agent` shows every setting.
 # After a change: {systemctl} restart {unit}
 [agent]
@@ -56,7 +65,7 @@ drain_timeout_s = 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
+class InstallOptions:
     """The options of the command line.
 
     The client certificate is either copied from the folder `identity`, or requested with `token` or `joining`.
@@ -67,22 +76,22 @@ class Wanted:
     spool: Path
     python: Path
     token: str = ""
-    joining: Joining | None = None
+    joining: JoinToken | None = None
     identity: Path | None = None
     functions: Sequence[Path] = ()
     start: bool = True
 
 
-def check(options: Wanted, layout: Layout, *, dry_run: bool = False) -> None:
+def validate_install_options(options: InstallOptions, layout: InstallLayout, *, dry_run: bool = False) -> None:
     """Raise SettingsError or StopError if the installation cannot work. Call this before changing anything."""
     if layout.system and os.geteuid() != 0 and not dry_run:
         raise StopError("an installation for the system needs root: put sudo before this command, or add --user")
-    checked(AgentSettings(device=options.device, mqtt=options.mqtt))
+    validate_agent_settings(AgentSettings(device=options.device, mqtt=options.mqtt))
     uses_tls = [parse_mqtt_url(endpoint.url).tls for endpoint in parse_mqtt_endpoints(options.mqtt, "--mqtt")]
     if (options.token or options.joining) and options.identity:
         raise SettingsError("--token and --join request a certificate and --identity copies one; give one of them")
     if (options.token or options.identity) and not any(uses_tls):
-        raise SettingsError(f"a certificate needs TLS, and {redacted(options.mqtt)} has none; write mqtts://")
+        raise SettingsError(f"a certificate needs TLS, and {redact_url(options.mqtt)} has none; write mqtts://")
     if options.identity is not None and not (options.identity / CERTIFICATE).is_file():
         raise SettingsError(f"--identity {options.identity} has no {CERTIFICATE}; `edgewater agent enroll` makes one")
     if not options.spool.is_absolute():
@@ -91,84 +100,90 @@ def check(options: Wanted, layout: Layout, *, dry_run: bool = False) -> None:
         check_syntax(path)
 
 
-def _toml(value: object) -> str:
+def _toml_string(value: object) -> str:
     # A JSON string is also a valid TOML basic string.
     return json.dumps(str(value))
 
 
-def _identity(layout: Layout) -> str:
+def _identity_setting(layout: InstallLayout) -> str:
     """Return the value for the `identity` setting: the identity folder if it has a certificate, otherwise ""."""
-    return str(layout.identity) if (layout.at(layout.identity) / CERTIFICATE).is_file() else ""
+    return str(layout.identity) if (layout.resolve(layout.identity) / CERTIFICATE).is_file() else ""
 
 
-def settings_text(options: Wanted, layout: Layout) -> str:
+def render_settings(options: InstallOptions, layout: InstallLayout) -> str:
     """Return the text of a new agent's `agent.toml`."""
-    identity = _identity(layout)
-    line = f"identity = {_toml(identity)}\n" if identity else ""
-    return _SETTINGS.format(
+    identity = _identity_setting(layout)
+    line = f"identity = {_toml_string(identity)}\n" if identity else ""
+    return _SETTINGS_TEMPLATE.format(
         systemctl=layout.systemctl,
         unit=layout.unit.name,
-        device=_toml(options.device),
-        mqtt=_toml(options.mqtt),
+        device=_toml_string(options.device),
+        mqtt=_toml_string(options.mqtt),
         identity=line,
-        spool=_toml(options.spool),
-        run=_toml(layout.run),
+        spool=_toml_string(options.spool),
+        run=_toml_string(layout.run),
     )
 
 
-def install_steps(options: Wanted, layout: Layout, program: Program) -> Iterator[Step]:
+def install_steps(options: InstallOptions, layout: InstallLayout, program: ProgramFiles) -> Iterator[InstallAction]:
     """Yield the installation steps in order. Each step inspects the system when it runs, not when it is created."""
-    at = layout.at
+    at = layout.resolve
 
-    def owner() -> Owner | None:
-        return owner_in(layout.root, USER) if layout.system else None
+    def owner() -> FileOwner | None:
+        return look_up_user(layout.root, USER) if layout.system else None
 
     if layout.system:
-        yield Step(f"create the user {USER}, without a login", lambda: _make_user(layout))
-    yield Step(
+        yield InstallAction(f"create the user {USER}, without a login", lambda: _create_user(layout))
+    yield InstallAction(
         f"put version {program.version} into {at(layout.program / program.version)}",
-        lambda: place(program, at(layout.program), options.python),
+        lambda: install_version(program, at(layout.program), options.python),
     )
-    yield Step(f"activate it: {at(layout.current)}, {at(layout.command)}", lambda: _use(layout, program.version))
-    yield Step(
+    yield InstallAction(
+        f"activate it: {at(layout.current)}, {at(layout.command)}", lambda: _activate_version(layout, program.version)
+    )
+    yield InstallAction(
         f"create {at(layout.state)}, private to {USER if layout.system else 'you'}",
-        lambda: _folders(layout, options.spool, owner()),
+        lambda: _create_folders(layout, options.spool, owner()),
     )
     if options.identity is not None:
-        yield Step(
+        yield InstallAction(
             f"copy the identity in {options.identity} to {at(layout.identity)}",
             lambda: _copy_identity(options.identity, at(layout.identity), owner()),
         )
     if options.token or options.joining:
-        yield Step(
+        yield InstallAction(
             f"request a certificate with the token, into {at(layout.identity)}",
             lambda: _enroll(options, at(layout.identity)),
         )
-    yield Step(f"write the settings, {at(layout.settings)}", lambda: _write_settings(options, layout, owner()))
+    yield InstallAction(f"write the settings, {at(layout.settings)}", lambda: _write_settings(options, layout, owner()))
     if options.functions:
         names = ", ".join(str(path) for path in options.functions)
-        yield Step(f"copy {names} to {at(layout.functions)}", lambda: _copy_functions(options.functions, layout))
-    yield Step(f"write the unit, {at(layout.unit)}, and enable it at boot", lambda: _write_unit(options, layout))
-    if options.start and layout.root is None and systemd_runs():
+        yield InstallAction(
+            f"copy {names} to {at(layout.functions)}", lambda: _copy_functions(options.functions, layout)
+        )
+    yield InstallAction(
+        f"write the unit, {at(layout.unit)}, and enable it at boot", lambda: _write_unit(options, layout)
+    )
+    if options.start and layout.root is None and is_systemd_running():
         yield restart_step(layout)
 
 
-def restart_step(layout: Layout) -> Step:
+def restart_step(layout: InstallLayout) -> InstallAction:
     """Return the step that starts or restarts the agent through systemd."""
     scope = layout.systemctl.split()
 
     def restart() -> None:
         if not layout.system:
             # Without lingering, a user's services stop at logout and do not start at boot.
-            call("loginctl", "enable-linger")
-        call(*scope, "daemon-reload")
-        call(*scope, "restart", "--no-block", layout.unit.name)
+            run_system_command("loginctl", "enable-linger")
+        run_system_command(*scope, "daemon-reload")
+        run_system_command(*scope, "restart", "--no-block", layout.unit.name)
 
-    return Step(f"start it: {layout.systemctl} restart {layout.unit.name}", restart)
+    return InstallAction(f"start it: {layout.systemctl} restart {layout.unit.name}", restart)
 
 
-def _make_user(layout: Layout) -> None:
-    if owner_in(layout.root, USER) is not None:
+def _create_user(layout: InstallLayout) -> None:
+    if look_up_user(layout.root, USER) is not None:
         return
     prefix = [] if layout.root is None else ["--prefix", str(layout.root)]
     if layout.root is not None:
@@ -176,7 +191,7 @@ def _make_user(layout: Layout) -> None:
         for name in ("passwd", "group"):
             (layout.root / "etc").mkdir(parents=True, exist_ok=True)
             (layout.root / "etc" / name).touch()
-    call(
+    run_system_command(
         "useradd",
         *prefix,
         "--system",
@@ -192,41 +207,41 @@ def _make_user(layout: Layout) -> None:
     )
 
 
-def _use(layout: Layout, version: str) -> None:
-    program = layout.at(layout.program)
+def _activate_version(layout: InstallLayout, version: str) -> None:
+    program = layout.resolve(layout.program)
     # Cancel any upgrade trial, because the user has explicitly installed this version.
     (program / launch.TRIAL).unlink(missing_ok=True)
-    launch.switch(program, version)
-    write_file(layout.at(layout.launcher), Path(launch.__file__).read_text("utf-8"), 0o644)
-    write_file(layout.at(layout.command), starter(layout.current / "bin" / "python3"), 0o755)
+    launch.switch_version(program, version)
+    write_file(layout.resolve(layout.launcher), Path(launch.__file__).read_text("utf-8"), 0o644)
+    write_file(layout.resolve(layout.command), render_wrapper_script(layout.current / "bin" / "python3"), 0o755)
 
 
-def _folders(layout: Layout, spool: Path, owner: Owner | None) -> None:
+def _create_folders(layout: InstallLayout, spool: Path, owner: FileOwner | None) -> None:
     for path in (layout.state, layout.identity, spool):
-        owned_folder(layout.at(path), 0o750, owner)
-    owned_folder(layout.at(layout.functions), 0o755, None)
+        create_owned_folder(layout.resolve(path), 0o750, owner)
+    create_owned_folder(layout.resolve(layout.functions), 0o755, None)
 
 
-def _copy_functions(paths: Sequence[Path], layout: Layout) -> None:
+def _copy_functions(paths: Sequence[Path], layout: InstallLayout) -> None:
     for path in paths:
-        write_file(layout.at(layout.functions) / path.name, path.read_text("utf-8"), 0o644)
+        write_file(layout.resolve(layout.functions) / path.name, path.read_text("utf-8"), 0o644)
 
 
-def _copy_identity(source: Path | None, folder: Path, owner: Owner | None) -> None:
+def _copy_identity(source: Path | None, folder: Path, owner: FileOwner | None) -> None:
     assert source is not None, "--identity was given"
     for path in sorted(source.iterdir()):
         if path.is_file() and not path.name.startswith("."):
             write_file(folder / path.name, path.read_text("utf-8"), 0o600, owner)
 
 
-def _enroll(options: Wanted, folder: Path) -> None:
+def _enroll(options: InstallOptions, folder: Path) -> None:
     """Request the client certificate. A token works only once, so a certificate from an earlier attempt is kept."""
     if options.joining is not None:
         name = join(options.joining, folder, options.device).name
         if name != options.device:
             raise StopError(f"this machine is already enrolled as {name}; run this command again with --device {name}")
         return
-    if (folder / CERTIFICATE).is_file() and certificate_days(folder) > 0:
+    if (folder / CERTIFICATE).is_file() and certificate_days_left(folder) > 0:
         print(f"  a valid certificate exists; `edgewater agent enroll TOKEN --identity {folder}` replaces it")
         return
     holder = enroll(options.token, folder)
@@ -237,13 +252,13 @@ def _enroll(options: Wanted, folder: Path) -> None:
         )
 
 
-def _write_settings(options: Wanted, layout: Layout, owner: Owner | None) -> None:
-    path = layout.at(layout.settings)
+def _write_settings(options: InstallOptions, layout: InstallLayout, owner: FileOwner | None) -> None:
+    path = layout.resolve(layout.settings)
     if path.exists():
         try:
-            existing = load(AgentSettings, "agent", file=path, environment={})
+            existing = load_settings(AgentSettings, "agent", file=path, environment={})
             existing_values = (existing.device, existing.mqtt, existing.dir, getattr(existing, "identity", ""))
-            same = existing_values == (options.device, options.mqtt, options.spool, _identity(layout))
+            same = existing_values == (options.device, options.mqtt, options.spool, _identity_setting(layout))
         except EdgewaterError:
             same = False
         if same:
@@ -252,14 +267,14 @@ def _write_settings(options: Wanted, layout: Layout, owner: Owner | None) -> Non
         shutil.copy2(path, backup)
         print(f"  the previous settings are in {backup}")
     # The file is not world-readable, because broker URLs may contain passwords.
-    group = None if owner is None else Owner(0, owner.group)
-    write_file(path, settings_text(options, layout), 0o640, group)
+    group = None if owner is None else FileOwner(0, owner.group)
+    write_file(path, render_settings(options, layout), 0o640, group)
 
 
-def _write_unit(options: Wanted, layout: Layout) -> None:
-    text = unit_text(layout, options.python, options.spool, systemd_version())
-    write_file(layout.at(layout.unit), text, 0o644)
-    wants = layout.at(layout.wanted_by)
+def _write_unit(options: InstallOptions, layout: InstallLayout) -> None:
+    text = render_unit(layout, options.python, options.spool, systemd_version())
+    write_file(layout.resolve(layout.unit), text, 0o644)
+    wants = layout.resolve(layout.wanted_by)
     wants.mkdir(parents=True, exist_ok=True)
     link = wants / layout.unit.name
     if not link.is_symlink():

@@ -36,13 +36,13 @@ __all__ = [
     "TRIAL",
     "TRIES_MAX",
     "VERDICT",
-    "decide",
+    "choose_version",
     "main",
     "prepare",
     "read_json",
-    "switch",
-    "trial_of",
-    "verdict_of",
+    "read_trial",
+    "read_verdict",
+    "switch_version",
     "write_json",
 ]
 
@@ -50,10 +50,10 @@ TRIES_MAX = 3
 TRIAL, VERDICT, CURRENT = "trial.json", "verdict.json", "current"
 _POLL_S = 0.25
 _BYTES_MAX = 64 * 1024
-_END_PATIENCE_S = 10.0
+_TERMINATE_TIMEOUT_S = 10.0
 
 
-def decide(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
+def choose_version(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     """Return the version to start, and the updated trial, which must be written to disk first. This does no I/O.
 
     `trial` has the keys id, old, new, tries, reason and state ("trial", "passed" or "failed"). `verdict` is ignored
@@ -71,7 +71,7 @@ def decide(trial: Mapping[str, Any], verdict: Mapping[str, Any]) -> tuple[str, d
     return (trial["old"] if updated["state"] == "failed" else trial["new"]), updated
 
 
-def _sync(folder: Path) -> None:
+def _sync_folder(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -99,10 +99,10 @@ def write_json(path: Path, value: Mapping[str, Any]) -> None:
         file.flush()
         os.fsync(file.fileno())
     temporary.replace(path)
-    _sync(path.parent)
+    _sync_folder(path.parent)
 
 
-def switch(program: Path, version: str) -> None:
+def switch_version(program: Path, version: str) -> None:
     """Durably point the `current` link at `version`. Raise FileNotFoundError if that version is not installed."""
     if "/" in version or not (program / version / "bin").is_dir():
         raise FileNotFoundError(2, "this version is not installed", str(program / version))
@@ -112,10 +112,10 @@ def switch(program: Path, version: str) -> None:
     new_link.unlink(missing_ok=True)
     new_link.symlink_to(version)
     new_link.replace(program / CURRENT)
-    _sync(program)
+    _sync_folder(program)
 
 
-def trial_of(program: Path) -> dict[str, Any]:
+def read_trial(program: Path) -> dict[str, Any]:
     """Return the latest trial, or {} if there is none. A damaged file also gives {}, so that the agent can start."""
     try:
         trial = read_json(program / TRIAL)
@@ -128,7 +128,7 @@ def trial_of(program: Path) -> dict[str, Any]:
     return trial if trial.keys() >= {"id", "old", "new", "tries", "state", "trial_s"} else {}
 
 
-def verdict_of(state: Path) -> dict[str, Any]:
+def read_verdict(state: Path) -> dict[str, Any]:
     """Return the watcher's verdict, or {}. The agent's user can write this file, so no content may block a start."""
     try:
         return read_json(state / VERDICT)
@@ -143,13 +143,13 @@ def prepare(program: Path, state: Path) -> None:
         with contextlib.suppress(FileNotFoundError):
             version = os.readlink(program / CURRENT)
             (program / f".old-{version}").rename(program / version)
-    trial = trial_of(program)
+    trial = read_trial(program)
     if not trial:
         return
-    version, updated = decide(trial, verdict_of(state))
+    version, updated = choose_version(trial, read_verdict(state))
     if updated != trial:
         write_json(program / TRIAL, updated)
-    switch(program, version)
+    switch_version(program, version)
     if updated["state"] == "trial":
         print(f"version {version} is on trial, start {updated['tries']} of {TRIES_MAX}", file=sys.stderr)
     elif trial["state"] == "trial":
@@ -158,7 +158,7 @@ def prepare(program: Path, state: Path) -> None:
         )
 
 
-def answered(run: Path, pid: int) -> bool:
+def has_bridge_answered(run: Path, pid: int) -> bool:
     """Return True if the status file of the agent with this process id reports a response from a bridge."""
     for path in run.glob("agent-*.json"):
         with contextlib.suppress(OSError, ValueError):
@@ -168,11 +168,11 @@ def answered(run: Path, pid: int) -> bool:
     return False
 
 
-def watch(agent_pidfd: int, pid: int, state: Path, run: Path, trial: Mapping[str, Any]) -> None:
+def watch_trial(agent_pidfd: int, pid: int, state: Path, run: Path, trial: Mapping[str, Any]) -> None:
     """Write the trial's verdict, and stop the agent if it failed. Write nothing if the agent exits first."""
     deadline_s = time.monotonic() + trial["trial_s"]
     while time.monotonic() < deadline_s:
-        if answered(run, pid):
+        if has_bridge_answered(run, pid):
             write_json(state / VERDICT, {"id": trial["id"], "passed": True})
             return
         if select.select([agent_pidfd], [], [], _POLL_S)[0]:
@@ -181,11 +181,11 @@ def watch(agent_pidfd: int, pid: int, state: Path, run: Path, trial: Mapping[str
     write_json(state / VERDICT, {"id": trial["id"], "passed": False, "reason": reason})
     print(f"version {trial['new']}: {reason}; stopping it", file=sys.stderr)
     signal.pidfd_send_signal(agent_pidfd, signal.SIGTERM)
-    if not select.select([agent_pidfd], [], [], _END_PATIENCE_S)[0]:
+    if not select.select([agent_pidfd], [], [], _TERMINATE_TIMEOUT_S)[0]:
         signal.pidfd_send_signal(agent_pidfd, signal.SIGKILL)
 
 
-def _leave_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
+def _fork_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
     pid = os.getpid()
     agent_pidfd = os.pidfd_open(pid)
     child = os.fork()
@@ -198,7 +198,7 @@ def _leave_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
         os._exit(0)
     status = 1
     try:
-        watch(agent_pidfd, pid, state, run, trial)
+        watch_trial(agent_pidfd, pid, state, run, trial)
         status = 0
     except (OSError, ValueError) as error:
         print(f"the trial of version {trial['new']} cannot be watched: {error}", file=sys.stderr)
@@ -208,9 +208,9 @@ def _leave_watcher(state: Path, run: Path, trial: Mapping[str, Any]) -> None:
 
 def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Path) -> None:
     """Replace this process with the agent, after forking a watcher if a trial is in progress."""
-    trial = trial_of(program)
+    trial = read_trial(program)
     if trial.get("state") == "trial":
-        _leave_watcher(state, run_dir, trial)
+        _fork_watcher(state, run_dir, trial)
     python = program / CURRENT / "bin" / "python3"
     files = sorted(str(path) for path in functions.glob("*.py"))
     command = [

@@ -20,9 +20,9 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-__all__ = ["CONTENTS", "BundleError", "machine", "main", "unpack", "unpack_wheel"]
+__all__ = ["MANIFEST_NAME", "BundleError", "machine_architecture", "main", "unpack_bundle", "unpack_wheel"]
 
-CONTENTS = "bundle.json"
+MANIFEST_NAME = "bundle.json"
 """The bundle's manifest lists its version, its machine and, for each Python version, the wheels and their SHA-256."""
 
 
@@ -30,7 +30,7 @@ class BundleError(Exception):
     """The bundle is damaged or was built for another platform. The message says what to do."""
 
 
-def machine() -> str:
+def machine_architecture() -> str:
     """Return the architecture of this Python, such as aarch64, armv7l or x86_64.
 
     A 32-bit system may run on a 64-bit kernel, so `uname` alone is not enough.
@@ -47,15 +47,15 @@ def unpack_wheel(wheel: Path, folder: Path) -> None:
         file.extractall(folder)
 
 
-def unpack(bundle: Path, folder: Path, python: str) -> None:
+def unpack_bundle(bundle: Path, folder: Path, python: str) -> None:
     """Unpack the packages for a Python version such as "3.11" into `folder`, laid out like site-packages."""
     try:
         with zipfile.ZipFile(bundle) as file:
-            contents = json.loads(file.read(CONTENTS))
-            if contents["machine"] != machine():
+            contents = json.loads(file.read(MANIFEST_NAME))
+            if contents["machine"] != machine_architecture():
                 raise BundleError(
-                    f"{bundle.name} is for {contents['machine']}, and this is {machine()}; "
-                    f"make one with `edgewater agent bundle --platform {machine()}`"
+                    f"{bundle.name} is for {contents['machine']}, and this is {machine_architecture()}; "
+                    f"make one with `edgewater agent bundle --platform {machine_architecture()}`"
                 )
             wheels = contents["pythons"].get(python)
             if wheels is None:
@@ -80,7 +80,7 @@ def main() -> int:
     bundle = Path(sys.argv[0]).resolve()
     with tempfile.TemporaryDirectory(prefix="edgewater-") as name:
         try:
-            unpack(bundle, Path(name), "{}.{}".format(*sys.version_info))
+            unpack_bundle(bundle, Path(name), "{}.{}".format(*sys.version_info))
         except BundleError as error:
             print(f"edgewater: {error}", file=sys.stderr)
             return 1

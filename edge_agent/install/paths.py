@@ -24,14 +24,14 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
 
-__all__ = ["UNIT", "USER", "Layout", "found_layout", "system_layout", "user_layout"]
+__all__ = ["UNIT", "USER", "InstallLayout", "find_installed_layout", "system_layout", "user_layout"]
 
 USER = "edgewater"
 UNIT = "edgewater-agent.service"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Layout:
+class InstallLayout:
     """The paths of an installation, as they appear in the installed files. Use `resolve` to access them."""
 
     program: Path
@@ -46,7 +46,7 @@ class Layout:
     system: bool = True
     root: Path | None = None
 
-    def at(self, path: Path) -> Path:
+    def resolve(self, path: Path) -> Path:
         """Return the actual location of `path`, which is below `root` if that is set."""
         return path if self.root is None else self.root / path.relative_to("/")
 
@@ -78,13 +78,13 @@ class Layout:
     @property
     def installed(self) -> bool:
         """Whether the settings file, the launcher or the unit exists."""
-        return any(self.at(path).exists() for path in (self.settings, self.launcher, self.unit))
+        return any(self.resolve(path).exists() for path in (self.settings, self.launcher, self.unit))
 
 
-def system_layout(root: Path | None = None) -> Layout:
+def system_layout(root: Path | None = None) -> InstallLayout:
     """Return the layout of a system-wide installation."""
     units = Path("/etc/systemd/system")
-    return Layout(
+    return InstallLayout(
         program=Path("/opt/edgewater"),
         command=Path("/usr/local/bin/edgewater"),
         settings=Path("/etc/edgewater/agent.toml"),
@@ -97,7 +97,7 @@ def system_layout(root: Path | None = None) -> Layout:
     )
 
 
-def user_layout(environment: Mapping[str, str], user_id: int) -> Layout:
+def user_layout(environment: Mapping[str, str], user_id: int) -> InstallLayout:
     """Return the layout of a per-user installation. Raise SettingsError if HOME is not an absolute path."""
     home = Path(environment.get("HOME", ""))
     if not home.is_absolute():
@@ -112,7 +112,7 @@ def user_layout(environment: Mapping[str, str], user_id: int) -> Layout:
 
     settings = folder("XDG_CONFIG_HOME", home / ".config")
     units = settings / "systemd" / "user"
-    return Layout(
+    return InstallLayout(
         program=folder("XDG_DATA_HOME", home / ".local" / "share") / "edgewater",
         command=home / ".local" / "bin" / "edgewater",
         settings=settings / "edgewater" / "agent.toml",
@@ -125,7 +125,7 @@ def user_layout(environment: Mapping[str, str], user_id: int) -> Layout:
     )
 
 
-def found_layout(user: bool, root: Path | None) -> Layout:
+def find_installed_layout(user: bool, root: Path | None) -> InstallLayout:
     """Return the layout selected by `--user` or `--root DIR`. Raise StopError if no agent is installed there."""
     if user and root is not None:
         raise SettingsError("--root is for an installation of the system; leave out --user")
@@ -133,7 +133,8 @@ def found_layout(user: bool, root: Path | None) -> Layout:
     if not layout.installed:
         other = "without --user" if user else "with --user"
         raise StopError(
-            f"no agent is installed here ({layout.at(layout.settings)} is missing); `edgewater agent install` installs "
+            f"no agent is installed here ({layout.resolve(layout.settings)} is missing); "
+            "`edgewater agent install` installs "
             f"one; for {'the system-wide' if user else 'a per-user'} agent, run this {other}"
         )
     return layout

@@ -27,76 +27,76 @@ from edgewater.errors import StopError
 from edgewater.system.durable_folders import make_folder, sync_folder
 
 __all__ = [
-    "PARTS",
+    "DISTRIBUTIONS",
     "THIS_PYTHON",
-    "Program",
-    "place",
+    "ProgramFiles",
+    "install_version",
     "python_version",
+    "render_wrapper_script",
     "running_program",
-    "starter",
     "unpacked_program",
     "write_wheel",
 ]
 
-PARTS = ("edgewater", "msgspec", "paho-mqtt")
+DISTRIBUTIONS = ("edgewater", "msgspec", "paho-mqtt")
 """The distributions that a device needs."""
 THIS_PYTHON = "{}.{}".format(*sys.version_info)
-_ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
-_LEFT_OUT = ("__pycache__", "direct_url.json", "INSTALLER", "REQUESTED")
-_COMPILED = ("edge_agent", "edgewater", "msgspec", "paho")
+_SOURCE_PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
+_EXCLUDED_NAMES = ("__pycache__", "direct_url.json", "INSTALLER", "REQUESTED")
+_COMPILED_PACKAGES = ("edge_agent", "edgewater", "msgspec", "paho")
 """The packages that a device runs. The others are not compiled to bytecode there."""
 # The current version may predate `edgewater.cli`, so the old module name is used.
-_STARTER = "#!/bin/sh\nexec '{python}' -m edge_agent.cli \"$@\"\n"
+_WRAPPER_SCRIPT = "#!/bin/sh\nexec '{python}' -m edge_agent.cli \"$@\"\n"
 
 
-class Program:
+class ProgramFiles:
     """The files of one version of Edgewater and its dependencies."""
 
     def __init__(self, distributions: Iterable[metadata.Distribution]) -> None:
         """Raise StopError if one of DISTRIBUTIONS is missing."""
-        self._parts = {
+        self._distributions = {
             distribution.metadata["Name"].lower().replace("_", "-"): distribution for distribution in distributions
         }
-        missing = [name for name in PARTS if name not in self._parts]
+        missing = [name for name in DISTRIBUTIONS if name not in self._distributions]
         if missing:
             raise StopError(f"the program is incomplete: {', '.join(missing)} missing; get a new copy")
-        self.version = self._parts["edgewater"].version
+        self.version = self._distributions["edgewater"].version
 
     def files(self, name: str) -> Iterator[tuple[str, Path]]:
         """Yield each file of the distribution `name` as its path below site-packages and its current location."""
-        distribution = self._parts[name]
+        distribution = self._distributions[name]
         entries = []
         for file in distribution.files or ():
             path = Path(str(distribution.locate_file(file)))
-            if not file.parts[0].startswith("..") and not set(file.parts) & set(_LEFT_OUT) and path.is_file():
+            if not file.parts[0].startswith("..") and not set(file.parts) & set(_EXCLUDED_NAMES) and path.is_file():
                 entries.append((str(file), path))
         if name == "edgewater" and not any(file.startswith("edge_agent/") for file, _ in entries):
             entries = [(file, path) for file, path in entries if ".dist-info/" in file]
-            entries += _working_copy()
+            entries += _source_tree_files()
         yield from entries
 
 
-def _working_copy() -> Iterator[tuple[str, Path]]:
+def _source_tree_files() -> Iterator[tuple[str, Path]]:
     folder = Path(__file__).resolve().parents[2]
-    for package in _ROOMS:
+    for package in _SOURCE_PACKAGES:
         for path in sorted((folder / package).rglob("*")):
             if path.is_file() and "__pycache__" not in path.parts:
                 yield str(path.relative_to(folder)), path
 
 
-def running_program() -> Program:
+def running_program() -> ProgramFiles:
     """Return the files of the installation that runs this command."""
     try:
-        return Program(metadata.distribution(name) for name in PARTS)
+        return ProgramFiles(metadata.distribution(name) for name in DISTRIBUTIONS)
     except metadata.PackageNotFoundError as error:
         raise StopError(
             f"{error.name} is not installed as a package; install edgewater with pip, or use a bundle"
         ) from None
 
 
-def unpacked_program(folder: Path) -> Program:
+def unpacked_program(folder: Path) -> ProgramFiles:
     """Return the files in `folder`, which is laid out like site-packages."""
-    return Program(metadata.distributions(path=[str(folder)]))
+    return ProgramFiles(metadata.distributions(path=[str(folder)]))
 
 
 def python_version(python: Path) -> str:
@@ -114,7 +114,7 @@ def python_version(python: Path) -> str:
     return result.stdout.strip()
 
 
-def place(program: Program, folder: Path, python: Path) -> Path:
+def install_version(program: ProgramFiles, folder: Path, python: Path) -> Path:
     """Create `folder`/VERSION, a virtual environment of `python` with the program in it, and return its path.
 
     An existing copy of that version is replaced. Raise StopError if the program's compiled libraries are for another
@@ -142,11 +142,11 @@ def place(program: Program, folder: Path, python: Path) -> Path:
     # environment's own packages take precedence.
     (new / "pyvenv.cfg").write_text(f"home = {python.parent}\ninclude-system-site-packages = true\n")
     (new / "bin" / "python3").symlink_to(python)
-    for distribution in PARTS:
+    for distribution in DISTRIBUTIONS:
         for name, path in program.files(distribution):
             (packages / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(path, packages / name)
-    _compile(python, packages)
+    _compile_bytecode(python, packages)
     for path in new.rglob("*"):
         if not path.is_symlink():
             path.chmod(0o755 if path.is_dir() else 0o644)
@@ -161,9 +161,9 @@ def place(program: Program, folder: Path, python: Path) -> Path:
     return final
 
 
-def _compile(python: Path, packages: Path) -> None:
+def _compile_bytecode(python: Path, packages: Path) -> None:
     """Compile the packages now. The agent cannot write to them, so it would otherwise recompile at every start."""
-    folders = [str(packages / name) for name in _COMPILED]
+    folders = [str(packages / name) for name in _COMPILED_PACKAGES]
     result = subprocess.run(
         [python, "-I", "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash", *folders],
         capture_output=True,
@@ -176,12 +176,12 @@ def _compile(python: Path, packages: Path) -> None:
         )
 
 
-def starter(python: Path) -> str:
+def render_wrapper_script(python: Path) -> str:
     """Return the text of the `edgewater` shell script, which runs the command with `python`."""
-    return _STARTER.format(python=python)
+    return _WRAPPER_SCRIPT.format(python=python)
 
 
-def write_wheel(program: Program, distribution: str, folder: Path) -> Path:
+def write_wheel(program: ProgramFiles, distribution: str, folder: Path) -> Path:
     """Write one distribution as a wheel (PEP 427, with the RECORD of PEP 376) into `folder`, and return its path."""
     files = dict(program.files(distribution))
     (wheel_metadata,) = (name for name in files if name.endswith(".dist-info/WHEEL"))

@@ -19,13 +19,13 @@ from edgewater.errors import StopError
 from edgewater.system.durable_folders import make_folder, sync_folder
 
 __all__ = [
-    "Owner",
-    "Step",
-    "call",
-    "do_all",
-    "owned_folder",
-    "owner_in",
-    "systemd_runs",
+    "FileOwner",
+    "InstallAction",
+    "create_owned_folder",
+    "is_systemd_running",
+    "look_up_user",
+    "run_steps",
+    "run_system_command",
     "systemd_version",
     "write_file",
 ]
@@ -34,7 +34,7 @@ TOOL_TIMEOUT_S = 120.0
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class InstallAction:
     """One step. `says` describes it in the imperative, and `act` can be called any number of times."""
 
     says: str
@@ -42,14 +42,14 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True)
-class Owner:
+class FileOwner:
     """A numeric user id and group id."""
 
     user: int
     group: int
 
 
-def do_all(steps: Sequence[Step], *, dry_run: bool) -> None:
+def run_steps(steps: Sequence[InstallAction], *, dry_run: bool) -> None:
     """Print and run each step in turn. With `dry_run`, only print them."""
     for step in steps:
         print(f"{'would ' if dry_run else ''}{step.says}", flush=True)
@@ -57,7 +57,7 @@ def do_all(steps: Sequence[Step], *, dry_run: bool) -> None:
             step.act()
 
 
-def call(*command: str | Path) -> str:
+def run_system_command(*command: str | Path) -> str:
     """Run a system command and return its standard output. Raise StopError with its error output if it fails."""
     line = " ".join(map(str, command))
     try:
@@ -79,7 +79,7 @@ def call(*command: str | Path) -> str:
     return result.stdout
 
 
-def owner_in(root: Path | None, name: str) -> Owner | None:
+def look_up_user(root: Path | None, name: str) -> FileOwner | None:
     """Return a user's ids from the passwd file below `root`, or None if there is no such user."""
     passwd = Path("/etc/passwd") if root is None else root / "etc" / "passwd"
     if not passwd.is_file():
@@ -87,11 +87,11 @@ def owner_in(root: Path | None, name: str) -> Owner | None:
     for line in passwd.read_text("utf-8", "replace").splitlines():
         fields = line.split(":")
         if fields[0] == name and len(fields) >= 4:
-            return Owner(int(fields[2]), int(fields[3]))
+            return FileOwner(int(fields[2]), int(fields[3]))
     return None
 
 
-def owned_folder(path: Path, mode: int, owner: Owner | None) -> None:
+def create_owned_folder(path: Path, mode: int, owner: FileOwner | None) -> None:
     """Durably create a folder with this mode and owner."""
     make_folder(path)
     # This runs as root, and the agent's user could have replaced the folder with a symbolic link.
@@ -104,7 +104,7 @@ def owned_folder(path: Path, mode: int, owner: Owner | None) -> None:
         os.close(descriptor)
 
 
-def write_file(path: Path, text: str, mode: int, owner: Owner | None = None) -> None:
+def write_file(path: Path, text: str, mode: int, owner: FileOwner | None = None) -> None:
     """Replace a file atomically and durably. It is never accessible with wider permissions than `mode`."""
     make_folder(path.parent)
     temporary = path.with_name(f".{path.name}.new")
@@ -121,7 +121,7 @@ def write_file(path: Path, text: str, mode: int, owner: Owner | None = None) -> 
     sync_folder(path.parent)
 
 
-def systemd_runs() -> bool:
+def is_systemd_running() -> bool:
     """Return True if the system was booted with systemd. This is the check that sd_booted(3) makes."""
     return Path("/run/systemd/system").is_dir()
 
@@ -129,7 +129,7 @@ def systemd_runs() -> bool:
 def systemd_version() -> int:
     """Return systemd's version number, or 0 if it is not installed."""
     try:
-        words = call("systemctl", "--version").split()
+        words = run_system_command("systemctl", "--version").split()
     except StopError:
         return 0
     return int(words[1]) if len(words) > 1 and words[1].isdecimal() else 0

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from .paths import USER, Layout
+from .paths import USER, InstallLayout
 
-__all__ = ["BACK_OFF_SINCE", "MEMORY_MAX", "unit_text"]
+__all__ = ["MEMORY_MAX", "RESTART_BACKOFF_VERSION", "render_unit"]
 
 MEMORY_MAX = "256M"
-BACK_OFF_SINCE = 254
+RESTART_BACKOFF_VERSION = 254
 """The first systemd version that can increase the restart delay after each failure."""
 
-_HEAD = """\
+_UNIT_TEMPLATE = """\
 # `edgewater agent install` writes and overwrites this file. Make changes with `{systemctl} edit {unit}`.
 [Unit]
 Description=Edgewater agent: collects and sends this device's readings
@@ -62,7 +62,7 @@ SystemCallFilter=@system-service seccomp landlock_create_ruleset landlock_add_ru
 SystemCallFilter=~@privileged
 SystemCallErrorNumber=EPERM
 """
-_SYSTEM = f"""\
+_SYSTEM_WIDE_OPTIONS = f"""\
 User={USER}
 Group={USER}
 StateDirectory=edgewater
@@ -87,13 +87,16 @@ RemoveIPC=yes
 """
 
 
-def _back_off(version: int) -> str:
-    if version >= BACK_OFF_SINCE:
+def _restart_options(version: int) -> str:
+    if version >= RESTART_BACKOFF_VERSION:
         return "RestartSec=1\nRestartSteps=6\nRestartMaxDelaySec=60"
-    return f"# systemd {BACK_OFF_SINCE} and newer support restart backoff, but this version does not.\nRestartSec=10"
+    return (
+        f"# systemd {RESTART_BACKOFF_VERSION} and newer support restart backoff, "
+        "but this version does not.\nRestartSec=10"
+    )
 
 
-def _word(path: Path) -> str:
+def _quote_path(path: Path) -> str:
     """Quote a path as one word of a unit file (systemd.syntax(7)), and escape %, which starts a specifier."""
     text = str(path).replace("%", "%%")
     if not any(character in text for character in " \t\"'\\"):
@@ -101,26 +104,26 @@ def _word(path: Path) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def unit_text(layout: Layout, python: Path, spool: Path, systemd_version: int) -> str:
+def render_unit(layout: InstallLayout, python: Path, spool: Path, systemd_version: int) -> str:
     """Return the text of the unit. `spool` may be outside the layout's state folder."""
     spool_is_external = not spool.is_relative_to(layout.state)
-    text = _HEAD.format(
+    text = _UNIT_TEMPLATE.format(
         systemctl=layout.systemctl,
         unit=layout.unit.name,
-        python=_word(python),
-        launcher=_word(layout.launcher),
-        program=_word(layout.program),
-        state=_word(layout.state),
-        run=_word(layout.run),
-        settings=_word(layout.settings),
-        functions=_word(layout.functions),
+        python=_quote_path(python),
+        launcher=_quote_path(layout.launcher),
+        program=_quote_path(layout.program),
+        state=_quote_path(layout.state),
+        run=_quote_path(layout.run),
+        settings=_quote_path(layout.settings),
+        functions=_quote_path(layout.functions),
         memory=MEMORY_MAX,
-        back_off=_back_off(systemd_version),
+        back_off=_restart_options(systemd_version),
         privileged="+" if layout.system else "",
-        mounts=f"RequiresMountsFor={_word(spool)}\n" if spool_is_external else "",
+        mounts=f"RequiresMountsFor={_quote_path(spool)}\n" if spool_is_external else "",
     )
     if layout.system:
-        text += _SYSTEM
+        text += _SYSTEM_WIDE_OPTIONS
         if spool_is_external:
-            text += f"ReadWritePaths={_word(spool)}\n"
+            text += f"ReadWritePaths={_quote_path(spool)}\n"
     return f"{text}\n[Install]\nWantedBy={layout.wanted_by.name.removesuffix('.wants')}\n"

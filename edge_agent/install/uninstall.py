@@ -17,30 +17,32 @@ from edge_agent.settings import AgentSettings
 from edge_agent.spool.inspection import read_spool
 from edge_agent.spool_file import FILE_NAME, LOCK_NAME
 from edgewater.errors import EdgewaterError, StopError
-from edgewater.settings.loading import load
+from edgewater.settings.loading import load_settings
 
-from .paths import USER, Layout
-from .steps import Step, call, owner_in, systemd_runs
+from .paths import USER, InstallLayout
+from .steps import InstallAction, is_systemd_running, look_up_user, run_system_command
 
-__all__ = ["ask", "removal_steps", "spool_of", "start_again", "stop", "unsent"]
+__all__ = ["confirm_discard", "count_unsent", "find_spool_folder", "removal_steps", "restart_agent", "stop_agent"]
 
 
-def spool_of(layout: Layout) -> Path:
+def find_spool_folder(layout: InstallLayout) -> Path:
     """Return the spool folder from the settings, or the default one if the settings cannot be read."""
     try:
-        return layout.at(load(AgentSettings, "agent", file=layout.at(layout.settings), environment={}).dir)
+        return layout.resolve(
+            load_settings(AgentSettings, "agent", file=layout.resolve(layout.settings), environment={}).dir
+        )
     except (EdgewaterError, OSError, ValueError):
-        return layout.at(layout.spool)
+        return layout.resolve(layout.spool)
 
 
-def _managed(layout: Layout) -> bool:
-    return layout.root is None and systemd_runs() and layout.unit.exists()
+def _is_managed_by_systemd(layout: InstallLayout) -> bool:
+    return layout.root is None and is_systemd_running() and layout.unit.exists()
 
 
-def stop(layout: Layout, spool: Path) -> None:
+def stop_agent(layout: InstallLayout, spool: Path) -> None:
     """Stop the agent's service. Raise StopError if some other process still has the spool open."""
-    if _managed(layout):
-        call(*layout.systemctl.split(), "stop", layout.unit.name)
+    if _is_managed_by_systemd(layout):
+        run_system_command(*layout.systemctl.split(), "stop", layout.unit.name)
     if not (spool / LOCK_NAME).exists():
         return
     descriptor = os.open(spool / LOCK_NAME, os.O_RDWR | os.O_CLOEXEC)
@@ -52,13 +54,13 @@ def stop(layout: Layout, spool: Path) -> None:
         os.close(descriptor)
 
 
-def start_again(layout: Layout) -> None:
+def restart_agent(layout: InstallLayout) -> None:
     """Start the service again after a cancelled uninstallation."""
-    if _managed(layout):
-        call(*layout.systemctl.split(), "start", "--no-block", layout.unit.name)
+    if _is_managed_by_systemd(layout):
+        run_system_command(*layout.systemctl.split(), "start", "--no-block", layout.unit.name)
 
 
-def unsent(spool: Path) -> tuple[int, int]:
+def count_unsent(spool: Path) -> tuple[int, int]:
     """Return the number of batches and rows that exist only on this device."""
     if not (spool / FILE_NAME).is_file():
         return 0, 0
@@ -66,7 +68,7 @@ def unsent(spool: Path) -> tuple[int, int]:
     return sum(epoch.batches for epoch in epochs), sum(epoch.rows for epoch in epochs)
 
 
-def ask(batches: int, rows: int, *, terminal: bool, answer: Callable[[str], str] = input) -> None:
+def confirm_discard(batches: int, rows: int, *, terminal: bool, answer: Callable[[str], str] = input) -> None:
     """Ask the user to confirm that the unsent rows may be deleted. Raise StopError unless the answer is yes."""
     warning = f"{rows:,} rows in {batches:,} batches were not sent yet, and only this device has them"
     if terminal and answer(f"{warning}. Delete them? Type yes: ").strip().lower() == "yes":
@@ -77,22 +79,22 @@ def ask(batches: int, rows: int, *, terminal: bool, answer: Callable[[str], str]
     )
 
 
-def removal_steps(layout: Layout, spool: Path, *, keep_data: bool) -> Iterator[Step]:
+def removal_steps(layout: InstallLayout, spool: Path, *, keep_data: bool) -> Iterator[InstallAction]:
     """Yield the removal steps in order. The agent must be stopped before they run."""
-    at = layout.at
-    yield Step(f"remove the unit, {at(layout.unit)}", lambda: _remove_unit(layout))
-    yield Step(
+    at = layout.resolve
+    yield InstallAction(f"remove the unit, {at(layout.unit)}", lambda: _remove_unit(layout))
+    yield InstallAction(
         f"remove the program, {at(layout.program)}, {at(layout.command)}",
         lambda: _remove(at(layout.program), at(layout.command), at(layout.run)),
     )
     if keep_data:
         return
-    yield Step(
+    yield InstallAction(
         f"remove settings, identity and spool, {at(layout.settings.parent)}, {at(layout.state)}",
         lambda: _remove(*_spool_files(spool), at(layout.settings.parent), at(layout.state)),
     )
     if layout.system:
-        yield Step(f"remove the user {USER}", lambda: _remove_user(layout))
+        yield InstallAction(f"remove the user {USER}", lambda: _remove_user(layout))
 
 
 def _remove(*paths: Path) -> None:
@@ -103,16 +105,16 @@ def _remove(*paths: Path) -> None:
             path.unlink(missing_ok=True)
 
 
-def _remove_unit(layout: Layout) -> None:
-    _remove(layout.at(layout.wanted_by) / layout.unit.name, layout.at(layout.unit))
-    if layout.root is None and systemd_runs():
-        call(*layout.systemctl.split(), "daemon-reload")
+def _remove_unit(layout: InstallLayout) -> None:
+    _remove(layout.resolve(layout.wanted_by) / layout.unit.name, layout.resolve(layout.unit))
+    if layout.root is None and is_systemd_running():
+        run_system_command(*layout.systemctl.split(), "daemon-reload")
 
 
 def _spool_files(spool: Path) -> list[Path]:
     return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME]
 
 
-def _remove_user(layout: Layout) -> None:
-    if owner_in(layout.root, USER) is not None:
-        call("userdel", *([] if layout.root is None else ["--prefix", str(layout.root)]), USER)
+def _remove_user(layout: InstallLayout) -> None:
+    if look_up_user(layout.root, USER) is not None:
+        run_system_command("userdel", *([] if layout.root is None else ["--prefix", str(layout.root)]), USER)

@@ -27,21 +27,21 @@ from edgewater.errors import SettingsError, StopError
 
 from . import launch, open_bundle
 from .install import restart_step
-from .paths import Layout
-from .program_files import THIS_PYTHON, Program, place, running_program, unpacked_program
-from .steps import call, systemd_runs
+from .paths import InstallLayout
+from .program_files import THIS_PYTHON, ProgramFiles, install_version, running_program, unpacked_program
+from .steps import is_systemd_running, run_system_command
 
-__all__ = ["program_to", "upgrade"]
+__all__ = ["open_upgrade_source", "upgrade"]
 
 # Every version runs this code in older and newer versions, so these two modules must never move.
-_SPOOL_FORMAT = "import edge_agent.agent; from edge_agent.spool_file import VERSION; print(VERSION)"
+_PRINT_SPOOL_FORMAT = "import edge_agent.agent; from edge_agent.spool_file import VERSION; print(VERSION)"
 _POLL_S = 0.5
-_GRACE_S = 60.0
+_STARTUP_ALLOWANCE_S = 60.0
 """The time allowed for each start, in addition to the trial itself."""
 
 
 @contextmanager
-def program_to(source: str, current: Path) -> Iterator[Program]:
+def open_upgrade_source(source: str, current: Path) -> Iterator[ProgramFiles]:
     """Provide the program files that `--to` refers to.
 
     `source` is a bundle, a wheel, a version for pip to download, or "" for the program that runs this command. A wheel
@@ -62,22 +62,22 @@ def program_to(source: str, current: Path) -> Iterator[Program]:
                     for distribution in metadata.distributions(path=[str(packages)])
                     if distribution.name != "edgewater"
                 ]
-                yield Program([*metadata.distributions(path=[name]), *dependencies])
+                yield ProgramFiles([*metadata.distributions(path=[name]), *dependencies])
             elif path.is_file():
-                open_bundle.unpack(path, folder, THIS_PYTHON)
+                open_bundle.unpack_bundle(path, folder, THIS_PYTHON)
                 yield unpacked_program(folder)
             elif "/" in source or path.suffix in (".whl", ".pyz"):
                 raise SettingsError(f"--to {source}: there is no such file; give a bundle, a wheel or a version")
             else:
-                _fetch(source, folder)
+                _download_version(source, folder)
                 yield unpacked_program(folder)
         except open_bundle.BundleError as error:
             raise StopError(str(error)) from None
 
 
-def _fetch(version: str, folder: Path) -> None:
+def _download_version(version: str, folder: Path) -> None:
     try:
-        call(
+        run_system_command(
             "/usr/bin/python3",
             "-m",
             "pip",
@@ -93,10 +93,10 @@ def _fetch(version: str, folder: Path) -> None:
         open_bundle.unpack_wheel(wheel, folder)
 
 
-def spool_format(version: Path) -> int:
+def query_spool_format(version: Path) -> int:
     """Return the newest spool format that an installed version can open. Raise StopError if it fails to import."""
     result = subprocess.run(
-        [version / "bin" / "python3", "-c", _SPOOL_FORMAT],
+        [version / "bin" / "python3", "-c", _PRINT_SPOOL_FORMAT],
         cwd="/",
         capture_output=True,
         text=True,
@@ -109,22 +109,22 @@ def spool_format(version: Path) -> int:
     return int(result.stdout)
 
 
-def upgrade(layout: Layout, program: Program, python: Path, *, trial_s: float, rollback: bool) -> int:
+def upgrade(layout: InstallLayout, program: ProgramFiles, python: Path, *, trial_s: float, rollback: bool) -> int:
     """Upgrade to `program`, and return 0 once it works or is set up for the next start.
 
     With `rollback` false, switch to it without a trial. Raise StopError if the upgrade is rejected or rolled back.
     """
-    folder = layout.at(layout.program)
+    folder = layout.resolve(layout.program)
     current = os.readlink(folder / launch.CURRENT)
     if program.version == current:
         print(f"version {current} is in use already; `edgewater agent install` repairs it")
         return 0
-    if _settled(layout).get("state") == "trial":
+    if _read_trial_with_verdict(layout).get("state") == "trial":
         raise StopError("another version is on trial now; wait until it has passed or failed, and try again")
     print(f"put version {program.version} beside {current}", flush=True)
-    new = place(program, folder, python)
-    current_format = spool_format(folder / current)
-    new_format = spool_format(new)
+    new = install_version(program, folder, python)
+    current_format = query_spool_format(folder / current)
+    new_format = query_spool_format(new)
     if new_format > current_format and rollback:
         raise StopError(
             f"version {program.version} writes spools of format {new_format}, which {current} cannot open, so a "
@@ -132,7 +132,7 @@ def upgrade(layout: Layout, program: Program, python: Path, *, trial_s: float, r
         )
     if not rollback:
         (folder / launch.TRIAL).unlink(missing_ok=True)
-        launch.switch(folder, program.version)
+        launch.switch_version(folder, program.version)
         return _restart(layout, "it is used from the next start on")
     trial = {
         "id": secrets.token_hex(8),
@@ -144,13 +144,15 @@ def upgrade(layout: Layout, program: Program, python: Path, *, trial_s: float, r
         "reason": "",
     }
     launch.write_json(folder / launch.TRIAL, trial)
-    _clean(folder, {current, program.version})
+    _delete_other_versions(folder, {current, program.version})
     status = _restart(layout, "it is tried at the next start")
-    return _wait(layout, trial_s, time.monotonic) if layout.root is None and systemd_runs() else status
+    return (
+        _wait_for_verdict(layout, trial_s, time.monotonic) if layout.root is None and is_systemd_running() else status
+    )
 
 
-def _restart(layout: Layout, message_without_systemd: str) -> int:
-    if layout.root is None and systemd_runs():
+def _restart(layout: InstallLayout, message_without_systemd: str) -> int:
+    if layout.root is None and is_systemd_running():
         step = restart_step(layout)
         print(step.says, flush=True)
         step.act()
@@ -159,28 +161,28 @@ def _restart(layout: Layout, message_without_systemd: str) -> int:
     return 0
 
 
-def _clean(folder: Path, versions_to_keep: set[str]) -> None:
+def _delete_other_versions(folder: Path, versions_to_keep: set[str]) -> None:
     for path in folder.iterdir():
         if (path / "pyvenv.cfg").is_file() and not path.is_symlink() and path.name not in versions_to_keep:
             shutil.rmtree(path)
 
 
-def _settled(layout: Layout) -> dict[str, object]:
+def _read_trial_with_verdict(layout: InstallLayout) -> dict[str, object]:
     """Return the latest trial. If it has a verdict, apply and store that now rather than at the next start."""
-    folder = layout.at(layout.program)
-    trial = launch.trial_of(folder)
-    verdict = launch.verdict_of(layout.at(layout.state))
+    folder = layout.resolve(layout.program)
+    trial = launch.read_trial(folder)
+    verdict = launch.read_verdict(layout.resolve(layout.state))
     if trial.get("state") == "trial" and verdict.get("id") == trial["id"]:
-        _, trial = launch.decide(trial, verdict)
+        _, trial = launch.choose_version(trial, verdict)
         launch.write_json(folder / launch.TRIAL, trial)
     return trial
 
 
-def _wait(layout: Layout, trial_s: float, clock: Callable[[], float]) -> int:
+def _wait_for_verdict(layout: InstallLayout, trial_s: float, clock: Callable[[], float]) -> int:
     print(f"waiting until a bridge has answered it, at most {trial_s:g} s per start", flush=True)
-    deadline_s = clock() + launch.TRIES_MAX * (trial_s + _GRACE_S)
+    deadline_s = clock() + launch.TRIES_MAX * (trial_s + _STARTUP_ALLOWANCE_S)
     while clock() < deadline_s:
-        trial = _settled(layout)
+        trial = _read_trial_with_verdict(layout)
         if trial["state"] == "passed":
             print(f"version {trial['new']} works and is in use")
             return 0

@@ -9,21 +9,25 @@ from collections.abc import Sequence
 
 from edgewater.errors import DecodeError
 from edgewater.protocol import wire
-from edgewater.protocol.wire import Reason, Skipped
+from edgewater.protocol.wire import GapReason, SkippedBatch
 
-__all__ = ["joined", "skip_message"]
+__all__ = ["encode_gap_record", "merge_gap_lists"]
 
 _STREAMS_MAX = 256
 
 
-def skip_message(device: str, epoch: int, seqs: tuple[int, int], reason: Reason, listed: Sequence[Skipped]) -> bytes:
+def encode_gap_record(
+    device: str, epoch: int, seqs: tuple[int, int], reason: GapReason, listed: Sequence[SkippedBatch]
+) -> bytes:
     """Return the wire message of a gap record for the range `seqs` (first, last)."""
     return wire.encode_skip(
         device=device, epoch=epoch, seq_first=seqs[0], seq_last=seqs[1], reason=reason, skipped=listed
     )
 
 
-def joined(previous_record: bytes, reason: Reason, listed: Sequence[Skipped], listed_max: int) -> list[Skipped] | None:
+def merge_gap_lists(
+    previous_record: bytes, reason: GapReason, listed: Sequence[SkippedBatch], listed_max: int
+) -> list[SkippedBatch] | None:
     """Return the batches that `previous_record` lists, followed by `listed`.
 
     Return None if they cannot share a record: the previous one is unreadable, has another reason or has no list, or

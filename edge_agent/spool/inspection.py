@@ -24,7 +24,15 @@ from edgewater.protocol.names import epoch_created_s
 
 from .messages import OVERHEAD_BYTES
 
-__all__ = ["EpochView", "SkipView", "SpoolView", "StreamView", "read_properties", "read_spool", "spool_folders"]
+__all__ = [
+    "PendingGap",
+    "SessionBacklog",
+    "SpoolBacklog",
+    "StreamBacklog",
+    "find_spool_folders",
+    "read_properties",
+    "read_spool",
+]
 
 SKIPS_MAX = 100
 _FOLDERS_MAX = 10_000
@@ -40,7 +48,7 @@ _OLDEST = "SELECT message FROM messages WHERE epoch = ? AND seq_last > ? AND kin
 
 
 @dataclass(frozen=True, slots=True)
-class StreamView:
+class StreamBacklog:
     """The unacknowledged batches of one stream."""
 
     stream: str
@@ -50,7 +58,7 @@ class StreamView:
 
 
 @dataclass(frozen=True, slots=True)
-class SkipView:
+class PendingGap:
     """An unacknowledged gap record: a range of seqs that will never arrive. `rows` is 0 if it is unknown."""
 
     seq_first: int
@@ -60,7 +68,7 @@ class SkipView:
 
 
 @dataclass(frozen=True, slots=True)
-class EpochView:
+class SessionBacklog:
     """The backlog of one producer session.
 
     `oldest_row_us` is the first timestamp of its oldest batch, if it has one.
@@ -75,25 +83,25 @@ class EpochView:
     rows: int
     bytes: int
     oldest_row_us: int | None
-    streams: tuple[StreamView, ...]
-    skips: tuple[SkipView, ...]
+    streams: tuple[StreamBacklog, ...]
+    skips: tuple[PendingGap, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class SpoolView:
+class SpoolBacklog:
     """The backlog of one spool."""
 
     path: str
     device: str
-    epochs: tuple[EpochView, ...]
+    epochs: tuple[SessionBacklog, ...]
 
     @property
-    def waits(self) -> bool:
+    def has_pending(self) -> bool:
         """Whether the spool has anything that is not yet in the message log."""
         return any(epoch.batches or epoch.skips for epoch in self.epochs)
 
 
-def spool_folders(directory: Path, depth: int = 1) -> list[Path]:
+def find_spool_folders(directory: Path, depth: int = 1) -> list[Path]:
     """Return the sorted folders that contain a spool, searching `directory` and up to `depth` levels below it."""
     folders: list[Path] = []
     level = [directory]
@@ -108,7 +116,7 @@ def spool_folders(directory: Path, depth: int = 1) -> list[Path]:
 
 
 @contextlib.contextmanager
-def _opened(file: Path) -> Iterator[sqlite3.Connection]:
+def _open_snapshot(file: Path) -> Iterator[sqlite3.Connection]:
     """Open a read-only snapshot. Raise StopError if the file is not a spool, has a newer format or is corrupt."""
     # Without a write-ahead log no process has the file open, and a plain read-only connection would create that log.
     mode = "mode=ro" if Path(f"{file}-wal").exists() else "mode=ro&immutable=1"
@@ -129,32 +137,32 @@ def _opened(file: Path) -> Iterator[sqlite3.Connection]:
 
 def read_properties(path: Path, prefix: str) -> dict[str, str]:
     """Return the properties of the spool in `path` whose names start with `prefix`."""
-    with _opened(spool_path(path)) as database:
+    with _open_snapshot(spool_path(path)) as database:
         rows = database.execute("SELECT name, value FROM properties").fetchall()
     return {name: value for name, value in rows if name.startswith(prefix)}
 
 
-def read_spool(path: Path) -> SpoolView:
+def read_spool(path: Path) -> SpoolBacklog:
     """Return the backlog of the spool in `path`. Raise StopError if there is no readable spool."""
     file = spool_path(path)
     if not file.is_file():
         raise StopError(f"there is no spool at {file}; give the folder that the agent has as --dir")
-    with _opened(file) as database:
+    with _open_snapshot(file) as database:
         device_row = database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
         epochs = database.execute("SELECT epoch, priority, watermark FROM epochs ORDER BY epoch").fetchall()
-        views = tuple(_epoch_view(database, *epoch_row) for epoch_row in epochs)
-    return SpoolView(str(path), device_row[0] if device_row else "", views)
+        views = tuple(_read_session_backlog(database, *epoch_row) for epoch_row in epochs)
+    return SpoolBacklog(str(path), device_row[0] if device_row else "", views)
 
 
-def _epoch_view(database: sqlite3.Connection, epoch: int, priority: int, acknowledged: int) -> EpochView:
+def _read_session_backlog(database: sqlite3.Connection, epoch: int, priority: int, acknowledged: int) -> SessionBacklog:
     (last_seq,) = database.execute("SELECT max(seq_last) FROM messages WHERE epoch = ?", (epoch,)).fetchone()
-    streams = tuple(StreamView(*row) for row in database.execute(_STREAMS, (epoch, acknowledged)).fetchall())
+    streams = tuple(StreamBacklog(*row) for row in database.execute(_STREAMS, (epoch, acknowledged)).fetchall())
     skips = tuple(
-        SkipView(first, last, rows, _reason(message))
+        PendingGap(first, last, rows, _decode_gap_reason(message))
         for first, last, rows, message in database.execute(_SKIPS, (epoch, acknowledged, SKIPS_MAX)).fetchall()
     )
     oldest = database.execute(_OLDEST, (epoch, acknowledged)).fetchone()
-    return EpochView(
+    return SessionBacklog(
         epoch,
         epoch_created_s(epoch),
         priority,
@@ -163,20 +171,20 @@ def _epoch_view(database: sqlite3.Connection, epoch: int, priority: int, acknowl
         sum(stream.batches for stream in streams),
         sum(stream.rows for stream in streams),
         sum(stream.bytes for stream in streams),
-        None if oldest is None else _first_time(oldest[0]),
+        None if oldest is None else _decode_first_timestamp(oldest[0]),
         streams,
         skips,
     )
 
 
-def _reason(message: bytes) -> str:
+def _decode_gap_reason(message: bytes) -> str:
     try:
-        return wire.message_header(message).reason.name.lower()
+        return wire.parse_message_header(message).reason.name.lower()
     except DecodeError:
         return "damaged"
 
 
-def _first_time(message: bytes) -> int | None:
+def _decode_first_timestamp(message: bytes) -> int | None:
     """Return the `ts` of the batch's first row, or None if it cannot be read."""
     try:
         header, body = wire.decode_header(message)

@@ -18,11 +18,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 
 from edgewater.protocol import wire
-from edgewater.protocol.wire import Kind, Reason, Skipped
+from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
 
-from .gaps import joined, skip_message
+from .gaps import encode_gap_record, merge_gap_lists
 
-__all__ = ["OVERHEAD_BYTES", "Change", "Counts", "Held", "Messages", "Stored", "Totals"]
+__all__ = [
+    "OVERHEAD_BYTES",
+    "MessageRow",
+    "MessageTable",
+    "PendingChanges",
+    "SpoolCounters",
+    "SpoolTotals",
+    "SpooledMessage",
+]
 
 OVERHEAD_BYTES = 96
 """The space that a message needs beyond its own bytes: its row, its index entry and its share of partly filled pages.
@@ -82,7 +90,7 @@ _SLICE_END = """
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class SpooledMessage:
     """A batch or gap record in wire format, ready to send. `rows` is 0 for a gap record."""
 
     epoch: int
@@ -93,7 +101,7 @@ class Held:
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class MessageRow:
     """A row of the table. It may be corrupt, so check `is_intact` before trusting it."""
 
     epoch: int
@@ -106,36 +114,40 @@ class Stored:
     message: bytes
 
     @property
-    def undamaged(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether the message has the right checksum, and its header matches the row's epoch and seqs."""
         if zlib.crc32(self.message) != self.crc32:
             return False
-        header = wire.message_header(self.message)
+        header = wire.parse_message_header(self.message)
         return (header.epoch, header.seq_first, header.seq_last) == (self.epoch, self.seq_first, self.seq_last)
 
     @property
-    def right_last(self) -> int:
+    def expected_seq_last(self) -> int:
         """The correct `seq_last` of this row.
 
         A batch covers one seq, and an intact gap record's header has its range.
         """
         if self.kind == Kind.BATCH.value:
             return self.seq_first
-        return self.seq_last if zlib.crc32(self.message) != self.crc32 else wire.message_header(self.message).seq_last
+        return (
+            self.seq_last
+            if zlib.crc32(self.message) != self.crc32
+            else wire.parse_message_header(self.message).seq_last
+        )
 
     @property
-    def held(self) -> Held:
+    def as_spooled_message(self) -> SpooledMessage:
         rows = self.rows if self.kind == Kind.BATCH.value else 0
-        return Held(self.epoch, self.seq_first, self.seq_last, rows, self.message)
+        return SpooledMessage(self.epoch, self.seq_first, self.seq_last, rows, self.message)
 
     @property
-    def listed(self) -> list[Skipped]:
+    def gap_entries(self) -> list[SkippedBatch]:
         """The entries for a gap record that replaces this row: a batch's stream and row count, or nothing."""
-        return [Skipped(self.seq_first, self.stream, self.rows)] if self.kind == Kind.BATCH.value else []
+        return [SkippedBatch(self.seq_first, self.stream, self.rows)] if self.kind == Kind.BATCH.value else []
 
 
 @dataclass(slots=True)
-class Counts:
+class SpoolCounters:
     """Counts of batches and rows since the process started.
 
     The rows of a corrupt batch may be unknown and uncounted.
@@ -150,13 +162,13 @@ class Counts:
     damaged_batches: int = 0
     damaged_rows: int = 0
 
-    def add(self, other: Counts) -> None:
+    def add(self, other: SpoolCounters) -> None:
         for counter in fields(self):
             setattr(self, counter.name, getattr(self, counter.name) + getattr(other, counter.name))
 
 
 @dataclass(slots=True)
-class Totals:
+class SpoolTotals:
     """The size of all messages (including OVERHEAD_BYTES each), the gap records' share of it, and the number of
     batches.
     """
@@ -165,47 +177,47 @@ class Totals:
     gap_bytes: int = 0
     batches: int = 0
 
-    def add(self, other: Totals) -> None:
+    def add(self, other: SpoolTotals) -> None:
         self.bytes += other.bytes
         self.gap_bytes += other.gap_bytes
         self.batches += other.batches
 
 
 @dataclass(slots=True)
-class Change:
+class PendingChanges:
     """The changes that an uncommitted transaction makes to the totals and counters."""
 
-    totals: Totals = field(default_factory=Totals)
-    counts: Counts = field(default_factory=Counts)
+    totals: SpoolTotals = field(default_factory=SpoolTotals)
+    counts: SpoolCounters = field(default_factory=SpoolCounters)
 
 
-class Messages:
+class MessageTable:
     """The `messages` table of an open database."""
 
     def __init__(self, database: sqlite3.Connection, device: str, *, ledger: bool = False) -> None:
         """With `ledger`, every accepted batch is also written to the `ledger` table, which is never trimmed."""
-        self._run = database.execute
+        self._execute = database.execute
         self._device = device
         self._ledger = ledger
-        self.totals = Totals()
-        self.counts = Counts()
+        self.totals = SpoolTotals()
+        self.counts = SpoolCounters()
 
-    def add_up(self) -> None:
+    def load_totals(self) -> None:
         """Compute the totals from the whole table. Call this when the file is opened."""
-        self.totals = Totals(*self._run(_SUMS).fetchone()[:3])
+        self.totals = SpoolTotals(*self._execute(_SUMS).fetchone()[:3])
 
-    def committed(self, change: Change) -> None:
+    def apply_committed(self, change: PendingChanges) -> None:
         """Apply the changes of a transaction that has been committed."""
         self.totals.add(change.totals)
         self.counts.add(change.counts)
 
-    def last_seqs(self) -> tuple[dict[int, int], bool]:
+    def read_last_seqs(self) -> tuple[dict[int, int], bool]:
         """Return the last seq of each epoch that has messages, and whether the table and its index agree on the counts.
 
         Both are read, because a corrupt page may hide rows from one of them.
         """
-        rows = {epoch: (count, last) for epoch, count, last in self._run(_EXTENTS_BY_ROW)}
-        entries = {epoch: (count, last) for epoch, count, last in self._run(_EXTENTS_BY_ENTRY)}
+        rows = {epoch: (count, last) for epoch, count, last in self._execute(_EXTENTS_BY_ROW)}
+        entries = {epoch: (count, last) for epoch, count, last in self._execute(_EXTENTS_BY_ENTRY)}
         absent = (0, 0)
         last_seqs = {
             epoch: max(rows.get(epoch, absent)[1], entries.get(epoch, absent)[1])
@@ -216,12 +228,12 @@ class Messages:
         entry_counts = {epoch: count for epoch, (count, _) in entries.items()}
         return last_seqs, row_counts == entry_counts
 
-    def index_again(self) -> None:
+    def rebuild_index(self) -> None:
         """Rebuild the index from the table, and delete the rows whose epoch is corrupt."""
-        self._run("REINDEX messages_in_order")
-        self._run("DELETE FROM messages WHERE typeof(epoch) != 'integer'")
+        self._execute("REINDEX messages_in_order")
+        self._execute("DELETE FROM messages WHERE typeof(epoch) != 'integer'")
 
-    def insert(self, stored: Stored, change: Change) -> None:
+    def insert(self, stored: MessageRow, change: PendingChanges) -> None:
         values = (
             stored.epoch,
             stored.seq_first,
@@ -232,28 +244,28 @@ class Messages:
             stored.crc32,
             stored.message,
         )
-        self._run(_INSERT, values)
+        self._execute(_INSERT, values)
         size = len(stored.message) + OVERHEAD_BYTES
         is_batch = stored.kind == Kind.BATCH.value
-        change.totals.add(Totals(size, 0 if is_batch else size, int(is_batch)))
+        change.totals.add(SpoolTotals(size, 0 if is_batch else size, int(is_batch)))
         if is_batch and self._ledger:
-            self._run("INSERT INTO ledger VALUES (?, ?, ?)", (stored.epoch, stored.seq_first, stored.message))
+            self._execute("INSERT INTO ledger VALUES (?, ?, ?)", (stored.epoch, stored.seq_first, stored.message))
 
-    def delete(self, epoch: int, first: int, last: int, change: Change) -> tuple[int, int]:
+    def delete(self, epoch: int, first: int, last: int, change: PendingChanges) -> tuple[int, int]:
         """Delete the messages within these seqs, and return the number of batches and of rows that they contained."""
         within = (epoch, first, last, last)
-        size, skip_size, batches, rows = self._run(_SUMS_WITHIN, within).fetchone()
-        self._run(_DELETE_WITHIN, within)
-        change.totals.add(Totals(-size, -skip_size, -batches))
+        size, skip_size, batches, rows = self._execute(_SUMS_WITHIN, within).fetchone()
+        self._execute(_DELETE_WITHIN, within)
+        change.totals.add(SpoolTotals(-size, -skip_size, -batches))
         return batches, rows
 
-    def change(self, stored: Stored, message: bytes, rows: int, change: Change) -> None:
+    def update_message(self, stored: MessageRow, message: bytes, rows: int, change: PendingChanges) -> None:
         """Replace the message of the row `stored` with `message`, which has `rows` rows."""
         values = (message, zlib.crc32(message), rows, stored.epoch, stored.seq_first)
-        self._run("UPDATE messages SET message = ?, crc32 = ?, rows = ? WHERE epoch = ? AND seq_first = ?", values)
-        change.totals.add(Totals(len(message) - len(stored.message)))
+        self._execute("UPDATE messages SET message = ?, crc32 = ?, rows = ? WHERE epoch = ? AND seq_first = ?", values)
+        change.totals.add(SpoolTotals(len(message) - len(stored.message)))
         if self._ledger:
-            self._run(
+            self._execute(
                 "UPDATE ledger SET message = ? WHERE epoch = ? AND seq = ?", (message, stored.epoch, stored.seq_first)
             )
 
@@ -262,101 +274,110 @@ class Messages:
         seq = 0
         while (next_seq := self.next_seq(epoch, seq)) is not None:
             seq = next_seq
-            stored = self.at(epoch, seq)
+            stored = self.find_covering(epoch, seq)
             assert stored is not None, "it was found in this transaction"
             # A corrupt message is left as it is, and is detected when it is read.
-            message = wire.of_epoch(stored.message, new_epoch) if stored.undamaged else stored.message
-            crc32 = zlib.crc32(message) if stored.undamaged else stored.crc32
+            message = wire.replace_epoch(stored.message, new_epoch) if stored.is_intact else stored.message
+            crc32 = zlib.crc32(message) if stored.is_intact else stored.crc32
             values = (new_epoch, message, crc32, epoch, seq)
-            self._run("UPDATE messages SET epoch = ?, message = ?, crc32 = ? WHERE epoch = ? AND seq_first = ?", values)
+            self._execute(
+                "UPDATE messages SET epoch = ?, message = ?, crc32 = ? WHERE epoch = ? AND seq_first = ?", values
+            )
         if self._ledger:
-            for seq, message in self._run("SELECT seq, message FROM ledger WHERE epoch = ?", (epoch,)).fetchall():
-                self._run(
+            for seq, message in self._execute("SELECT seq, message FROM ledger WHERE epoch = ?", (epoch,)).fetchall():
+                self._execute(
                     "UPDATE ledger SET epoch = ?, message = ? WHERE epoch = ? AND seq = ?",
-                    (new_epoch, wire.of_epoch(message, new_epoch), epoch, seq),
+                    (new_epoch, wire.replace_epoch(message, new_epoch), epoch, seq),
                 )
 
-    def bytes_of(self, epoch: int) -> int:
+    def sum_message_bytes(self, epoch: int) -> int:
         """Return the total size of the messages of `epoch`, without overhead."""
-        (size,) = self._run("SELECT sum(length(message)) FROM messages WHERE epoch = ?", (epoch,)).fetchone()
+        (size,) = self._execute("SELECT sum(length(message)) FROM messages WHERE epoch = ?", (epoch,)).fetchone()
         return int(size or 0)
 
-    def correct_last(self, stored: Stored) -> None:
+    def repair_seq_last(self, stored: MessageRow) -> None:
         """Repair a corrupt `seq_last`, which would make the row cover the messages after it."""
-        values = (stored.right_last, stored.epoch, stored.seq_first)
-        self._run("UPDATE messages SET seq_last = ? WHERE epoch = ? AND seq_first = ?", values)
+        values = (stored.expected_seq_last, stored.epoch, stored.seq_first)
+        self._execute("UPDATE messages SET seq_last = ? WHERE epoch = ? AND seq_first = ?", values)
 
-    def first_batch(self, epoch: int, after: int) -> tuple[int, int] | None:
+    def find_first_batch(self, epoch: int, after: int) -> tuple[int, int] | None:
         """Return the row id (which orders by age) and the seq of the first batch of `epoch` above `after`, or None."""
-        row: tuple[int, int] | None = self._run(_FIRST_BATCH, (epoch, after)).fetchone()
+        row: tuple[int, int] | None = self._execute(_FIRST_BATCH, (epoch, after)).fetchone()
         return row
 
-    def droppable(self, epoch: int, after: int, enough: int) -> int:
+    def count_droppable_bytes(self, epoch: int, after: int, enough: int) -> int:
         """Return the size of the batches of `epoch` above seq `after`. Stop counting once it reaches `enough`."""
         size = 0
-        for (bytes_,) in self._run(_SIZES_AFTER, (epoch, after)):
+        for (bytes_,) in self._execute(_SIZES_AFTER, (epoch, after)):
             size += bytes_ + OVERHEAD_BYTES
             if size >= enough:
                 break
         return size
 
-    def drop(self, epoch: int, seq: int, missing: int, count_max: int, change: Change) -> None:
+    def drop_batches(self, epoch: int, seq: int, missing: int, count_max: int, change: PendingChanges) -> None:
         """Replace consecutive batches from `seq` on with a gap record, until `missing` bytes are freed or `count_max`
         is reached.
         """
-        skipped: list[Skipped] = []
-        for batch_seq, stream, rows, size in self._run(_BATCHES_FROM, (epoch, seq, count_max)).fetchall():
+        skipped: list[SkippedBatch] = []
+        for batch_seq, stream, rows, size in self._execute(_BATCHES_FROM, (epoch, seq, count_max)).fetchall():
             if batch_seq != seq + len(skipped) or missing <= 0:
                 break
-            skipped.append(Skipped(batch_seq, stream, rows))
+            skipped.append(SkippedBatch(batch_seq, stream, rows))
             missing -= size + OVERHEAD_BYTES
-        self._skip_after(epoch, skipped, Reason.DROPPED, change)
+        self._write_merged_gap(epoch, skipped, GapReason.DROPPED, change)
         change.counts.dropped_batches += len(skipped)
         change.counts.dropped_rows += sum(item.rows for item in skipped)
 
-    def _skip_after(self, epoch: int, skipped: Sequence[Skipped], reason: Reason, change: Change) -> None:
+    def _write_merged_gap(
+        self, epoch: int, skipped: Sequence[SkippedBatch], reason: GapReason, change: PendingChanges
+    ) -> None:
         """Replace the batches `skipped` with a gap record, merged with the preceding one if they are compatible."""
         first = skipped[0].seq
         last = skipped[-1].seq
-        previous = self._run(_SKIP_BEFORE, {"epoch": epoch, "seq": first - 1}).fetchone()
+        previous = self._execute(_SKIP_BEFORE, {"epoch": epoch, "seq": first - 1}).fetchone()
         listed = list(skipped)
         if previous is not None and zlib.crc32(previous[1]) == previous[2]:
-            merged = joined(previous[1], reason, listed, SKIP_LISTED_MAX)
+            merged = merge_gap_lists(previous[1], reason, listed, SKIP_LISTED_MAX)
             if merged is not None:
                 first = previous[0]
                 listed = merged
-        self.replace(epoch, (first, last), reason, listed, change)
+        self.replace_with_gap(epoch, (first, last), reason, listed, change)
 
-    def replace(
-        self, epoch: int, seqs: tuple[int, int], reason: Reason, listed: Sequence[Skipped], change: Change
+    def replace_with_gap(
+        self,
+        epoch: int,
+        seqs: tuple[int, int],
+        reason: GapReason,
+        listed: Sequence[SkippedBatch],
+        change: PendingChanges,
     ) -> None:
         """Replace all messages within `seqs` (first, last) with one gap record."""
         self.delete(epoch, *seqs, change)
-        message = skip_message(self._device, epoch, seqs, reason, listed)
+        message = encode_gap_record(self._device, epoch, seqs, reason, listed)
         rows = sum(item.rows for item in listed)
-        self.insert(Stored(epoch, *seqs, Kind.SKIP.value, "", rows, zlib.crc32(message), message), change)
+        self.insert(MessageRow(epoch, *seqs, Kind.SKIP.value, "", rows, zlib.crc32(message), message), change)
 
-    def drop_lists(self, epoch: int, change: Change) -> None:
+    def compact_gap_records(self, epoch: int, change: PendingChanges) -> None:
         """Merge the two oldest adjacent gap records of `epoch` into one without a list, to limit their size."""
-        seqs = self._run(_NEIGHBOURING_SKIPS, (epoch,)).fetchone()
+        seqs = self._execute(_NEIGHBOURING_SKIPS, (epoch,)).fetchone()
         if seqs is not None:
-            self.replace(epoch, seqs, Reason.DROPPED, [], change)
+            self.replace_with_gap(epoch, seqs, GapReason.DROPPED, [], change)
 
-    def at(self, epoch: int, seq: int) -> Stored | None:
+    def find_covering(self, epoch: int, seq: int) -> MessageRow | None:
         """Return the row that covers `seq`, or None if it is missing."""
-        row = self._run(_AT_OR_BEFORE, (epoch, seq)).fetchone()
-        return None if row is None or row[2] < seq else Stored(*row)
+        row = self._execute(_AT_OR_BEFORE, (epoch, seq)).fetchone()
+        return None if row is None or row[2] < seq else MessageRow(*row)
 
     def next_seq(self, epoch: int, after: int) -> int | None:
         """Return the first seq of the next message that starts above `after`, or None."""
-        (seq,) = self._run(
+        (seq,) = self._execute(
             "SELECT min(seq_first) FROM messages WHERE epoch = ? AND seq_first > ?", (epoch, after)
         ).fetchone()
         return None if seq is None else int(seq)
 
-    def slice_end(self, epoch: int, acknowledged: int, count_max: int) -> int | None:
+    def find_slice_end(self, epoch: int, acknowledged: int, count_max: int) -> int | None:
         """Return the last seq of the first `count_max` messages of `epoch` that end at or below `acknowledged`, or
         None.
         """
-        (seq,) = self._run(_SLICE_END, (epoch, acknowledged, count_max)).fetchone()
+        (seq,) = self._execute(_SLICE_END, (epoch, acknowledged, count_max)).fetchone()
         return None if seq is None else int(seq)

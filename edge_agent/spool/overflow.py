@@ -17,80 +17,82 @@ from sqlite3 import Connection
 
 from edgewater.errors import LimitError, RetryError
 
-from .messages import Change, Messages
-from .sessions import PRIORITIES, Epoch
+from .messages import MessageTable, PendingChanges
+from .sessions import PRIORITIES, SpoolSession
 
-__all__ = ["POLICIES", "Overflow"]
+__all__ = ["POLICIES", "OverflowPolicy"]
 
 POLICIES = ("reject", "drop-oldest", "drop-lowest-priority")
 _DROP_SLICE = 64
 
 
-class Overflow:
+class OverflowPolicy:
     """Frees space in one spool. It always works inside the transaction that appends the new batch."""
 
-    def __init__(self, policy: str, bytes_max: int, messages: Messages, database: Connection) -> None:
+    def __init__(self, policy: str, bytes_max: int, messages: MessageTable, database: Connection) -> None:
         self._policy = policy
         self._bytes_max = bytes_max
         self._messages = messages
-        self._run = database.execute
+        self._execute = database.execute
         self.protected: Mapping[int, int] = {}
         """For each epoch, the seq up to which nothing is dropped. Those batches are in flight, and most will arrive."""
 
-    def make_room(self, needed: int, priority: int, epochs: Collection[Epoch], change: Change) -> None:
+    def ensure_space(
+        self, needed: int, priority: int, epochs: Collection[SpoolSession], change: PendingChanges
+    ) -> None:
         """Ensure space for `needed` bytes of `priority`. Raise RetryError if that is impossible now, LimitError if
         always.
         """
         if needed > self._bytes_max:
             raise LimitError("batch bytes", needed, self._bytes_max, "raise spool_bytes_max")
-        if (missing := self._missing(needed, change)) <= 0:
+        if (missing := self._count_missing_bytes(needed, change)) <= 0:
             return
         lowest = {"reject": PRIORITIES, "drop-oldest": 0, "drop-lowest-priority": priority}[self._policy]
         droppable = [epoch for epoch in epochs if epoch.priority >= lowest]
-        if not self._can_free(missing, droppable) or not self._free(needed, droppable, change):
+        if not self._can_free(missing, droppable) or not self._drop_until_fits(needed, droppable, change):
             used_bytes = self._messages.totals.bytes + change.totals.bytes
             raise RetryError(
                 f"spool holds {used_bytes} of spool_bytes_max {self._bytes_max} bytes and has no room for {needed}; "
                 "waiting for batches to be acknowledged"
             )
 
-    def _missing(self, needed: int, change: Change) -> int:
+    def _count_missing_bytes(self, needed: int, change: PendingChanges) -> int:
         return self._messages.totals.bytes + change.totals.bytes + needed - self._bytes_max
 
-    def _can_free(self, missing: int, droppable: list[Epoch]) -> bool:
+    def _can_free(self, missing: int, droppable: list[SpoolSession]) -> bool:
         """Return True if enough bytes may be dropped. Nothing is dropped for a batch that would still not fit."""
         for epoch in droppable:
-            missing -= self._messages.droppable(epoch.epoch, self.protected.get(epoch.epoch, 0), missing)
+            missing -= self._messages.count_droppable_bytes(epoch.epoch, self.protected.get(epoch.epoch, 0), missing)
             if missing <= 0:
                 return True
         return False
 
-    def _free(self, needed: int, droppable: list[Epoch], change: Change) -> bool:
+    def _drop_until_fits(self, needed: int, droppable: list[SpoolSession], change: PendingChanges) -> bool:
         """Drop batches until `needed` bytes fit.
 
         If the gap records leave too little space, undo that and return False.
         """
         saved = replace(change.totals), replace(change.counts)
-        self._run("SAVEPOINT dropping")
-        while (missing := self._missing(needed, change)) > 0:
-            victim = self._victim(droppable)
+        self._execute("SAVEPOINT dropping")
+        while (missing := self._count_missing_bytes(needed, change)) > 0:
+            victim = self._choose_batch_to_drop(droppable)
             if victim is None:
-                self._run("ROLLBACK TO dropping")
+                self._execute("ROLLBACK TO dropping")
                 change.totals, change.counts = saved
                 break
             epoch, seq = victim
-            self._messages.drop(epoch, seq, missing, _DROP_SLICE, change)
+            self._messages.drop_batches(epoch, seq, missing, _DROP_SLICE, change)
             if (self._messages.totals.gap_bytes + change.totals.gap_bytes) * 8 > self._bytes_max:
-                self._messages.drop_lists(epoch, change)
-        self._run("RELEASE dropping")
+                self._messages.compact_gap_records(epoch, change)
+        self._execute("RELEASE dropping")
         return missing <= 0
 
-    def _victim(self, droppable: list[Epoch]) -> tuple[int, int] | None:
+    def _choose_batch_to_drop(self, droppable: list[SpoolSession]) -> tuple[int, int] | None:
         """Return the (epoch, seq) of the batch to drop next, or None."""
         by_priority = self._policy == "drop-lowest-priority"
         candidates = []
         for epoch in droppable:
-            first_batch = self._messages.first_batch(epoch.epoch, self.protected.get(epoch.epoch, 0))
+            first_batch = self._messages.find_first_batch(epoch.epoch, self.protected.get(epoch.epoch, 0))
             if first_batch is not None:
                 candidates.append((-epoch.priority if by_priority else 0, first_batch[0], epoch.epoch, first_batch[1]))
         return min(candidates)[2:] if candidates else None

@@ -12,13 +12,13 @@ from sqlite3 import Connection
 from edgewater.protocol.names import epoch_created_s, new_epoch
 from edgewater.system.clock import Clock
 
-__all__ = ["PRIORITIES", "Epoch", "Epochs"]
+__all__ = ["PRIORITIES", "SessionTable", "SpoolSession"]
 
 PRIORITIES = 4
 
 
 @dataclass(slots=True)
-class Epoch:
+class SpoolSession:
     """The state of one producer session.
 
     Everything up to `acknowledged` is durable in the message log. `last_seq` is the last seq assigned. `own` is True
@@ -32,46 +32,46 @@ class Epoch:
     own: bool
 
 
-class Epochs:
+class SessionTable:
     """The sessions of an open spool, in the `epochs` table and in memory. Writes use the caller's transaction."""
 
     def __init__(self, database: Connection, clock: Clock, random_32: Callable[[], int]) -> None:
-        self._run = database.execute
+        self._execute = database.execute
         self._clock = clock
         self._random_32 = random_32
         self._last_created_s = 0
-        self.held: dict[int, Epoch] = {}
+        self.by_epoch: dict[int, SpoolSession] = {}
         """All sessions that have not been deleted."""
-        self.own: dict[int, Epoch] = {}
+        self.active_by_priority: dict[int, SpoolSession] = {}
         """The sessions that currently receive new batches."""
 
-    def stored(self) -> list[tuple[int, int, int]]:
+    def load(self) -> list[tuple[int, int, int]]:
         """Return (epoch, priority, acknowledged seq) of each stored session. Call this when the file is opened."""
-        property_row = self._run("SELECT value FROM properties WHERE name = 'last_created_s'").fetchone()
+        property_row = self._execute("SELECT value FROM properties WHERE name = 'last_created_s'").fetchone()
         self._last_created_s = int(property_row[0]) if property_row else 0
-        rows = self._run("SELECT epoch, priority, watermark FROM epochs").fetchall()
+        rows = self._execute("SELECT epoch, priority, watermark FROM epochs").fetchall()
         if not all(isinstance(number, int) for row in rows for number in row):
             raise TypeError("an epoch is not a number")  # A flipped bit in the schema can cause this.
         return rows
 
-    def new(self, priority: int) -> Epoch:
+    def create(self, priority: int) -> SpoolSession:
         """Return a session with an epoch that was never used before. It is not stored yet."""
         number = new_epoch(self._clock.time_us(), self._random_32(), self._last_created_s)
-        return Epoch(number, priority, acknowledged=0, last_seq=0, own=True)
+        return SpoolSession(number, priority, acknowledged=0, last_seq=0, own=True)
 
-    def insert(self, epoch: Epoch) -> None:
+    def insert(self, epoch: SpoolSession) -> None:
         """Write the session's row."""
         # This stays in effect if the transaction fails, so an epoch is never tried twice.
         self._last_created_s = epoch_created_s(epoch.epoch)
-        self._run("INSERT INTO epochs VALUES (?, ?, 0)", (epoch.epoch, epoch.priority))
-        self._run("INSERT OR REPLACE INTO properties VALUES ('last_created_s', ?)", (self._last_created_s,))
+        self._execute("INSERT INTO epochs VALUES (?, ?, 0)", (epoch.epoch, epoch.priority))
+        self._execute("INSERT OR REPLACE INTO properties VALUES ('last_created_s', ?)", (self._last_created_s,))
 
     def delete(self, epoch: int) -> None:
         """Delete the session's row."""
-        self._run("DELETE FROM epochs WHERE epoch = ?", (epoch,))
+        self._execute("DELETE FROM epochs WHERE epoch = ?", (epoch,))
 
-    def add(self, epoch: Epoch) -> None:
+    def add(self, epoch: SpoolSession) -> None:
         """Register a session in memory, after its row has been committed."""
-        self.held[epoch.epoch] = epoch
+        self.by_epoch[epoch.epoch] = epoch
         if epoch.own:
-            self.own[epoch.priority] = epoch
+            self.active_by_priority[epoch.priority] = epoch

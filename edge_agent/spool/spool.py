@@ -28,19 +28,19 @@ from edge_agent.spool_file import SpoolFile, read_ledger
 from edgewater import limits
 from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.protocol import wire
-from edgewater.protocol.batch_splitting import cut_body
+from edgewater.protocol.batch_splitting import split_body
 from edgewater.protocol.names import check_device
-from edgewater.protocol.wire import Kind, Reason
+from edgewater.protocol.wire import GapReason, Kind
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 
-from .batch_rewriting import Unsent
-from .messages import OVERHEAD_BYTES, Change, Counts, Held, Messages, Stored
+from .batch_rewriting import BatchRewriter
+from .messages import OVERHEAD_BYTES, MessageRow, MessageTable, PendingChanges, SpoolCounters, SpooledMessage
 from .metadata import read_properties, write_properties
-from .overflow import Overflow
-from .sessions import PRIORITIES, Epoch, Epochs
+from .overflow import OverflowPolicy
+from .sessions import PRIORITIES, SessionTable, SpoolSession
 
-__all__ = ["Held", "NewBatch", "Place", "Spool", "SpoolSettings", "read_ledger"]
+__all__ = ["NewBatch", "Spool", "SpoolPosition", "SpoolSettings", "SpooledMessage", "read_ledger"]
 
 _Message: TypeAlias = bytes
 """An alias, because the property `Spool.bytes` hides the built-in type inside that class."""
@@ -81,7 +81,7 @@ class NewBatch:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class SpoolPosition:
     """The position of an accepted batch. With followers, `seq` is that of the last batch and `bytes` is their total."""
 
     epoch: int
@@ -91,10 +91,10 @@ class Place:
 
 
 @dataclass(slots=True)
-class _Appending(Change):
+class _AppendChanges(PendingChanges):
     """The uncommitted effects of an append: new sessions by priority, and last seqs by epoch."""
 
-    made: dict[int, Epoch] = field(default_factory=dict)
+    new_sessions: dict[int, SpoolSession] = field(default_factory=dict)
     last_seqs: dict[int, int] = field(default_factory=dict)
 
 
@@ -113,11 +113,11 @@ class Spool:
         self._file = SpoolFile(directory, device)
         self.damage = self._file.damage
         """A description of the data that was found to be lost on opening, or an empty string."""
-        self._run = self._file.database.execute
-        self._messages = Messages(self._file.database, device, ledger=settings.ledger)
-        self._epochs = Epochs(self._file.database, clock, random_32)
-        self._overflow = Overflow(settings.policy, settings.bytes_max, self._messages, self._file.database)
-        self.unsent = Unsent(self._file, self._messages, self._epochs, compress=settings.compress)
+        self._execute = self._file.database.execute
+        self._messages = MessageTable(self._file.database, device, ledger=settings.ledger)
+        self._sessions = SessionTable(self._file.database, clock, random_32)
+        self._overflow = OverflowPolicy(settings.policy, settings.bytes_max, self._messages, self._file.database)
+        self.rewriter = BatchRewriter(self._file, self._messages, self._sessions, compress=settings.compress)
         """Rewrites batches that have never been sent."""
         self.message_bytes_max: int | None = None
         """The largest message that the brokers accept, if they announce a limit. Larger batches are split on append."""
@@ -125,37 +125,37 @@ class Spool:
             self._load()
         except sqlite3.Error as error:
             self._file.close()
-            raise self._file.classified(error) from None
+            raise self._file.classify_error(error) from None
         except (TypeError, ValueError) as error:
             # A corrupt row can hold other types where numbers belong.
             self._file.close()
-            raise self._file.damaged(f"a row cannot be read ({error})") from None
+            raise self._file.corruption_error(f"a row cannot be read ({error})") from None
 
     def _load(self) -> None:
-        stored_sessions = self._epochs.stored()
-        last_seqs, index_is_consistent = self._messages.last_seqs()
+        stored_sessions = self._sessions.load()
+        last_seqs, index_is_consistent = self._messages.read_last_seqs()
         if not index_is_consistent:
             with self._file.transaction():
-                self._messages.index_again()
+                self._messages.rebuild_index()
         for epoch, priority, acknowledged in stored_sessions:
             last_seq = max(acknowledged, last_seqs.pop(epoch, 0))
-            self._epochs.add(Epoch(epoch, priority, acknowledged, last_seq, own=False))
+            self._sessions.add(SpoolSession(epoch, priority, acknowledged, last_seq, own=False))
         for epoch, last_seq in last_seqs.items():
             # The session's own row is corrupt. Send its remaining messages; the bridge will report how far the log has
             # them.
             with self._file.transaction():
-                self._run("INSERT INTO epochs VALUES (?, ?, 0)", (epoch, PRIORITIES - 1))
-            self._epochs.add(Epoch(epoch, PRIORITIES - 1, 0, last_seq, own=False))
-        self._messages.add_up()
+                self._execute("INSERT INTO epochs VALUES (?, ?, 0)", (epoch, PRIORITIES - 1))
+            self._sessions.add(SpoolSession(epoch, PRIORITIES - 1, 0, last_seq, own=False))
+        self._messages.load_totals()
 
     @property
-    def counts(self) -> Counts:
+    def counts(self) -> SpoolCounters:
         """The counts of batches and rows since the spool was opened."""
         return self._messages.counts
 
-    def epochs(self) -> list[Epoch]:
+    def list_sessions(self) -> list[SpoolSession]:
         """Return all sessions that have not been deleted, oldest first."""
-        return sorted(self._epochs.held.values(), key=lambda epoch: epoch.epoch)
+        return sorted(self._sessions.by_epoch.values(), key=lambda epoch: epoch.epoch)
 
     @property
     def bytes(self) -> int:
@@ -171,11 +171,11 @@ class Spool:
     def drained(self) -> bool:
         """Whether every accepted batch has been acknowledged."""
         # Iterate over a copy, because another thread may read this property while a session is being added.
-        return all(epoch.acknowledged >= epoch.last_seq for epoch in list(self._epochs.held.values()))
+        return all(epoch.acknowledged >= epoch.last_seq for epoch in list(self._sessions.by_epoch.values()))
 
     # -- append ------------------------------------------------------------------------------------------------
 
-    def append(self, batches: Sequence[NewBatch]) -> list[Place | EdgewaterError]:
+    def append(self, batches: Sequence[NewBatch]) -> list[SpoolPosition | EdgewaterError]:
         """Append the batches that fit, in one transaction, and return one result per batch in the same order.
 
         A result is the batch's position or an error. RetryError means that there is no space now, either for this batch
@@ -184,23 +184,25 @@ class Spool:
 
         Raise RetryError if the disk is full, and StopError if the file is corrupt. No batch is accepted in either case.
         """
-        change = _Appending()
+        change = _AppendChanges()
         with self._file.transaction():
             results = self._append_in_order(batches, change)
             if not change.last_seqs:
                 # Nothing was accepted. A commit would only write batches that were dropped and restored, four times a
                 # second.
-                self._run("ROLLBACK")
+                self._execute("ROLLBACK")
             crash_point("agent.spool.before_commit")
         crash_point("agent.spool.after_commit")
-        self._messages.committed(change)
-        for epoch in change.made.values():
-            self._epochs.add(epoch)
+        self._messages.apply_committed(change)
+        for epoch in change.new_sessions.values():
+            self._sessions.add(epoch)
         for number, seq in change.last_seqs.items():
-            self._epochs.held[number].last_seq = seq
+            self._sessions.by_epoch[number].last_seq = seq
         return results
 
-    def _append_in_order(self, batches: Sequence[NewBatch], change: _Appending) -> list[Place | EdgewaterError]:
+    def _append_in_order(
+        self, batches: Sequence[NewBatch], change: _AppendChanges
+    ) -> list[SpoolPosition | EdgewaterError]:
         results = []
         blocked: dict[tuple[str, int], RetryError] = {}
         for batch in batches:
@@ -211,44 +213,46 @@ class Spool:
             results.append(result)
         return results
 
-    def _append_one(self, batch: NewBatch, change: _Appending) -> Place | EdgewaterError:
-        existing_session = change.made.get(batch.priority) or self._epochs.own.get(batch.priority)
-        epoch = existing_session or self._epochs.new(batch.priority)
+    def _append_one(self, batch: NewBatch, change: _AppendChanges) -> SpoolPosition | EdgewaterError:
+        existing_session = change.new_sessions.get(batch.priority) or self._sessions.active_by_priority.get(
+            batch.priority
+        )
+        epoch = existing_session or self._sessions.create(batch.priority)
         first_seq = change.last_seqs.get(epoch.epoch, epoch.last_seq) + 1
         try:
-            parts = [part for member in (batch, *batch.followers) for part in self._parts(member)]
+            parts = [part for member in (batch, *batch.followers) for part in self._split_to_fit(member)]
             if not 0 <= batch.priority < PRIORITIES:
                 raise RejectError(f"priority {batch.priority}; use 0 (most important) to {PRIORITIES - 1}")
-            messages = [self._message(member, epoch.epoch, seq) for seq, member in enumerate(parts, first_seq)]
+            messages = [self._encode_message(member, epoch.epoch, seq) for seq, member in enumerate(parts, first_seq)]
             needed_bytes = sum(len(message) + OVERHEAD_BYTES for message in messages)
-            epochs = (*self._epochs.held.values(), *change.made.values())
-            self._overflow.make_room(needed_bytes, batch.priority, epochs, change)
+            epochs = (*self._sessions.by_epoch.values(), *change.new_sessions.values())
+            self._overflow.ensure_space(needed_bytes, batch.priority, epochs, change)
         except (RejectError, RetryError) as error:
             return error
         if existing_session is None:
-            self._epochs.insert(epoch)
-            change.made[batch.priority] = epoch
+            self._sessions.insert(epoch)
+            change.new_sessions[batch.priority] = epoch
         for seq, (member, message) in enumerate(zip(parts, messages, strict=True), first_seq):
             self._insert_batch(member, epoch.epoch, seq, message, change)
         write_properties(self._file.database, batch.properties)
         last_seq = first_seq + len(messages) - 1
         change.last_seqs[epoch.epoch] = last_seq
-        return Place(epoch.epoch, last_seq, batch.priority, sum(map(len, messages)))
+        return SpoolPosition(epoch.epoch, last_seq, batch.priority, sum(map(len, messages)))
 
-    def _parts(self, batch: NewBatch) -> list[NewBatch]:
+    def _split_to_fit(self, batch: NewBatch) -> list[NewBatch]:
         bytes_max = self.message_bytes_max
         if bytes_max is None or len(batch.body) + limits.HEADER_BYTES_MAX < bytes_max // 2:
             return [batch]
 
         def encoded_size(body: _Message, rows: int) -> int:
-            return len(self._message(replace(batch, body=body, rows=rows), 1, 1))
+            return len(self._encode_message(replace(batch, body=body, rows=rows), 1, 1))
 
         return [
             replace(batch, body=body, rows=rows)
-            for body, rows in cut_body(batch.body, batch.rows, encoded_size, bytes_max)
+            for body, rows in split_body(batch.body, batch.rows, encoded_size, bytes_max)
         ]
 
-    def _message(self, batch: NewBatch, epoch: int, seq: int) -> _Message:
+    def _encode_message(self, batch: NewBatch, epoch: int, seq: int) -> _Message:
         return wire.encode_batch(
             batch.body,
             device=self.device,
@@ -262,8 +266,8 @@ class Spool:
             compress=self._settings.compress,
         )
 
-    def _insert_batch(self, batch: NewBatch, epoch: int, seq: int, message: _Message, change: _Appending) -> None:
-        stored = Stored(epoch, seq, seq, Kind.BATCH.value, batch.stream, batch.rows, zlib.crc32(message), message)
+    def _insert_batch(self, batch: NewBatch, epoch: int, seq: int, message: _Message, change: _AppendChanges) -> None:
+        stored = MessageRow(epoch, seq, seq, Kind.BATCH.value, batch.stream, batch.rows, zlib.crc32(message), message)
         self._messages.insert(stored, change)
         change.counts.accepted_batches += 1
         change.counts.accepted_rows += batch.rows
@@ -273,14 +277,14 @@ class Spool:
         try:
             return read_properties(self._file.database, prefix)
         except sqlite3.Error as error:
-            raise self._file.classified(error) from None
+            raise self._file.classify_error(error) from None
 
     def write_properties(self, properties: Mapping[str, str | None]) -> None:
         """Write properties in their own transaction, without a batch. Raise the same errors as `append`."""
         with self._file.transaction() as database:
             write_properties(database, properties)
 
-    def protect(self, positions: Mapping[int, int]) -> None:
+    def protect_in_flight(self, positions: Mapping[int, int]) -> None:
         """Exempt the seqs up to `positions[epoch]` from being dropped. They are in flight, and most of them will
         arrive.
         """
@@ -288,70 +292,70 @@ class Spool:
 
     # -- read --------------------------------------------------------------------------------------------------
 
-    def read(self, epoch: int, seq: int, bytes_max: int, count_max: int) -> list[Held]:
+    def read(self, epoch: int, seq: int, bytes_max: int, count_max: int) -> list[SpooledMessage]:
         """Return the messages of `epoch` in order, starting with the one that covers `seq`.
 
         The result is limited to `count_max` messages and `bytes_max` bytes, but has at least one message if any exists.
         A corrupt message is first replaced with a gap record.
         """
-        session = self._epochs.held[epoch]
+        session = self._sessions.by_epoch[epoch]
         seq = max(seq, session.acknowledged + 1)
-        messages: list[Held] = []
+        messages: list[SpooledMessage] = []
         try:
             while seq <= session.last_seq and len(messages) < count_max:
-                spooled = self._held_at(session, seq)
+                spooled = self._read_or_repair(session, seq)
                 bytes_max -= len(spooled.message)
                 if messages and bytes_max < 0:
                     break
                 messages.append(spooled)
                 seq = spooled.seq_last + 1
         except sqlite3.Error as error:
-            raise self._file.classified(error) from None
+            raise self._file.classify_error(error) from None
         except (TypeError, ValueError, struct.error, RejectError) as error:
             # struct.error and RejectError mean that a corrupt row has numbers that no message can encode.
-            raise self._file.damaged(f"a row cannot be read ({error})") from None
+            raise self._file.corruption_error(f"a row cannot be read ({error})") from None
         return messages
 
-    def _held_at(self, session: Epoch, seq: int) -> Held:
+    def _read_or_repair(self, session: SpoolSession, seq: int) -> SpooledMessage:
         """Return the message that covers `seq`. If it is corrupt or missing, store and return a gap record instead."""
-        stored = self._messages.at(session.epoch, seq)
-        if stored is not None and stored.right_last != stored.seq_last:
+        stored = self._messages.find_covering(session.epoch, seq)
+        if stored is not None and stored.expected_seq_last != stored.seq_last:
             with self._file.transaction():
-                self._messages.correct_last(stored)
+                self._messages.repair_seq_last(stored)
                 crash_point("agent.mend.before_commit")
             crash_point("agent.mend.after_commit")
-            stored = self._messages.at(session.epoch, seq)
-        if stored is not None and stored.undamaged:
-            return stored.held
+            stored = self._messages.find_covering(session.epoch, seq)
+        if stored is not None and stored.is_intact:
+            return stored.as_spooled_message
         if stored is None:
             next_seq = self._messages.next_seq(session.epoch, seq)
             seqs = (seq, session.last_seq if next_seq is None else next_seq - 1)
             listed = []
         else:
             seqs = (stored.seq_first, stored.seq_last)
-            listed = stored.listed
-        change = Change()
+            listed = stored.gap_entries
+        change = PendingChanges()
         with self._file.transaction():
-            self._messages.replace(session.epoch, seqs, Reason.DAMAGED, listed, change)
+            self._messages.replace_with_gap(session.epoch, seqs, GapReason.DAMAGED, listed, change)
             crash_point("agent.skip.before_commit")
         crash_point("agent.skip.after_commit")
         change.counts.damaged_batches = seqs[1] - seqs[0] + 1
         change.counts.damaged_rows = sum(item.rows for item in listed)
-        self._messages.committed(change)
-        return self._held_at(session, seq)
+        self._messages.apply_committed(change)
+        return self._read_or_repair(session, seq)
 
     # -- new epochs --------------------------------------------------------------------------------------------
 
     @property
-    def own(self) -> list[Epoch]:
+    def active_sessions(self) -> list[SpoolSession]:
         """The sessions that currently receive new batches."""
-        return list(self._epochs.own.values())
+        return list(self._sessions.active_by_priority.values())
 
-    def end(self, epoch: int) -> None:
+    def end_session(self, epoch: int) -> None:
         """Stop appending to an active session. The next batch of its priority starts a new session."""
-        session = self._epochs.held[epoch]
+        session = self._sessions.by_epoch[epoch]
         session.own = False
-        del self._epochs.own[session.priority]
+        del self._sessions.active_by_priority[session.priority]
 
     # -- trim --------------------------------------------------------------------------------------------------
 
@@ -362,52 +366,52 @@ class Spool:
         Only a bridge's acknowledgement may be passed here, because a broker's PUBACK does not mean that a message is on
         any disk.
         """
-        session = self._epochs.held[epoch]
+        session = self._sessions.by_epoch[epoch]
         acknowledged = max(session.acknowledged, min(acknowledged, session.last_seq))
-        change = Change()
+        change = PendingChanges()
         with self._file.transaction():
             crash_point("agent.trim.before")
-            end = self._messages.slice_end(epoch, acknowledged, TRIM_SLICE)
+            end = self._messages.find_slice_end(epoch, acknowledged, TRIM_SLICE)
             if end is not None:
                 batches, rows = self._messages.delete(epoch, 0, end, change)
                 change.counts.trimmed_batches = batches
                 change.counts.trimmed_rows = rows
-            self._run("UPDATE epochs SET watermark = ? WHERE epoch = ?", (acknowledged, epoch))
+            self._execute("UPDATE epochs SET watermark = ? WHERE epoch = ?", (acknowledged, epoch))
             crash_point("agent.trim.before_commit")
         crash_point("agent.trim.after")
         session.acknowledged = acknowledged
-        self._messages.committed(change)
+        self._messages.apply_committed(change)
         return end is not None and end < acknowledged
 
     def shrink(self) -> bool:
         """Return a slice of free pages to the file system if there are many. Return True if more remain."""
         pages = _VACUUM_BYTES // self._file.page_bytes
         try:
-            free = self._run("PRAGMA freelist_count").fetchone()[0] - _FREE_BYTES_KEPT // self._file.page_bytes
+            free = self._execute("PRAGMA freelist_count").fetchone()[0] - _FREE_BYTES_KEPT // self._file.page_bytes
             if free > 0:
                 # This needs `executescript`: `execute` runs only one step of a statement without columns, and each step
                 # frees one page.
                 self._file.database.executescript(f"PRAGMA incremental_vacuum({min(free, pages)})")
         except sqlite3.Error as error:
-            raise self._file.classified(error) from None
+            raise self._file.classify_error(error) from None
         return bool(free > pages)
 
-    def forget(self, epoch: int) -> None:
+    def delete_session(self, epoch: int) -> None:
         """Delete a drained session. Raise RejectError if it is still active or has unacknowledged batches."""
-        session = self._epochs.held[epoch]
+        session = self._sessions.by_epoch[epoch]
         if session.own or session.acknowledged < session.last_seq:
             raise RejectError(
                 f"epoch {epoch} at watermark {session.acknowledged} of {session.last_seq} "
                 f"({'this' if session.own else 'an earlier'} opening) is not to be forgotten yet"
             )
-        change = Change()
+        change = PendingChanges()
         with self._file.transaction():
             self._messages.delete(epoch, 0, session.last_seq, change)
-            self._epochs.delete(epoch)
+            self._sessions.delete(epoch)
             crash_point("agent.forget.before_commit")
         crash_point("agent.forget.after_commit")
-        self._messages.committed(change)
-        del self._epochs.held[epoch]
+        self._messages.apply_committed(change)
+        del self._sessions.by_epoch[epoch]
 
     def close(self) -> None:
         """Close the file. Everything that was accepted is already on disk."""

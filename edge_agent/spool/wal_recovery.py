@@ -16,7 +16,7 @@ from io import SEEK_END
 from pathlib import Path
 from typing import BinaryIO
 
-__all__ = ["FRAMES_MAX", "last_commit"]
+__all__ = ["FRAMES_MAX", "find_last_commit_frame"]
 
 FRAMES_MAX = 100_000
 _HEADER = struct.Struct(">8I")
@@ -24,7 +24,7 @@ _FRAME = struct.Struct(">6I")
 _PAGE_SIZE_AT = 16
 
 
-def last_commit(database: Path) -> int:
+def find_last_commit_frame(database: Path) -> int:
     """Return the number of the last commit frame of the WAL's current generation, valid or not, or 0 if there is none.
 
     Raise OSError if a file exists but cannot be read.
@@ -33,12 +33,12 @@ def last_commit(database: Path) -> int:
         with database.open("rb") as file:
             database_header = file.read(_PAGE_SIZE_AT + 2)
         with Path(f"{database}-wal").open("rb") as wal:
-            return _last_commit(wal, database_header)
+            return _scan_frames(wal, database_header)
     except FileNotFoundError:
         return 0
 
 
-def _last_commit(wal: BinaryIO, database_header: bytes) -> int:
+def _scan_frames(wal: BinaryIO, database_header: bytes) -> int:
     header = wal.read(_HEADER.size)
     if len(database_header) < _PAGE_SIZE_AT + 2 or len(header) < _HEADER.size:
         return 0
@@ -53,14 +53,14 @@ def _last_commit(wal: BinaryIO, database_header: bytes) -> int:
         frame = wal.read(_FRAME.size)
         _, pages, *frame_salts = _FRAME.unpack(frame)[:4]
         if number == 1:
-            salts = _salts(header, (frame_salts[0], frame_salts[1]))
+            salts = _read_salts(header, (frame_salts[0], frame_salts[1]))
         # One matching salt is enough, because the other may be corrupt. Frames of other generations match neither.
         if pages and (frame_salts[0] == salts[0] or frame_salts[1] == salts[1]):
             last_commit_frame = number
     return last_commit_frame
 
 
-def _salts(header: bytes, first_frame_salts: tuple[int, int]) -> tuple[int, int]:
+def _read_salts(header: bytes, first_frame_salts: tuple[int, int]) -> tuple[int, int]:
     """Return the salts in the WAL header, or those of the first frame if the header is corrupt."""
     words = _HEADER.unpack(header)
     # The checksum uses the byte order of the machine that wrote the file.

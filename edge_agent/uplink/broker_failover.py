@@ -15,32 +15,36 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-from .mqtt_connection import Connected, Connection, Disconnected, Event
-from .problems import Problems
-from .reconnect import Reconnect
+from .mqtt_connection import Connected, ConnectionEvent, Disconnected, UplinkConnection
+from .problems import ProblemTracker
+from .reconnect import ReconnectPolicy
 
-__all__ = ["BrokerLine", "Connect"]
+__all__ = ["BrokerFailover", "ConnectionFactory"]
 
-SILENT_S = 15.0
+BRIDGE_RESPONSE_TIMEOUT_S = 15.0
 """If no bridge responds for this long and there are several brokers, another broker is tried."""
-ANEW_S = 30.0
+CERTIFICATE_RETRY_S = 30.0
 
 log = logging.getLogger("edgewater.agent")
 
 
-class Connect(Protocol):
+class ConnectionFactory(Protocol):
     """Creates a connection without starting it."""
 
-    def __call__(self, url: str, deliver: Callable[[Event], None]) -> Connection: ...
+    def __call__(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection: ...
 
 
-class BrokerLine:
+class BrokerFailover:
     """Manages an agent's connections. The sender's thread calls every method except `request_reconnect()`."""
 
     def __init__(
-        self, reconnect: Reconnect, connect: Connect, deliver: Callable[[Event], None], problems: Problems
+        self,
+        reconnect: ReconnectPolicy,
+        connect: ConnectionFactory,
+        deliver: Callable[[ConnectionEvent], None],
+        problems: ProblemTracker,
     ) -> None:
-        self.connection: Connection | None = None
+        self.connection: UplinkConnection | None = None
         self.usable = False
         """Whether the broker has accepted the active connection."""
         self.resubscriptions: deque[str] = deque()
@@ -50,16 +54,16 @@ class BrokerLine:
         self._connect = connect
         self._deliver = deliver
         self._problems = problems
-        self._candidate: Connection | None = None
-        self._candidate_is_anew = False
-        self._anew_at_s: float | None = None
+        self._candidate: UplinkConnection | None = None
+        self._candidate_has_new_certificate = False
+        self._reconnect_at_s: float | None = None
         """When to reconnect with a new certificate."""
-        self._silent_since_s: float | None = None
+        self._unanswered_since_s: float | None = None
         """When the first hello was sent that no bridge has responded to."""
 
-    def connect_anew(self, now_s: float) -> None:
+    def request_reconnect(self, now_s: float) -> None:
         """Reconnect with a new certificate. The current connection stays open until the new one is accepted."""
-        self._anew_at_s = now_s
+        self._reconnect_at_s = now_s
 
     @property
     def due_at_s(self) -> float | None:
@@ -68,59 +72,61 @@ class BrokerLine:
 
     # -- events ------------------------------------------------------------------------------------------------
 
-    def counts(self, event: Event, now_s: float) -> bool:
+    def route_event(self, event: ConnectionEvent, now_s: float) -> bool:
         """Promote or discard the candidate if the event is its own. Return True if the event is for the active
         connection.
         """
         if event.connection is self._candidate:
-            self._judge_candidate(event, now_s)
+            self._handle_candidate_event(event, now_s)
         return event.connection is self.connection
 
-    def _judge_candidate(self, event: Event, now_s: float) -> None:
+    def _handle_candidate_event(self, event: ConnectionEvent, now_s: float) -> None:
         if isinstance(event, Connected):
             if self.connection is not None:
                 self.connection.leave()
             self.connection = self._candidate
             self._candidate = None
-            if not self._candidate_is_anew:
-                self._reconnect.returned()
+            if not self._candidate_has_new_certificate:
+                self._reconnect.on_failback_connected()
         elif isinstance(event, Disconnected):
             self._candidate = None
-            if self._candidate_is_anew:
-                self._anew_at_s = now_s + ANEW_S
-                self._problems.note("identity", f"{event.connection.name} rejects the new certificate: {event.reason}")
+            if self._candidate_has_new_certificate:
+                self._reconnect_at_s = now_s + CERTIFICATE_RETRY_S
+                self._problems.record(
+                    "identity", f"{event.connection.name} rejects the new certificate: {event.reason}"
+                )
             else:
-                self._reconnect.return_failed(now_s)
+                self._reconnect.on_failback_failed(now_s)
 
-    def taken(self) -> None:
+    def on_connected(self) -> None:
         """Record that the broker has accepted the active connection."""
         self.usable = True
         self._problems.clear("connect")
         self._problems.clear("identity")
 
-    def lost(self, connection: Connection, reason: str, now_s: float) -> None:
+    def on_disconnected(self, connection: UplinkConnection, reason: str, now_s: float) -> None:
         """Record that the active connection has ended."""
         self.connection = None
         self.usable = False
-        self._silent_since_s = None
-        self._reconnect.failed(connection.url, now_s)
-        self._problems.note("connect", f"{connection.name}: {reason}; rows wait in the spool")
+        self._unanswered_since_s = None
+        self._reconnect.record_failure(connection.url, now_s)
+        self._problems.record("connect", f"{connection.name}: {reason}; rows wait in the spool")
 
-    def asked(self, now_s: float) -> None:
+    def on_hello_sent(self, now_s: float) -> None:
         """Start the timeout for a bridge's response, unless it is already running."""
-        if self._silent_since_s is None:
-            self._silent_since_s = now_s
+        if self._unanswered_since_s is None:
+            self._unanswered_since_s = now_s
 
-    def answered(self) -> None:
+    def on_bridge_message(self) -> None:
         """Record that a message from any bridge has arrived."""
-        self._silent_since_s = None
+        self._unanswered_since_s = None
 
-    def in_session(self, now_s: float) -> None:
+    def on_hello_answered(self, now_s: float) -> None:
         """Record that a bridge has responded to this agent's hello, which proves that this broker works."""
         if self.connection is not None:
-            self._reconnect.succeeded(self.connection.url, now_s)
+            self._reconnect.record_success(self.connection.url, now_s)
 
-    def accepted(self) -> None:
+    def on_batches_acknowledged(self) -> None:
         """Clear any earlier rejection by the broker, because a batch has now reached the message log."""
         if self.connection is not None:
             self.connection.refused = ""
@@ -128,42 +134,44 @@ class BrokerLine:
 
     # -- connections -------------------------------------------------------------------------------------------
 
-    def turn(self, now_s: float) -> bool:
+    def step(self, now_s: float) -> bool:
         """Connect, switch connections and subscribe as needed. Return True if the active connection was abandoned."""
         if self.connection is None:
             if now_s >= self._reconnect.next_at_s:
-                self._anew_at_s = None
-                self.connection = self._begin(self._reconnect.choose(now_s))
+                self._reconnect_at_s = None
+                self.connection = self._open_connection(self._reconnect.choose(now_s))
             return False
         if not self.usable:
             return False
-        abandoned = self._change(self.connection, now_s)
+        abandoned = self._switch_if_due(self.connection, now_s)
         if not abandoned:
             while self.resubscriptions:
                 self.connection.resubscribe(self.resubscriptions.popleft())
             self.connection.listen(self.filters)
         return abandoned
 
-    def _change(self, connection: Connection, now_s: float) -> bool:
+    def _switch_if_due(self, connection: UplinkConnection, now_s: float) -> bool:
         """Open a candidate if one is due. Abandon a broker through which no bridge responds, and return True in that
         case.
         """
-        if self._candidate is None and self._anew_at_s is not None and now_s >= self._anew_at_s:
-            self._anew_at_s = None
-            self._candidate = self._begin(connection.url)
-            self._candidate_is_anew = True
-        if not self._reconnect.several:
+        if self._candidate is None and self._reconnect_at_s is not None and now_s >= self._reconnect_at_s:
+            self._reconnect_at_s = None
+            self._candidate = self._open_connection(connection.url)
+            self._candidate_has_new_certificate = True
+        if not self._reconnect.has_several_brokers:
             return False
-        if self._silent_since_s is not None and now_s - self._silent_since_s > SILENT_S:
+        if self._unanswered_since_s is not None and now_s - self._unanswered_since_s > BRIDGE_RESPONSE_TIMEOUT_S:
             connection.leave()
-            self.lost(connection, f"no bridge answers through this broker for {SILENT_S:g} s", now_s)
+            self.on_disconnected(
+                connection, f"no bridge answers through this broker for {BRIDGE_RESPONSE_TIMEOUT_S:g} s", now_s
+            )
             return True
-        if self._candidate is None and (url := self._reconnect.return_to(now_s)):
-            self._candidate = self._begin(url)
-            self._candidate_is_anew = False
+        if self._candidate is None and (url := self._reconnect.pop_due_failback(now_s)):
+            self._candidate = self._open_connection(url)
+            self._candidate_has_new_certificate = False
         return False
 
-    def _begin(self, url: str) -> Connection:
+    def _open_connection(self, url: str) -> UplinkConnection:
         connection = self._connect(url, self._deliver)
         connection.start()
         return connection
@@ -177,7 +185,7 @@ class BrokerLine:
         if self.connection is None or not self.usable:
             return False
         if self.connection.refused:
-            self._problems.note("publish", self.connection.refused)
+            self._problems.record("publish", self.connection.refused)
         return self.connection.publish(topic, payload, expires_s)
 
     def close(self) -> None:

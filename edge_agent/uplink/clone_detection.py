@@ -20,9 +20,9 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 
-from edgewater.protocol.acknowledgements import VISITOR
+from edgewater.protocol.acknowledgements import VISITOR_NONCE_PREFIX
 
-__all__ = ["CLONE_AFTER_S", "CLONE_GONE_S", "Copies"]
+__all__ = ["CLONE_AFTER_S", "CLONE_GONE_S", "CloneDetector"]
 
 NONCES_MAX = 16
 CLONE_AFTER_S = 3.0
@@ -30,43 +30,43 @@ CLONE_AFTER_S = 3.0
 CLONE_GONE_S = 300.0
 
 
-class Copies:
+class CloneDetector:
     """Collects evidence of other agents that use this device's name."""
 
     def __init__(self) -> None:
-        self._own: deque[bytes] = deque(maxlen=NONCES_MAX)
-        self._others: OrderedDict[bytes, float] = OrderedDict()
+        self._own_nonces: deque[bytes] = deque(maxlen=NONCES_MAX)
+        self._foreign_nonces: OrderedDict[bytes, float] = OrderedDict()
         """The time at which each unknown nonce was first seen."""
         self._clone_at_s: float | None = None
-        self._restored = ""
+        self._restore_warning = ""
 
-    def connected(self, nonce: bytes) -> None:
+    def add_own_nonce(self, nonce: bytes) -> None:
         """Register the nonce of a connection of this process."""
-        self._own.append(nonce)
+        self._own_nonces.append(nonce)
 
-    def heard(self, nonce: bytes, now_s: float) -> None:
+    def on_other_nonce(self, nonce: bytes, now_s: float) -> None:
         """Record an acknowledgement that was meant for a connection other than the current one."""
-        if nonce in self._own or nonce.startswith(VISITOR):
+        if nonce in self._own_nonces or nonce.startswith(VISITOR_NONCE_PREFIX):
             return
-        first_s = self._others.setdefault(nonce, now_s)
+        first_s = self._foreign_nonces.setdefault(nonce, now_s)
         if now_s - first_s >= CLONE_AFTER_S:
             self._clone_at_s = now_s
-        while len(self._others) > NONCES_MAX:
-            self._others.popitem(last=False)
+        while len(self._foreign_nonces) > NONCES_MAX:
+            self._foreign_nonces.popitem(last=False)
 
-    def told(self, epoch: int, acknowledged: int, last_seq: int) -> None:
+    def check_earlier_session(self, epoch: int, acknowledged: int, last_seq: int) -> None:
         """Check the log's acknowledged seq for an inactive session, whose last seq in this spool is `last_seq`."""
         if acknowledged > last_seq:
-            self._restored = (
+            self._restore_warning = (
                 f"the log has batch {acknowledged} of epoch {epoch}, this spool ends at {last_seq}: it is an old copy "
                 "(restored, or its disk lost something); later batches can only come from the other copy"
             )
 
-    def told_of_own(self, epoch: int, acknowledged: int, sent_last: int) -> bool:
+    def check_active_session(self, epoch: int, acknowledged: int, sent_last: int) -> bool:
         """Return True if the log's acknowledged seq for an active session exceeds what this agent has sent."""
         if acknowledged <= sent_last:
             return False
-        self._restored = (
+        self._restore_warning = (
             f"the log has batch {acknowledged} of epoch {epoch}, this agent has sent {sent_last}: a copy of its spool "
             "has sent too, or its machine went back to a snapshot with its memory; in that case, rows accepted since "
             "the snapshot may be missing"
@@ -77,4 +77,4 @@ class Copies:
         """Return a warning for the operator, or an empty string."""
         if self._clone_at_s is not None and now_s - self._clone_at_s < CLONE_GONE_S:
             return "another agent is connected under this device's name (a clone?); give each device a name of its own"
-        return self._restored
+        return self._restore_warning

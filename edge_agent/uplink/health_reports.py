@@ -9,43 +9,45 @@ from edge_agent.spool.spool import Spool
 from edgewater.protocol import health_reports, topics
 from edgewater.system.clock import Clock
 
-from .broker_failover import BrokerLine
-from .problems import Problems
+from .broker_failover import BrokerFailover
+from .problems import ProblemTracker
 
-__all__ = ["REPORT_INTERVAL_S", "Reporting"]
+__all__ = ["REPORT_INTERVAL_S", "HealthReporter"]
 
 REPORT_INTERVAL_S = 10.0
-_PAUSE_S = 1.0
+_INTERVAL_MIN_S = 1.0
 """The minimum time between two reports, however often the problem changes."""
 
 
-class Reporting:
+class HealthReporter:
     """Publishes one agent's reports. Use it from the sender's thread."""
 
-    def __init__(self, spool: Spool, clock: Clock, problems: Problems) -> None:
+    def __init__(self, spool: Spool, clock: Clock, problems: ProblemTracker) -> None:
         self._spool = spool
         self._clock = clock
         self._problems = problems
         self._topic = topics.report_topic(spool.device)
-        self._reported = ""
-        self.at_s = float("inf")
+        self._reported_problem = ""
+        self.next_report_s = float("inf")
         """When the next report is due. The first one is sent on connecting."""
         self.other_problem = ""
         """The current problem with the certificate or the functions. The main thread sets it."""
 
-    def end(self, failover: BrokerLine, now_s: float) -> None:
+    def send_final_report(self, failover: BrokerFailover, now_s: float) -> None:
         """Report a clean shutdown, so that the device is not considered offline. Its backlog is safe in the spool."""
-        self.at_s = now_s
-        self.turn(failover, now_s, ended=True)
+        self.next_report_s = now_s
+        self.send_if_due(failover, now_s, ended=True)
 
-    def turn(self, failover: BrokerLine, now_s: float, *, ended: bool = False) -> None:
+    def send_if_due(self, failover: BrokerFailover, now_s: float, *, ended: bool = False) -> None:
         """Send a report if the interval has passed or the problem has changed."""
         problem = self._problems.latest or self.other_problem
-        problem_changed = problem != self._reported and now_s >= self.at_s - REPORT_INTERVAL_S + _PAUSE_S
-        if not failover.usable or (now_s < self.at_s and not problem_changed):
+        problem_changed = (
+            problem != self._reported_problem and now_s >= self.next_report_s - REPORT_INTERVAL_S + _INTERVAL_MIN_S
+        )
+        if not failover.usable or (now_s < self.next_report_s and not problem_changed):
             return
-        self._reported = problem
-        self.at_s = now_s + REPORT_INTERVAL_S
+        self._reported_problem = problem
+        self.next_report_s = now_s + REPORT_INTERVAL_S
         report = health_reports.make_report(
             time_us=self._clock.time_us(),
             backlog_batches=self._spool.batches,

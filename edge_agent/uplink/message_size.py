@@ -10,36 +10,36 @@ from contextlib import suppress
 from edge_agent.spool.spool import Spool
 from edgewater.errors import RetryError
 
-from .mqtt_connection import Connection
+from .mqtt_connection import UplinkConnection
 
-__all__ = ["MessageSize"]
+__all__ = ["MessageSizeLimit"]
 
 _PREFIX = "broker:bytes_max:"
 
 
-class MessageSize:
+class MessageSizeLimit:
     """Sets a spool's maximum message size. If the device has `several` brokers, batches must fit all of them."""
 
     def __init__(self, spool: Spool, topic: str, *, several: bool) -> None:
         self._spool = spool
         self._topic = topic
         self._several = several
-        self._known = spool.properties(_PREFIX)
-        self._use()
+        self._limits = spool.properties(_PREFIX)
+        self._apply_smallest_limit()
 
-    def told(self, connection: Connection) -> None:
+    def on_connected(self, connection: UplinkConnection) -> None:
         """Record the limit that the broker announced for this connection, or that it announced none."""
-        previous = self._known
+        previous = self._limits
         name = _PREFIX + connection.name
-        self._known = {key: value for key, value in previous.items() if self._several and key != name}
+        self._limits = {key: value for key, value in previous.items() if self._several and key != name}
         if (bytes_max := connection.payload_bytes_max(self._topic)) is not None:
-            self._known[name] = str(bytes_max)
-        if self._known != previous:
+            self._limits[name] = str(bytes_max)
+        if self._limits != previous:
             with suppress(RetryError):  # If the disk is full, the limit is only kept in memory.
-                self._spool.write_properties({**dict.fromkeys(previous), **self._known})
-        self._use()
+                self._spool.write_properties({**dict.fromkeys(previous), **self._limits})
+        self._apply_smallest_limit()
 
-    def _use(self) -> None:
+    def _apply_smallest_limit(self) -> None:
         # A corrupt row may not hold a number.
-        sizes = [int(value) for value in self._known.values() if str(value).isdecimal()]
+        sizes = [int(value) for value in self._limits.values() if str(value).isdecimal()]
         self._spool.message_bytes_max = min(sizes, default=None)

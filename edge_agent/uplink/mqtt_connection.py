@@ -34,23 +34,23 @@ from paho.mqtt.reasoncodes import ReasonCode
 
 from edgewater.limits import KIB, MIB
 from edgewater.protocol.acknowledgements import MESSAGE_BYTES_MAX
-from edgewater.protocol.mqtt_reason_codes import advice, advice_on_connect, closed_unanswered
+from edgewater.protocol.mqtt_reason_codes import advice_for_reason_code, advice_on_connect, explain_close_before_connack
 from edgewater.protocol.mqtt_url import parse_mqtt_url
-from edgewater.tls.handshake_errors import explained
-from edgewater.tls.sockets import secured
+from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.sockets import start_tls
 
-from .subscriptions import Subscriptions
+from .subscriptions import SubscriptionPlanner
 
 __all__ = [
     "Connected",
-    "Connection",
+    "ConnectionEvent",
     "Disconnected",
-    "Event",
-    "Received",
-    "RoomAgain",
-    "SubscriptionAnswered",
-    "Take",
-    "no_function",
+    "MessageCallback",
+    "MessageReceived",
+    "SendQueueReady",
+    "SubscriptionResult",
+    "UplinkConnection",
+    "ignore_message",
 ]
 
 CONNECT_TIMEOUT_S = 5.0
@@ -63,9 +63,9 @@ PACKET_BYTES_MAX = MIB + 128 * KIB
 _READ_BYTES = 64 * KIB
 RECEIVE_MAX = 100
 """The number of unacknowledged messages that the broker may send (Receive Maximum in MQTT 5)."""
-_OWN_REASON = 0x80
+_PAHO_CONNECTION_LOST = 0x80
 """The reason code that paho itself reports for a broken connection. Higher codes come from the broker."""
-_FRAME_BYTES = 32
+_PUBLISH_OVERHEAD_BYTES = 32
 """The size of a PUBLISH packet apart from its topic and payload."""
 _PROTOCOLS = {"3.1.1": MQTTProtocolVersion.MQTTv311, "5": MQTTProtocolVersion.MQTTv5}
 
@@ -74,73 +74,73 @@ _PROTOCOLS = {"3.1.1": MQTTProtocolVersion.MQTTv311, "5": MQTTProtocolVersion.MQ
 class Connected:
     """The broker has accepted the connection and the subscription to the device's topic."""
 
-    connection: Connection
+    connection: UplinkConnection
 
 
 @dataclass(frozen=True, slots=True)
 class Disconnected:
     """The connection has failed or ended. No further events follow."""
 
-    connection: Connection
+    connection: UplinkConnection
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class MessageReceived:
     """A message has arrived on the device's acknowledgement topic."""
 
-    connection: Connection
+    connection: UplinkConnection
     payload: bytes
     topic: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class RoomAgain:
+class SendQueueReady:
     """The send queue was full and has space again."""
 
-    connection: Connection
+    connection: UplinkConnection
 
 
 @dataclass(frozen=True, slots=True)
-class SubscriptionAnswered:
+class SubscriptionResult:
     """The broker's response to a subscription made by `listen`. `refused` is the reason if it was denied."""
 
-    connection: Connection
+    connection: UplinkConnection
     message_id: int
     refused: str
 
 
-Event: TypeAlias = Connected | Disconnected | Received | RoomAgain | SubscriptionAnswered
+ConnectionEvent: TypeAlias = Connected | Disconnected | MessageReceived | SendQueueReady | SubscriptionResult
 
-Take: TypeAlias = Callable[[str, bytes, bool, tuple[str, ...]], None]
+MessageCallback: TypeAlias = Callable[[str, bytes, bool, tuple[str, ...]], None]
 """Receives a message for functions: its topic, its payload, its retain flag and the filters that it matched.
 
 The filters are empty if the broker does not report them. The callback runs in the network thread and must not block.
 """
 
 
-def no_function(_topic: str, _payload: bytes, _retained: bool, _filters: tuple[str, ...]) -> None:
+def ignore_message(_topic: str, _payload: bytes, _retained: bool, _filters: tuple[str, ...]) -> None:
     """Discard the message. This is the default where no function subscribes."""
 
 
-def _no_delay(_client: paho.Client, _userdata: Any, sock: Any) -> None:
+def _set_tcp_nodelay(_client: paho.Client, _userdata: Any, sock: Any) -> None:
     # Without this, Nagle's algorithm and delayed ACKs make each QoS 1 exchange take 44 ms.
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
-def _threaded(_client: paho.Client, _userdata: Any, _sock: Any) -> None:
+def _defer_writes_to_loop(_client: paho.Client, _userdata: Any, _sock: Any) -> None:
     # While this callback is set, paho leaves all writing to the thread that runs the loop.
     return None
 
 
-class _Client(paho.Client):
+class _PatchedPahoClient(paho.Client):
     """A paho client with two fixes.
 
     It closes the socket of a failed TLS handshake instead of leaving it to the garbage collector. It also truncates
     huge packets instead of reading up to 256 MiB into a device's memory.
     """
 
-    told = ""
+    tls_error = ""
     """Why the broker rejected the client certificate. With TLS 1.3 this arrives after the handshake, instead of
     CONNACK.
     """
@@ -148,12 +148,12 @@ class _Client(paho.Client):
     def _sock_recv(self, bufsize: int) -> bytes:
         """Read from the socket. For a packet's body, paho passes the number of all missing bytes as `bufsize`."""
         try:
-            return self._received(bufsize)
+            return self._recv_truncating(bufsize)
         except ssl.SSLError as error:
-            self.told = explained(error)
+            self.tls_error = explain_tls_error(error)
             raise
 
-    def _received(self, bufsize: int) -> bytes:
+    def _recv_truncating(self, bufsize: int) -> bytes:
         packet = self._in_packet
         if bufsize <= _READ_BYTES or len(packet["packet"]) < PACKET_BYTES_MAX:
             return super()._sock_recv(min(bufsize, _READ_BYTES))
@@ -164,20 +164,20 @@ class _Client(paho.Client):
         packet["to_process"] -= discarded
         raise BlockingIOError
 
-    def awaits(self, message_id: int) -> bool:
+    def is_awaiting_puback(self, message_id: int) -> bool:
         """Return True if the message was published with QoS 1. This is valid only inside `on_publish`."""
         return message_id in self._out_messages
 
-    def keep_to(self, receive_maximum: int) -> None:
+    def limit_in_flight(self, receive_maximum: int) -> None:
         """Apply the broker's Receive Maximum. Call this before the first message is published."""
         self._max_inflight_messages = min(_IN_FLIGHT_MAX, receive_maximum)
 
     def _ssl_wrap_socket(self, tcp_sock: socket.socket) -> ssl.SSLSocket:
         assert self._ssl_context is not None, "called for mqtts only"
-        return secured(tcp_sock, self._ssl_context, self._host, CONNECT_TIMEOUT_S)
+        return start_tls(tcp_sock, self._ssl_context, self._host, CONNECT_TIMEOUT_S)
 
 
-class Connection:
+class UplinkConnection:
     """One connection attempt and, if it succeeds, the resulting connection.
 
     `deliver` is called in the network thread for every event, and must not block on a SendQueueReady. Unless noted
@@ -190,9 +190,9 @@ class Connection:
         *,
         client_id: str,
         topic: str,
-        deliver: Callable[[Event], None],
+        deliver: Callable[[ConnectionEvent], None],
         queued_bytes_max: int,
-        take: Take = no_function,
+        take: MessageCallback = ignore_message,
         version: str = "3.1.1",
         tls: ssl.SSLContext | None = None,
     ) -> None:
@@ -206,26 +206,26 @@ class Connection:
         self.name = str(self._address)
         self._topic = topic
         self._deliver = deliver
-        self._take = take
+        self._on_function_message = take
         self._own_message_id: int | None = None
-        self._subscriptions = Subscriptions()
+        self._subscriptions = SubscriptionPlanner()
         self._queued_bytes_max = queued_bytes_max
         self._queued: dict[int, int] = {}
         self._queued_bytes = 0
         self._acknowledged: deque[int] = deque()
         self._full = False
-        self._reason = ""
+        self._disconnect_reason = ""
         self._version = version
         self._packet_bytes_max: int | None = None
-        self._answered = self._left = False
+        self._connack_received = self._close_requested = False
         self.refused = ""
         """The latest reason for which the broker rejected a message. Only MQTT 5 brokers report this."""
         self._client = self._make_client(client_id, version, tls)
         self._thread = threading.Thread(target=self._run, name="mqtt", daemon=True)
 
-    def _make_client(self, client_id: str, version: str, tls: ssl.SSLContext | None) -> _Client:
+    def _make_client(self, client_id: str, version: str, tls: ssl.SSLContext | None) -> _PatchedPahoClient:
         is_mqtt5 = version == "5"
-        client = _Client(
+        client = _PatchedPahoClient(
             CallbackAPIVersion.VERSION2,
             client_id=client_id,
             clean_session=None if is_mqtt5 else True,
@@ -238,8 +238,8 @@ class Connection:
             client.tls_set_context(tls or ssl.create_default_context())
         if self._address.user is not None:
             client.username_pw_set(self._address.user, self._address.password)
-        client.on_socket_open = _no_delay
-        client.on_socket_register_write = _threaded
+        client.on_socket_open = _set_tcp_nodelay
+        client.on_socket_register_write = _defer_writes_to_loop
         client.on_connect = self._on_connect
         client.on_subscribe = self._on_subscribe
         client.on_message = self._on_message
@@ -259,25 +259,25 @@ class Connection:
 
     def leave(self) -> None:
         """Disconnect like `close()`, but without waiting."""
-        self._left = True
+        self._close_requested = True
         self._client.disconnect()
 
     def has_room(self) -> bool:
         """Return True if `publish()` may be called. After False, a SendQueueReady event follows."""
         # Set the flag first, so that a concurrent PUBACK is either counted here or causes an event.
         self._full = True
-        self._settle()
+        self._apply_pubacks()
         self._full = self._queued_bytes >= self._queued_bytes_max or len(self._queued) >= QUEUED_MESSAGES_MAX
         return not self._full
 
-    def _settle(self) -> None:
+    def _apply_pubacks(self) -> None:
         while self._acknowledged:
             self._queued_bytes -= self._queued.pop(self._acknowledged.popleft(), 0)
 
     def payload_bytes_max(self, topic: str) -> int | None:
         """Return the largest payload that the broker accepts on `topic`, or None if it has announced no limit."""
         packet_bytes_max = self._packet_bytes_max
-        return None if packet_bytes_max is None else max(1, packet_bytes_max - len(topic) - _FRAME_BYTES)
+        return None if packet_bytes_max is None else max(1, packet_bytes_max - len(topic) - _PUBLISH_OVERHEAD_BYTES)
 
     def publish(self, topic: str, payload: bytes, expires_s: int = 0) -> bool:
         """Queue a message with QoS 1, not retained. Return False if the connection has ended or the message is too
@@ -285,9 +285,11 @@ class Connection:
 
         `expires_s` is the MQTT 5 message expiry interval, and 0 means no expiry.
         """
-        size = len(topic) + len(payload) + _FRAME_BYTES
+        size = len(topic) + len(payload) + _PUBLISH_OVERHEAD_BYTES
         if self._packet_bytes_max is not None and size > self._packet_bytes_max:
-            self._reason = f"a message of {size} bytes, the broker takes {self._packet_bytes_max}; {advice(0x95)}"
+            self._disconnect_reason = (
+                f"a message of {size} bytes, the broker takes {self._packet_bytes_max}; {advice_for_reason_code(0x95)}"
+            )
             self.leave()
             return False
         properties = None
@@ -314,37 +316,41 @@ class Connection:
 
         Each SUBSCRIBE leads to a SubscriptionResult event. This has no effect once the connection has ended.
         """
-        missing, obsolete = self._subscriptions.want(filters)
+        missing, obsolete = self._subscriptions.plan_changes(filters)
         for topic_filter in missing:
             properties = None
-            if self._subscriptions.identified:
+            if self._subscriptions.has_identifiers:
                 properties = Properties(PacketTypes.SUBSCRIBE)  # type: ignore[no-untyped-call]
-                properties.SubscriptionIdentifier = self._subscriptions.number(topic_filter)
+                properties.SubscriptionIdentifier = self._subscriptions.get_identifier(topic_filter)
             _, message_id = self._client.subscribe(topic_filter, qos=1, properties=properties)
-            self._subscriptions.asked(topic_filter, message_id)
+            self._subscriptions.on_subscribe_sent(topic_filter, message_id)
         for topic_filter in obsolete:
             self._client.unsubscribe(topic_filter)
 
-    def settled(self, result: SubscriptionAnswered) -> list[str]:
+    def settled(self, result: SubscriptionResult) -> list[str]:
         """Record a subscription's result, and return the functions' topic filters that it applies to."""
-        return self._subscriptions.answered(result.message_id, result.refused)
+        return self._subscriptions.on_suback(result.message_id, result.refused)
 
     # -- in the network thread ---------------------------------------------------------------------------------
 
     def _run(self) -> None:
         try:
-            self._client.connect(self._address.host, self._address.port, keepalive=KEEPALIVE_S, **self._options())
+            self._client.connect(
+                self._address.host, self._address.port, keepalive=KEEPALIVE_S, **self._get_connect_options()
+            )
             while self._client.loop(_LOOP_S) == MQTTErrorCode.MQTT_ERR_SUCCESS:
                 pass
         except ssl.SSLError as error:
-            self._reason = explained(error)
+            self._disconnect_reason = explain_tls_error(error)
         except (OSError, ValueError) as error:
-            self._reason = f"{getattr(error, 'strerror', None) or error}; check the broker's address, and that it runs"
+            self._disconnect_reason = (
+                f"{getattr(error, 'strerror', None) or error}; check the broker's address, and that it runs"
+            )
         with contextlib.suppress(OSError):
             self._client.disconnect()
-        self._deliver(Disconnected(self, self._reason or "connection lost"))
+        self._deliver(Disconnected(self, self._disconnect_reason or "connection lost"))
 
-    def _options(self) -> dict[str, Any]:
+    def _get_connect_options(self) -> dict[str, Any]:
         """Return the arguments for CONNECT other than the credentials and the client id."""
         if self._version != "5":
             return {}
@@ -356,20 +362,20 @@ class Connection:
     def _on_connect(
         self, client: paho.Client, _userdata: Any, _flags: Any, reason: ReasonCode, properties: Properties | None
     ) -> None:
-        self._answered = True
+        self._connack_received = True
         if reason.is_failure:
-            self._reason = f"the broker refuses the connection: {reason}; {advice_on_connect(reason.value)}"
+            self._disconnect_reason = f"the broker refuses the connection: {reason}; {advice_on_connect(reason.value)}"
             client.disconnect()
         elif getattr(properties, "MaximumQoS", 1) == 0:
-            self._reason = advice(0x9B)
+            self._disconnect_reason = advice_for_reason_code(0x9B)
             client.disconnect()
-        elif self._left:
+        elif self._close_requested:
             client.disconnect()
         else:
             self._packet_bytes_max = getattr(properties, "MaximumPacketSize", None)
-            self._client.keep_to(getattr(properties, "ReceiveMaximum", 65_535))
+            self._client.limit_in_flight(getattr(properties, "ReceiveMaximum", 65_535))
             identifiers = getattr(properties, "SubscriptionIdentifierAvailable", 1)
-            self._subscriptions.identified = self._version == "5" and identifiers == 1
+            self._subscriptions.has_identifiers = self._version == "5" and identifiers == 1
             _, self._own_message_id = client.subscribe(self._topic, qos=1)
 
     def _on_subscribe(
@@ -377,9 +383,11 @@ class Connection:
     ) -> None:
         if mid != self._own_message_id:
             refused = next((str(reason) for reason in reasons if reason.is_failure), "")
-            self._deliver(SubscriptionAnswered(self, mid, refused))
+            self._deliver(SubscriptionResult(self, mid, refused))
         elif any(reason.is_failure for reason in reasons):
-            self._reason = f"subscription to {self._topic} refused: {reasons[0]}; {advice(reasons[0].value)}"
+            self._disconnect_reason = (
+                f"subscription to {self._topic} refused: {reasons[0]}; {advice_for_reason_code(reasons[0].value)}"
+            )
             client.disconnect()
         else:
             self._deliver(Connected(self))
@@ -387,30 +395,30 @@ class Connection:
     def _on_message(self, _client: paho.Client, _userdata: Any, message: paho.MQTTMessage) -> None:
         if message.topic == self._topic:
             # Truncate to keep the event queue small. One excess byte is enough for the message to be rejected.
-            self._deliver(Received(self, bytes(message.payload[: MESSAGE_BYTES_MAX + 1]), message.topic))
+            self._deliver(MessageReceived(self, bytes(message.payload[: MESSAGE_BYTES_MAX + 1]), message.topic))
         else:
             identifiers = getattr(message.properties, "SubscriptionIdentifier", ())
-            filters = self._subscriptions.numbered(identifiers)
-            self._take(message.topic, bytes(message.payload), message.retain, filters)
+            filters = self._subscriptions.resolve_identifiers(identifiers)
+            self._on_function_message(message.topic, bytes(message.payload), message.retain, filters)
 
     def _on_publish(self, _client: paho.Client, _userdata: Any, mid: int, reason: Any, _properties: Any) -> None:
         # paho holds the lock that `publish` needs, so this must not block. The publishing thread updates the totals.
-        if not self._client.awaits(mid):
+        if not self._client.is_awaiting_puback(mid):
             return
         self._acknowledged.append(mid)
         if self._version == "5" and reason.is_failure:
-            self.refused = f"the broker refuses messages: {reason}; {advice(reason.value)}"
+            self.refused = f"the broker refuses messages: {reason}; {advice_for_reason_code(reason.value)}"
         if self._full:
-            self._deliver(RoomAgain(self))
+            self._deliver(SendQueueReady(self))
 
     def _on_disconnect(
         self, _client: paho.Client, _userdata: Any, _flags: Any, reason: ReasonCode, _properties: Any
     ) -> None:
-        if self._reason or not reason.is_failure:
+        if self._disconnect_reason or not reason.is_failure:
             return
-        if not self._answered:
-            self._reason = self._client.told or closed_unanswered(self._version)
-        elif reason.value > _OWN_REASON:
-            self._reason = f"{reason}; {advice(reason.value)}"
+        if not self._connack_received:
+            self._disconnect_reason = self._client.tls_error or explain_close_before_connack(self._version)
+        elif reason.value > _PAHO_CONNECTION_LOST:
+            self._disconnect_reason = f"{reason}; {advice_for_reason_code(reason.value)}"
         else:
-            self._reason = str(reason)
+            self._disconnect_reason = str(reason)

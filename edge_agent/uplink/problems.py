@@ -5,29 +5,29 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass, field
 
-__all__ = ["Problems"]
+__all__ = ["ProblemTracker"]
 
 log = logging.getLogger("edgewater.agent")
 
 
 @dataclass(slots=True)
-class Problems:
+class ProblemTracker:
     """The current error of each activity, such as "connect" or "trim". Other threads may read `latest`."""
 
     latest: str = ""
-    _found: dict[str, str] = field(default_factory=dict)
+    _errors: dict[str, str] = field(default_factory=dict)
 
-    def note(self, activity: str, error: str) -> None:
+    def record(self, activity: str, error: str) -> None:
         """Keep `error` until the activity succeeds, and log it if it is new."""
-        if error != self._found.get(activity):
+        if error != self._errors.get(activity):
             log.warning("%s", error)
-            self._found.pop(activity, None)
-            self._found[activity] = self.latest = error
+            self._errors.pop(activity, None)
+            self._errors[activity] = self.latest = error
 
     def clear(self, activity: str) -> None:
         """Forget the error of an activity that has succeeded."""
-        if self._found and self._found.pop(activity, None) is not None:
-            self.latest = next(reversed(self._found.values()), "")
+        if self._errors and self._errors.pop(activity, None) is not None:
+            self.latest = next(reversed(self._errors.values()), "")
 
     def __contains__(self, activity: str) -> bool:
-        return activity in self._found
+        return activity in self._errors

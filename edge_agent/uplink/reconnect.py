@@ -16,34 +16,36 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from edgewater.protocol.load_balancing import Endpoint, balancer
+from edgewater.protocol.load_balancing import Endpoint, create_balancer
 from edgewater.system.backoff import Backoff
 
-__all__ = ["Reconnect"]
+__all__ = ["ReconnectPolicy"]
 
-PAUSE_FIRST_S = 0.4
-PAUSE_MAX_S = 30.0
+BACKOFF_FIRST_S = 0.4
+BACKOFF_MAX_S = 30.0
 EXCLUDED_S = 30.0
-RETURN_S = 120.0
-_IN_VAIN_MAX = 5
+FAILBACK_S = 120.0
+_FAILBACK_DOUBLINGS_MAX = 5
 
 
-class Reconnect:
+class ReconnectPolicy:
     """Chooses among the brokers of one agent."""
 
     def __init__(
-        self, endpoints: Sequence[Endpoint], strategy: str, generator: random.Random, return_s: float = RETURN_S
+        self, endpoints: Sequence[Endpoint], strategy: str, generator: random.Random, return_s: float = FAILBACK_S
     ) -> None:
         """Fail back to a broker within `return_s` after it recovers. With 0, never fail back."""
-        self._balancer = balancer(strategy, endpoints, generator)
-        self._backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=1.0, generator=generator)
-        self._returns = Backoff(return_s, return_s * 2**_IN_VAIN_MAX, jitter=0.75, generator=generator)
-        self._return_s = return_s
+        self._balancer = create_balancer(strategy, endpoints, generator)
+        self._backoff = Backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, jitter=1.0, generator=generator)
+        self._failback_backoff = Backoff(
+            return_s, return_s * 2**_FAILBACK_DOUBLINGS_MAX, jitter=0.75, generator=generator
+        )
+        self._failback_s = return_s
         self._excluded_until_s: dict[str, float] = {}
-        self._home = ""
-        self._returns_in_vain = 0
-        self._return_at_s: float | None = None
-        self.several = len(endpoints) > 1
+        self._original_url = ""
+        self._unconfirmed_failbacks = 0
+        self._failback_at_s: float | None = None
+        self.has_several_brokers = len(endpoints) > 1
         self.next_at_s = 0.0
 
     def choose(self, now_s: float) -> str:
@@ -51,40 +53,42 @@ class Reconnect:
         excluded = {url for url, until_s in self._excluded_until_s.items() if until_s > now_s}
         return self._balancer.pick(excluded).url
 
-    def failed(self, url: str, now_s: float) -> None:
+    def record_failure(self, url: str, now_s: float) -> None:
         """Record that the connection to `url` failed or ended, and set `next_at_s` for the next attempt."""
         self._excluded_until_s[url] = now_s + EXCLUDED_S
         self.next_at_s = now_s + self._backoff.next_s()
-        self._return_at_s = None
-        self._home = self._home or url
+        self._failback_at_s = None
+        self._original_url = self._original_url or url
 
-    def succeeded(self, url: str, now_s: float) -> None:
+    def record_success(self, url: str, now_s: float) -> None:
         """Record that a bridge has responded through `url`."""
         self._backoff.reset()
         self._excluded_until_s.pop(url, None)
-        if url == self._home:
-            self._home = ""
-            self._returns_in_vain = 0
-            self._return_at_s = None
-        elif self._home:
-            self._plan_return(now_s)
+        if url == self._original_url:
+            self._original_url = ""
+            self._unconfirmed_failbacks = 0
+            self._failback_at_s = None
+        elif self._original_url:
+            self._schedule_failback(now_s)
 
     # Failback
 
-    def _plan_return(self, now_s: float) -> None:
-        self._return_at_s = now_s + self._returns.after_s(self._returns_in_vain + 1) if self._return_s else None
+    def _schedule_failback(self, now_s: float) -> None:
+        self._failback_at_s = (
+            now_s + self._failback_backoff.after_s(self._unconfirmed_failbacks + 1) if self._failback_s else None
+        )
 
-    def return_to(self, now_s: float) -> str:
+    def pop_due_failback(self, now_s: float) -> str:
         """Return the URL to fail back to, once for each scheduled attempt, or an empty string if none is due."""
-        if self._return_at_s is None or now_s < self._return_at_s:
+        if self._failback_at_s is None or now_s < self._failback_at_s:
             return ""
-        self._return_at_s = None
-        return self._home
+        self._failback_at_s = None
+        return self._original_url
 
-    def return_failed(self, now_s: float) -> None:
+    def on_failback_failed(self, now_s: float) -> None:
         """Schedule another attempt, because the original broker is still unreachable."""
-        self._plan_return(now_s)
+        self._schedule_failback(now_s)
 
-    def returned(self) -> None:
+    def on_failback_connected(self) -> None:
         """Record that the original broker accepted the connection. Only `record_success()` confirms the failback."""
-        self._returns_in_vain += 1
+        self._unconfirmed_failbacks += 1

@@ -26,13 +26,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from edgewater import limits
-from edgewater.protocol.acknowledgements import Acknowledgement, HeldEpoch, Hello, make_hello
+from edgewater.protocol.acknowledgements import Acknowledgement, Hello, SpooledEpoch, make_hello
 from edgewater.protocol.names import EPOCH_MAX
 from edgewater.system.backoff import Backoff
 
-from .clone_detection import Copies
+from .clone_detection import CloneDetector
 
-__all__ = ["Read", "Uplink", "UplinkSettings"]
+__all__ = ["SendRequest", "SendWindow", "SendWindowSettings"]
 
 STALL_MAX_S = 30.0
 UNACKED_MESSAGES_MAX = 4096
@@ -40,7 +40,7 @@ INVITED_INTERVAL_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class UplinkSettings:
+class SendWindowSettings:
     """The agent's settings that concern the send window."""
 
     unacked_bytes_max: int = limits.UNACKED_BYTES_MAX_DEFAULT
@@ -48,7 +48,7 @@ class UplinkSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class SendRequest:
     """An instruction to send up to `bytes_max` bytes and `count_max` messages of `epoch`, starting at `seq`.
 
     `alone` means that nothing is in flight, so one message may be sent even if it is larger.
@@ -62,7 +62,7 @@ class Read:
 
 
 @dataclass(slots=True)
-class _Epoch:
+class _SessionSendState:
     epoch: int
     priority: int
     acknowledged: int
@@ -84,7 +84,7 @@ class _Epoch:
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)
 
     @property
-    def waiting(self) -> bool:
+    def awaits_response(self) -> bool:
         """Whether a response from the bridge is outstanding for this session."""
         if self.acknowledged >= self.last_seq:
             return self.closing and not self.durable
@@ -100,49 +100,51 @@ class _Epoch:
         return self.priority, self.epoch
 
 
-class Uplink:
+class SendWindow:
     """Tracks what one device has sent and what was acknowledged, across all its connections."""
 
-    def __init__(self, settings: UplinkSettings, generator: random.Random, new_nonce: Callable[[], bytes]) -> None:
+    def __init__(self, settings: SendWindowSettings, generator: random.Random, new_nonce: Callable[[], bytes]) -> None:
         self._settings = settings
-        self._stalls = Backoff(settings.stall_s, STALL_MAX_S, jitter=0.2, generator=generator)
+        self._stall_backoff = Backoff(settings.stall_s, STALL_MAX_S, jitter=0.2, generator=generator)
         self._new_nonce = new_nonce
-        self._epochs: dict[int, _Epoch] = {}
-        self._ordered: list[_Epoch] = []
+        self._epochs: dict[int, _SessionSendState] = {}
+        self._ordered: list[_SessionSendState] = []
         self._nonce: bytes | None = None
         self._session_answered = False
         self._session_stall_at_s = 0.0
         self._session_stalls = 0
         self._invited_at_s = -INVITED_INTERVAL_S
-        self.kept_above = EPOCH_MAX
+        self.held_back_above = EPOCH_MAX
         """Epochs above this number are not sent yet, because their timestamps may still be corrected
         (`edge_agent/clock`).
         """
         self.unacked_bytes = 0
-        self.copies = Copies()
-        self.undone = False
+        self.clone_detector = CloneDetector()
+        self.rollback_detected = False
         """Whether another copy of this agent has used seqs of the active sessions (see `clone_detection.py`)."""
         self._unacked_messages = 0
 
-    def hold(self, epoch: int, priority: int, acknowledged: int, last_seq: int) -> None:
+    def add_earlier_session(self, epoch: int, priority: int, acknowledged: int, last_seq: int) -> None:
         """Register a session from an earlier opening of the spool, at startup."""
         self._add(
-            _Epoch(epoch, priority, acknowledged, last_seq, own=False, position=acknowledged + 1, sent_last=last_seq)
+            _SessionSendState(
+                epoch, priority, acknowledged, last_seq, own=False, position=acknowledged + 1, sent_last=last_seq
+            )
         )
 
-    def appended(self, epoch: int, priority: int, seq: int) -> None:
+    def on_appended(self, epoch: int, priority: int, seq: int) -> None:
         """Record that the spool has accepted `seq` in an active session."""
         session = self._epochs.get(epoch)
         if session is None:
-            self._add(_Epoch(epoch, priority, 0, seq, own=True, unsent=True))
+            self._add(_SessionSendState(epoch, priority, 0, seq, own=True, unsent=True))
         else:
             session.last_seq = seq
 
-    def _add(self, epoch: _Epoch) -> None:
+    def _add(self, epoch: _SessionSendState) -> None:
         self._epochs[epoch.epoch] = epoch
         self._ordered = sorted(self._epochs.values(), key=lambda session: session.order)
 
-    def forget(self, epoch: int) -> None:
+    def remove_session(self, epoch: int) -> None:
         """Remove a session that the spool has deleted."""
         self._clear_in_flight(self._epochs.pop(epoch))
         self._ordered = sorted(self._epochs.values(), key=lambda session: session.order)
@@ -157,7 +159,7 @@ class Uplink:
         session = self._epochs[epoch]
         return session.unsent and not session.sent_last
 
-    def may_be_sent(self, epoch: int, seq: int) -> bool:
+    def may_have_been_sent(self, epoch: int, seq: int) -> bool:
         """Return True if a broker may have the message with this seq, which must then never be changed."""
         return seq <= self._epochs[epoch].sent_last
 
@@ -165,37 +167,37 @@ class Uplink:
         """Send no more of this epoch on this connection, because the broker does not accept its next message."""
         self._epochs[epoch].held_back = True
 
-    def ended(self, epoch: int) -> None:
+    def on_session_ended(self, epoch: int) -> None:
         """Record that a session gets no more batches, so that it is drained and closed like earlier ones."""
         self._epochs[epoch].own = False
 
-    def connected(self, now_s: float) -> Hello:
+    def on_connected(self, now_s: float) -> Hello:
         """Start a new connection that is subscribed to acknowledgements, and return the hello to send first."""
-        self.disconnected()
+        self.on_disconnected()
         self._nonce = self._new_nonce()
-        self.copies.connected(self._nonce)
+        self.clone_detector.add_own_nonce(self._nonce)
         self._session_stalls = 0
-        self._session_stall_at_s = now_s + self._stalls.after_s(1)
-        return self._hello()
+        self._session_stall_at_s = now_s + self._stall_backoff.after_s(1)
+        return self._build_hello()
 
-    def disconnected(self) -> None:
+    def on_disconnected(self) -> None:
         """Record that the connection has ended. The messages in flight may or may not arrive."""
         self._nonce = None
         self._session_answered = False
         for epoch in self._ordered:
-            self._ask(epoch)
+            self._require_response(epoch)
             self._clear_in_flight(epoch)
             epoch.stall_at_s = None
             epoch.stalls = 0
             epoch.held_back = False
 
     @staticmethod
-    def _ask(epoch: _Epoch) -> None:
+    def _require_response(epoch: _SessionSendState) -> None:
         """Require a bridge's response before more of `epoch` is sent, unless nothing of it was ever sent."""
         epoch.answered = epoch.durable = False
         epoch.unsent = epoch.unsent and epoch.position == 1
 
-    def _hello(self) -> Hello:
+    def _build_hello(self) -> Hello:
         assert self._nonce is not None, "a hello needs a connection"
         # Active sessions come first, so that earlier ones that get no response cannot crowd them out. Drained ones come
         # last.
@@ -204,28 +206,31 @@ class Uplink:
         for epoch in sessions:
             epoch.closing = epoch.drained
         entries = sorted(
-            (HeldEpoch(epoch.epoch, epoch.acknowledged + 1, True) for epoch in sessions), key=lambda entry: entry.epoch
+            (SpooledEpoch(epoch.epoch, epoch.acknowledged + 1, True) for epoch in sessions),
+            key=lambda entry: entry.epoch,
         )
         return make_hello(self._nonce, tuple(entries))
 
-    def received(self, message: Acknowledgement, now_s: float) -> list[tuple[int, int]]:
+    def on_acknowledgement(self, message: Acknowledgement, now_s: float) -> list[tuple[int, int]]:
         """Process an acknowledgement message, and return (epoch, acknowledged seq) for each session that advanced."""
         if message.nonce != self._nonce:
-            self.copies.heard(message.nonce, now_s)
+            self.clone_detector.on_other_nonce(message.nonce, now_s)
             return []
         self._session_answered = True
         advanced = []
         for number, acknowledged in message.acknowledgements:
             epoch = self._epochs.get(number)
             if epoch is not None and epoch.own:
-                self.undone |= self.copies.told_of_own(number, acknowledged, epoch.sent_last)
+                self.rollback_detected |= self.clone_detector.check_active_session(
+                    number, acknowledged, epoch.sent_last
+                )
             elif epoch is not None:
-                self.copies.told(number, acknowledged, epoch.last_seq)
+                self.clone_detector.check_earlier_session(number, acknowledged, epoch.last_seq)
             if epoch is not None and self._acknowledge(epoch, min(acknowledged, epoch.last_seq), now_s):
                 advanced.append((number, epoch.acknowledged))
         return advanced
 
-    def _acknowledge(self, epoch: _Epoch, acknowledged: int, now_s: float) -> bool:
+    def _acknowledge(self, epoch: _SessionSendState, acknowledged: int, now_s: float) -> bool:
         """Apply the bridge's acknowledged seq to one session, and return True if it advanced."""
         epoch.durable = acknowledged >= epoch.last_seq
         advanced = acknowledged > epoch.acknowledged
@@ -237,37 +242,37 @@ class Uplink:
             self._clear_in_flight(epoch)
         epoch.position = max(epoch.position, epoch.acknowledged + 1)
         while epoch.in_flight and epoch.in_flight[0][0] <= epoch.acknowledged:
-            self._left_flight(epoch.in_flight.popleft())
+            self._release_in_flight(epoch.in_flight.popleft())
         if advanced:
             epoch.stalls = 0
         # An acknowledgement that does not advance must not reset the timer, or lost messages would never be resent.
-        if advanced or is_first_response or not epoch.waiting:
-            self._arm(epoch, now_s)
+        if advanced or is_first_response or not epoch.awaits_response:
+            self._reset_stall_timer(epoch, now_s)
         return advanced
 
-    def _left_flight(self, message: tuple[int, int]) -> None:
+    def _release_in_flight(self, message: tuple[int, int]) -> None:
         self.unacked_bytes -= message[1]
         self._unacked_messages -= 1
 
-    def _clear_in_flight(self, epoch: _Epoch) -> None:
+    def _clear_in_flight(self, epoch: _SessionSendState) -> None:
         while epoch.in_flight:
-            self._left_flight(epoch.in_flight.popleft())
+            self._release_in_flight(epoch.in_flight.popleft())
 
-    def invited(self, now_s: float) -> Hello | None:
+    def on_invitation(self, now_s: float) -> Hello | None:
         """Return a hello for a bridge that has just been assigned this device's shard, or None if one was just sent."""
         if self._nonce is None or now_s < self._invited_at_s + INVITED_INTERVAL_S:
             return None
         self._invited_at_s = now_s
         for epoch in self._ordered:
             epoch.stalls = 0
-            self._ask(epoch)
-            self._arm(epoch, now_s)
-        return self._hello()
+            self._require_response(epoch)
+            self._reset_stall_timer(epoch, now_s)
+        return self._build_hello()
 
     # -- stalls ------------------------------------------------------------------------------------------------
 
-    def _arm(self, epoch: _Epoch, now_s: float) -> None:
-        epoch.stall_at_s = now_s + self._stalls.after_s(epoch.stalls + 1) if epoch.waiting else None
+    def _reset_stall_timer(self, epoch: _SessionSendState, now_s: float) -> None:
+        epoch.stall_at_s = now_s + self._stall_backoff.after_s(epoch.stalls + 1) if epoch.awaits_response else None
 
     def stall_at_s(self) -> float | None:
         """Return the latest time at which to call `check_stalls()`, or None."""
@@ -277,7 +282,7 @@ class Uplink:
             return self._session_stall_at_s
         return min((epoch.stall_at_s for epoch in self._ordered if epoch.stall_at_s is not None), default=None)
 
-    def stalled(self, now_s: float) -> Hello | None:
+    def check_stalls(self, now_s: float) -> Hello | None:
         """Return a hello if a bridge's response is overdue. Call this at `stall_at_s()`, and about once a second."""
         if self._nonce is None:
             return None
@@ -285,23 +290,23 @@ class Uplink:
             if now_s < self._session_stall_at_s:
                 return None
             self._session_stalls += 1
-            self._session_stall_at_s = now_s + self._stalls.after_s(self._session_stalls + 1)
-            return self._hello()
+            self._session_stall_at_s = now_s + self._stall_backoff.after_s(self._session_stalls + 1)
+            return self._build_hello()
         due = False
         for epoch in self._ordered:
             if epoch.stall_at_s is None:
-                self._arm(epoch, now_s)
+                self._reset_stall_timer(epoch, now_s)
             elif now_s >= epoch.stall_at_s:
                 due = True
                 epoch.stalls += 1
-                self._ask(epoch)
-                self._arm(epoch, now_s)
-        return self._hello() if due else None
+                self._require_response(epoch)
+                self._reset_stall_timer(epoch, now_s)
+        return self._build_hello() if due else None
 
     # -- sending -----------------------------------------------------------------------------------------------
 
     @property
-    def session_answered(self) -> bool:
+    def bridge_responded(self) -> bool:
         """Whether a bridge has responded on this connection."""
         return self._session_answered
 
@@ -310,7 +315,7 @@ class Uplink:
         """The last seq sent, for each epoch that has messages in flight."""
         return {epoch.epoch: epoch.position - 1 for epoch in self._ordered if epoch.in_flight}
 
-    def next_read(self) -> Read | None:
+    def next_send_request(self) -> SendRequest | None:
         """Return what to send next, or None. The highest priority goes first, and within it the oldest epoch."""
         if not self._session_answered:
             return None
@@ -320,13 +325,13 @@ class Uplink:
         if not alone and (bytes_left <= 0 or count_left <= 0):
             return None
         for epoch in self._ordered:
-            if epoch.epoch > self.kept_above or epoch.held_back:
+            if epoch.epoch > self.held_back_above or epoch.held_back:
                 continue
             if epoch.position <= epoch.last_seq and (epoch.answered or epoch.unsent):
-                return Read(epoch.epoch, epoch.position, max(0, bytes_left), count_left, alone)
+                return SendRequest(epoch.epoch, epoch.position, max(0, bytes_left), count_left, alone)
         return None
 
-    def sent(self, epoch: int, seq_last: int, size: int, now_s: float) -> None:
+    def on_sent(self, epoch: int, seq_last: int, size: int, now_s: float) -> None:
         """Record that a message of `size` bytes, ending at `seq_last`, is in flight."""
         session = self._epochs[epoch]
         session.position = seq_last + 1
@@ -335,9 +340,9 @@ class Uplink:
         self.unacked_bytes += size
         self._unacked_messages += 1
         if session.stall_at_s is None:
-            self._arm(session, now_s)
+            self._reset_stall_timer(session, now_s)
 
-    def closable(self) -> list[tuple[int, int]]:
+    def list_closable(self) -> list[tuple[int, int]]:
         """Return (epoch, last seq) of the drained sessions that a bridge has confirmed to be complete in the log.
 
         The confirmation matters if the log was truncated: the hello makes the bridge record the loss, and after a close

@@ -22,8 +22,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from edge_agent.clock.correction import ClockKeeper, release
-from edge_agent.spool.spool import Held, Spool
+from edge_agent.clock.correction import ClockCorrector, release_held_rows
+from edge_agent.spool.spool import Spool, SpooledMessage
 from edgewater import limits
 from edgewater.errors import DecodeError, EdgewaterError, RetryError
 from edgewater.protocol import acknowledgements, topics
@@ -31,22 +31,30 @@ from edgewater.system import tracing
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 
-from .broker_failover import BrokerLine, Connect
-from .health_reports import Reporting
-from .message_size import MessageSize
-from .mqtt_connection import Connected, Connection, Disconnected, Event, Received, RoomAgain, SubscriptionAnswered
-from .problems import Problems
-from .reconnect import Reconnect
-from .send_window import Read, Uplink
-from .session_rotation import Renewal
-from .spool_trimming import Trimming
-from .spool_writer import Answer, Intake, Submitted
+from .broker_failover import BrokerFailover, ConnectionFactory
+from .health_reports import HealthReporter
+from .message_size import MessageSizeLimit
+from .mqtt_connection import (
+    Connected,
+    ConnectionEvent,
+    Disconnected,
+    MessageReceived,
+    SendQueueReady,
+    SubscriptionResult,
+    UplinkConnection,
+)
+from .problems import ProblemTracker
+from .reconnect import ReconnectPolicy
+from .send_window import SendRequest, SendWindow
+from .session_rotation import SessionRotator
+from .spool_trimming import SpoolTrimmer
+from .spool_writer import AcknowledgeBatch, SpoolWriter, SubmittedBatch
 
-__all__ = ["Sender", "SenderStatus", "Subscribed"]
+__all__ = ["Sender", "SenderStatus", "SubscriptionCallback"]
 
 INBOX_MAX = 1024
-TURN_BYTES = 512 * limits.KIB
-_TURN_THINGS_MAX = 256
+ITERATION_BYTES_MAX = 512 * limits.KIB
+_ITERATION_ITEMS_MAX = 256
 _READ_MESSAGES_MAX = 64
 _RETRY_S = 0.25
 _IDLE_S = 1.0
@@ -60,12 +68,12 @@ class _Wake:
     """A queue item that only wakes the thread."""
 
 
-Subscribed: TypeAlias = Callable[[str, str], None]
+SubscriptionCallback: TypeAlias = Callable[[str, str], None]
 """Receives a topic filter and the reason why the broker denied it, or an empty string. It runs in the sender's thread.
 """
 
 
-def _nobody_asked(_topic_filter: str, _refused: str) -> None:
+def _ignore_subscription_result(_topic_filter: str, _refused: str) -> None:
     """Do nothing. This is the default where no function subscribes to topics."""
 
 
@@ -81,7 +89,7 @@ class SenderStatus:
     messages_resent: int = 0
     hellos: int = 0
     connections: int = 0
-    problems: Problems = field(default_factory=Problems)
+    problems: ProblemTracker = field(default_factory=ProblemTracker)
 
     @property
     def last_error(self) -> str:
@@ -95,14 +103,14 @@ class Sender:
     def __init__(
         self,
         spool: Spool,
-        uplink: Uplink,
-        reconnect: Reconnect,
+        uplink: SendWindow,
+        reconnect: ReconnectPolicy,
         *,
-        connect: Connect,
+        connect: ConnectionFactory,
         clock: Clock,
-        answer: Answer,
-        subscribed: Subscribed = _nobody_asked,
-        clock_keeper: ClockKeeper | None = None,
+        answer: AcknowledgeBatch,
+        subscribed: SubscriptionCallback = _ignore_subscription_result,
+        clock_keeper: ClockCorrector | None = None,
         commit_interval_s: float = 0.0,
         closes: bool = True,
     ) -> None:
@@ -112,53 +120,53 @@ class Sender:
         copy.
         """
         self.spool = spool
-        self.uplink = uplink
+        self.send_window = uplink
         self.status = SenderStatus()
-        self.turns = 0
+        self.iterations = 0
         """Increases while the loop makes progress. The main thread reads it for the watchdog."""
         self.failure: BaseException | None = None
         self._problems = self.status.problems
-        self.line = BrokerLine(reconnect, connect, self.deliver, self._problems)
+        self.failover = BrokerFailover(reconnect, connect, self.deliver, self._problems)
         self._clock = clock
         self._subscribed = subscribed
-        self.clock_keeper = clock_keeper
+        self.clock_corrector = clock_keeper
         """Set while a clock that was unset at boot still needs handling."""
         self._clock_at_s = 0.0
         if clock_keeper is None:
-            release(spool)
+            release_held_rows(spool)
         else:
-            uplink.kept_above = clock_keeper.kept_above
-        self._renewal = Renewal(spool, uplink, clock)
-        self.intake = Intake(spool, uplink, self._problems, answer, commit_interval_s)
-        self._trimming = Trimming(spool, uplink, self._problems, commit_interval_s, closes=closes)
-        self.reporting = Reporting(spool, clock, self._problems)
-        self._inbox: queue.Queue[Submitted | Event | _Wake] = queue.Queue(INBOX_MAX)
+            uplink.held_back_above = clock_keeper.held_back_above
+        self._session_rotator = SessionRotator(spool, uplink, clock)
+        self.spool_writer = SpoolWriter(spool, uplink, self._problems, answer, commit_interval_s)
+        self._trimmer = SpoolTrimmer(spool, uplink, self._problems, commit_interval_s, closes=closes)
+        self.health_reporter = HealthReporter(spool, clock, self._problems)
+        self._inbox: queue.Queue[SubmittedBatch | ConnectionEvent | _Wake] = queue.Queue(INBOX_MAX)
         self._sent_up_to: dict[int, int] = {}
         self._more_to_send = False
-        self._submitted = 0
+        self._submitted_count = 0
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self.run, name="sender")
         self._batch_topic = topics.batch_topic(spool.device)
         self._hello_topic = topics.hello_topic(spool.device)
-        self._message_size = MessageSize(spool, self._batch_topic, several=reconnect.several)
+        self._message_size = MessageSizeLimit(spool, self._batch_topic, several=reconnect.has_several_brokers)
         if spool.damage:
-            self._problems.note("damage", spool.damage)
-        for epoch in spool.epochs():
-            uplink.hold(epoch.epoch, epoch.priority, epoch.acknowledged, epoch.last_seq)
+            self._problems.record("damage", spool.damage)
+        for epoch in spool.list_sessions():
+            uplink.add_earlier_session(epoch.epoch, epoch.priority, epoch.acknowledged, epoch.last_seq)
 
     # -- from other threads ------------------------------------------------------------------------------------
 
     def start(self) -> None:
         self._thread.start()
 
-    def submit(self, submitted: Submitted) -> None:
+    def submit(self, submitted: SubmittedBatch) -> None:
         """Queue a batch for the spool, blocking while the queue is full."""
-        self._submitted += 1
+        self._submitted_count += 1
         self._inbox.put(submitted)
 
-    def deliver(self, event: Event) -> None:
+    def deliver(self, event: ConnectionEvent) -> None:
         """Queue a connection event. A SendQueueReady is only a hint, so it is dropped if the queue is full."""
-        if isinstance(event, RoomAgain):
+        if isinstance(event, SendQueueReady):
             try:
                 self._inbox.put_nowait(event)
             except queue.Full:
@@ -166,25 +174,25 @@ class Sender:
         else:
             self._inbox.put(event)
 
-    def want(self, topic_filters: tuple[str, ...]) -> None:
+    def set_topic_filters(self, topic_filters: tuple[str, ...]) -> None:
         """Subscribe to these filters on the current connection and all later ones."""
-        self.line.filters = topic_filters
+        self.failover.filters = topic_filters
         self.wake()
 
     def resubscribe(self, topic_filter: str) -> None:
         """Subscribe to a filter again without unsubscribing, so that the broker resends its retained messages."""
-        self.line.resubscriptions.append(topic_filter)
+        self.failover.resubscriptions.append(topic_filter)
         self.wake()
 
-    def connect_anew(self) -> None:
+    def request_reconnect(self) -> None:
         """Reconnect with a new client certificate. The current connection stays open until the new one is accepted."""
-        self.line.connect_anew(self._clock.monotonic_s())
+        self.failover.request_reconnect(self._clock.monotonic_s())
         self.wake()
 
-    def hurry(self) -> None:
+    def disable_commit_delay(self) -> None:
         """Commit without delay from now on, because the functions are stopping and wait for their acknowledgements."""
-        self.intake.hurry()
-        self._trimming.hurry()
+        self.spool_writer.disable_commit_delay()
+        self._trimmer.use_shortest_interval()
         self.wake()
 
     def stop(self) -> None:
@@ -207,7 +215,7 @@ class Sender:
 
         Read it from the thread that submits.
         """
-        return self._submitted == self.intake.settled and self.spool.drained
+        return self._submitted_count == self.spool_writer.resolved_count and self.spool.drained
 
     # -- the thread --------------------------------------------------------------------------------------------
 
@@ -215,171 +223,176 @@ class Sender:
         """Loop until `stop()` is called or a fatal error occurs, which is stored in `failure`."""
         try:
             while not self._stopping.is_set():
-                self.turn(self._take())
+                self.run_once(self._receive_items())
         except EdgewaterError as error:
             self.failure = error
         except Exception as error:
             log.exception("the sender failed")
             self.failure = error
         finally:
-            self._end()
+            self._shut_down()
 
-    def _end(self) -> None:
+    def _shut_down(self) -> None:
         if self.failure is None:
-            self.reporting.end(self.line, self._clock.monotonic_s())
+            self.health_reporter.send_final_report(self.failover, self._clock.monotonic_s())
         # The network thread may be blocked on the full queue, and would then never exit.
         while not self._inbox.empty():
             self._inbox.get_nowait()
-        self.line.close()
+        self.failover.close()
         self.spool.close()
 
-    def _take(self) -> list[Submitted | Event | _Wake]:
+    def _receive_items(self) -> list[SubmittedBatch | ConnectionEvent | _Wake]:
         """Return the queued items, waiting for the first one until the next deadline."""
-        items: list[Submitted | Event | _Wake] = []
-        timeout_s = self._pause_s()
+        items: list[SubmittedBatch | ConnectionEvent | _Wake] = []
+        timeout_s = self._time_until_next_deadline_s()
         try:
             items.append(self._inbox.get(timeout=timeout_s) if timeout_s > 0 else self._inbox.get_nowait())
-            while len(items) < _TURN_THINGS_MAX:
+            while len(items) < _ITERATION_ITEMS_MAX:
                 items.append(self._inbox.get_nowait())
         except queue.Empty:
             pass
         return items
 
-    def _pause_s(self) -> float:
+    def _time_until_next_deadline_s(self) -> float:
         if self._more_to_send:
             return 0.0
         now_s = self._clock.monotonic_s()
         due = [now_s + _IDLE_S]
-        if self.clock_keeper is not None and self.clock_keeper.busy:
+        if self.clock_corrector is not None and self.clock_corrector.busy:
             due.append(self._clock_at_s)
-        others = (self.line.due_at_s, self.intake.due_at_s, self._trimming.due_at_s, self.uplink.stall_at_s())
+        others = (
+            self.failover.due_at_s,
+            self.spool_writer.due_at_s,
+            self._trimmer.due_at_s,
+            self.send_window.stall_at_s(),
+        )
         due += [at_s for at_s in others if at_s is not None]
         return max(0.0, min(due) - now_s)
 
-    def turn(self, items: Sequence[Submitted | Event | _Wake]) -> None:
+    def run_once(self, items: Sequence[SubmittedBatch | ConnectionEvent | _Wake]) -> None:
         """Run one iteration of the loop with the items that have arrived."""
-        self.turns += 1
+        self.iterations += 1
         now_s = self._clock.monotonic_s()
-        if self.clock_keeper is not None:
-            self._keep_clock(self.clock_keeper, now_s)
-        self._renewal.turn(now_s)
-        self.intake.waiting += [item for item in items if isinstance(item, Submitted)]
-        self.intake.turn(self.clock_keeper, now_s)
+        if self.clock_corrector is not None:
+            self._step_clock_corrector(self.clock_corrector, now_s)
+        self._session_rotator.rotate_if_needed(now_s)
+        self.spool_writer.pending += [item for item in items if isinstance(item, SubmittedBatch)]
+        self.spool_writer.write_if_due(self.clock_corrector, now_s)
         for item in items:
-            if isinstance(item, (Submitted, _Wake)):
+            if isinstance(item, (SubmittedBatch, _Wake)):
                 continue
-            if self.line.counts(item, now_s):
-                self._judge(item, now_s)
-        self._trimming.trim(now_s)
-        if self.line.turn(now_s):
-            self._disconnected()
-        self._trimming.close_drained(self.line)
-        self._say(self.uplink.stalled(now_s))
-        self._send(now_s)
-        self.reporting.turn(self.line, now_s)
+            if self.failover.route_event(item, now_s):
+                self._handle_event(item, now_s)
+        self._trimmer.trim(now_s)
+        if self.failover.step(now_s):
+            self._on_disconnected()
+        self._trimmer.close_drained(self.failover)
+        self._send_hello(self.send_window.check_stalls(now_s))
+        self._send_backlog(now_s)
+        self.health_reporter.send_if_due(self.failover, now_s)
 
     # -- a clock that is not set -------------------------------------------------------------------------------
 
-    def _keep_clock(self, corrector: ClockKeeper, now_s: float) -> None:
+    def _step_clock_corrector(self, corrector: ClockCorrector, now_s: float) -> None:
         if now_s < self._clock_at_s:
             return
         try:
-            position = corrector.turn(now_s, answered=self.uplink.session_answered)
+            position = corrector.step(now_s, answered=self.send_window.bridge_responded)
         except RetryError as error:
             self._clock_at_s = now_s + _RETRY_S
-            self._problems.note("clock", str(error))
+            self._problems.record("clock", str(error))
             return
         if position is not None:
-            self.uplink.appended(position.epoch, position.priority, position.seq)
-        if self.uplink.kept_above != corrector.kept_above:
-            self.uplink.kept_above = corrector.kept_above
-            self._renewal.follow()
+            self.send_window.on_appended(position.epoch, position.priority, position.seq)
+        if self.send_window.held_back_above != corrector.held_back_above:
+            self.send_window.held_back_above = corrector.held_back_above
+            self._session_rotator.sync_send_window()
         if not corrector.problem:
             self._problems.clear("clock")
         else:
-            self._problems.note("clock", corrector.problem)
-        if corrector.over(now_s):
-            self.clock_keeper = None
+            self._problems.record("clock", corrector.problem)
+        if corrector.is_finished(now_s):
+            self.clock_corrector = None
 
     # -- events ------------------------------------------------------------------------------------------------
 
-    def _judge(self, event: Event, now_s: float) -> None:
-        if isinstance(event, Received):
-            self._received(event.payload, now_s)
+    def _handle_event(self, event: ConnectionEvent, now_s: float) -> None:
+        if isinstance(event, MessageReceived):
+            self._handle_bridge_message(event.payload, now_s)
         elif isinstance(event, Connected):
             log.info("connected to %s", event.connection.name)
-            self.line.taken()
-            self._message_size.told(event.connection)
+            self.failover.on_connected()
+            self._message_size.on_connected(event.connection)
             self._problems.clear("size")
             self.status.connections += 1
             self.status.connected_url = event.connection.name
             self.status.session_answered = False
-            self._say(self.uplink.connected(now_s))
-            self.reporting.at_s = now_s
-        elif isinstance(event, SubscriptionAnswered):
+            self._send_hello(self.send_window.on_connected(now_s))
+            self.health_reporter.next_report_s = now_s
+        elif isinstance(event, SubscriptionResult):
             for topic_filter in event.connection.settled(event):
                 self._subscribed(topic_filter, event.refused)
         elif isinstance(event, Disconnected):
-            self.line.lost(event.connection, event.reason, now_s)
-            self._disconnected()
+            self.failover.on_disconnected(event.connection, event.reason, now_s)
+            self._on_disconnected()
 
-    def _disconnected(self) -> None:
+    def _on_disconnected(self) -> None:
         self.status.connected_url = ""
         self.status.session_answered = False
-        self.uplink.disconnected()
+        self.send_window.on_disconnected()
 
-    def _received(self, payload: bytes, now_s: float) -> None:
+    def _handle_bridge_message(self, payload: bytes, now_s: float) -> None:
         try:
             message = acknowledgements.decode_acknowledgement(payload)
         except DecodeError as error:
-            self._problems.note("answers", f"a bridge's answer cannot be read: {error}")
+            self._problems.record("answers", f"a bridge's answer cannot be read: {error}")
             return
         self._problems.clear("answers")
-        self.line.answered()
+        self.failover.on_bridge_message()
         if message.nonce == acknowledgements.INVITATION:
-            self._say(self.uplink.invited(now_s))
+            self._send_hello(self.send_window.on_invitation(now_s))
             return
         crash_point("agent.watermark.before")
-        advanced = self.uplink.received(message, now_s)
+        advanced = self.send_window.on_acknowledgement(message, now_s)
         crash_point("agent.watermark.after")
-        if clone_warning := self.uplink.copies.problem(now_s):
-            self._problems.note("copies", clone_warning)
+        if clone_warning := self.send_window.clone_detector.problem(now_s):
+            self._problems.record("copies", clone_warning)
         else:
             self._problems.clear("copies")
-        if self.uplink.session_answered and not self.status.session_answered:
+        if self.send_window.bridge_responded and not self.status.session_answered:
             self.status.session_answered = True
-            self.line.in_session(now_s)
+            self.failover.on_hello_answered(now_s)
         if advanced:
-            self.line.accepted()
+            self.failover.on_batches_acknowledged()
         for epoch, acknowledged in advanced:
-            self._trimming.acknowledged[epoch] = acknowledged
+            self._trimmer.acknowledged[epoch] = acknowledged
 
     # -- sending -----------------------------------------------------------------------------------------------
 
-    def _say(self, hello: acknowledgements.Hello | None) -> None:
+    def _send_hello(self, hello: acknowledgements.Hello | None) -> None:
         if hello is not None:
             self.status.hellos += 1
-            self.line.asked(self._clock.monotonic_s())
+            self.failover.on_hello_sent(self._clock.monotonic_s())
             crash_point("agent.hello.before")
-            self.line.publish(self._hello_topic, acknowledgements.encode(hello), _HELLO_EXPIRES_S)
+            self.failover.publish(self._hello_topic, acknowledgements.encode(hello), _HELLO_EXPIRES_S)
             crash_point("agent.hello.after")
 
-    def _send(self, now_s: float) -> None:
-        budget_bytes = TURN_BYTES
+    def _send_backlog(self, now_s: float) -> None:
+        budget_bytes = ITERATION_BYTES_MAX
         self._more_to_send = False
-        while self.line.has_room():
-            request = self.uplink.next_read()
+        while self.failover.has_room():
+            request = self.send_window.next_send_request()
             if request is None:
                 return
             if budget_bytes <= 0:
                 self._more_to_send = True
                 return
-            messages = self._read(request, budget_bytes)
-            if not messages or not self._send_held(messages, now_s):
+            messages = self._read_for_request(request, budget_bytes)
+            if not messages or not self._publish_messages(messages, now_s):
                 return
             budget_bytes -= sum(len(spooled.message) for spooled in messages)
 
-    def _read(self, request: Read, budget_bytes: int) -> list[Held]:
+    def _read_for_request(self, request: SendRequest, budget_bytes: int) -> list[SpooledMessage]:
         """Return the requested messages that fit the window. The spool always returns one, even if it is too large."""
         try:
             messages = self.spool.read(
@@ -388,17 +401,19 @@ class Sender:
                 min(request.bytes_max, budget_bytes),
                 min(request.count_max, _READ_MESSAGES_MAX),
             )
-            if messages and self.line.connection is not None:
-                messages = self._taken_by(self.line.connection, messages)
+            if messages and self.failover.connection is not None:
+                messages = self._limit_to_broker_size(self.failover.connection, messages)
             self._problems.clear("read")
         except RetryError as error:
-            self._problems.note("read", str(error))
+            self._problems.record("read", str(error))
             return []
         if messages and len(messages[0].message) > request.bytes_max and not request.alone:
             return []
         return messages
 
-    def _taken_by(self, connection: Connection, messages: list[Held]) -> list[Held]:
+    def _limit_to_broker_size(
+        self, connection: UplinkConnection, messages: list[SpooledMessage]
+    ) -> list[SpooledMessage]:
         """Return the leading messages that are small enough for the broker.
 
         If the first one is too large, it was spooled before the limit was known. It is split if it was never sent;
@@ -412,17 +427,17 @@ class Sender:
         if fitting:
             return fitting
         first = messages[0]
-        session = next(item for item in self.spool.epochs() if item.epoch == first.epoch)
+        session = next(item for item in self.spool.list_sessions() if item.epoch == first.epoch)
         self._more_to_send = True
-        if not self.uplink.may_be_sent(first.epoch, first.seq_first) and self.spool.unsent.cut(
+        if not self.send_window.may_have_been_sent(first.epoch, first.seq_first) and self.spool.rewriter.split_batch(
             session, first.seq_first, bytes_max
         ):
-            self.uplink.appended(session.epoch, session.priority, session.last_seq)
+            self.send_window.on_appended(session.epoch, session.priority, session.last_seq)
             return []
         if session.own:
-            self._renewal.end(session.epoch)
-        self.uplink.hold_back(session.epoch)
-        self._problems.note(
+            self._session_rotator.end_session(session.epoch)
+        self.send_window.hold_back(session.epoch)
+        self._problems.record(
             "size",
             f"{connection.name} accepts messages of up to {bytes_max} bytes, but a spooled one has "
             f"{len(first.message)} and cannot be split, because it may have been sent before or is a single row; "
@@ -430,19 +445,19 @@ class Sender:
         )
         return []
 
-    def _send_held(self, messages: list[Held], now_s: float) -> bool:
+    def _publish_messages(self, messages: list[SpooledMessage], now_s: float) -> bool:
         for spooled in messages:
             crash_point("agent.send.before")
             started_ns = tracing.begin() if spooled.rows else 0
-            if not self.line.publish(self._batch_topic, spooled.message):
+            if not self.failover.publish(self._batch_topic, spooled.message):
                 return False
             crash_point("agent.send.after")
             tracing.record("agent", "send", started_ns, (self.spool.device, spooled.epoch, spooled.seq_last))
-            self.uplink.sent(spooled.epoch, spooled.seq_last, len(spooled.message), now_s)
-            self._count(spooled)
+            self.send_window.on_sent(spooled.epoch, spooled.seq_last, len(spooled.message), now_s)
+            self._count_sent(spooled)
         return True
 
-    def _count(self, spooled: Held) -> None:
+    def _count_sent(self, spooled: SpooledMessage) -> None:
         status = self.status
         status.bytes_sent += len(spooled.message)
         if spooled.seq_last <= self._sent_up_to.get(spooled.epoch, 0):

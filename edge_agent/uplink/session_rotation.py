@@ -17,76 +17,76 @@ from __future__ import annotations
 import logging
 
 from edge_agent.clock.sync_check import is_misdated
-from edge_agent.spool.sessions import Epoch
+from edge_agent.spool.sessions import SpoolSession
 from edge_agent.spool.spool import Spool
 from edgewater import limits
 from edgewater.errors import RetryError
 from edgewater.protocol.names import EPOCH_MAX
 from edgewater.system.clock import Clock
 
-from .send_window import Uplink
+from .send_window import SendWindow
 
-__all__ = ["Renewal"]
+__all__ = ["SessionRotator"]
 
 log = logging.getLogger("edgewater.agent")
 
 
-class Renewal:
+class SessionRotator:
     """Ends and renumbers the active sessions of an open spool."""
 
-    def __init__(self, spool: Spool, uplink: Uplink, clock: Clock) -> None:
+    def __init__(self, spool: Spool, uplink: SendWindow, clock: Clock) -> None:
         self._spool = spool
-        self._uplink = uplink
+        self._send_window = uplink
         self._clock = clock
-        self._began_s = clock.monotonic_s()
-        self._filled: dict[int, tuple[int, float]] = {}
+        self._started_s = clock.monotonic_s()
+        self._last_activity: dict[int, tuple[int, float]] = {}
         """For each epoch, its last seq and the time at which that seq was first seen."""
 
-    def turn(self, now_s: float) -> None:
+    def rotate_if_needed(self, now_s: float) -> None:
         """End the sessions that are misdated, idle or affected by a rollback."""
-        if self._uplink.kept_above != EPOCH_MAX:
+        if self._send_window.held_back_above != EPOCH_MAX:
             return  # The clock is not set yet.
-        started_s = self._clock.time_us() / 1e6 - (now_s - self._began_s)
-        misdated = [session.epoch for session in self._spool.own if is_misdated(session.epoch, started_s)]
+        started_s = self._clock.time_us() / 1e6 - (now_s - self._started_s)
+        misdated = [session.epoch for session in self._spool.active_sessions if is_misdated(session.epoch, started_s)]
         if misdated:
-            self._redate(misdated)
-        for session in self._spool.own:
-            if self._uplink.undone or self._is_idle(session, now_s):
-                self.end(session.epoch)
-        self._uplink.undone = False
+            self._replace_misdated(misdated)
+        for session in self._spool.active_sessions:
+            if self._send_window.rollback_detected or self._is_idle(session, now_s):
+                self.end_session(session.epoch)
+        self._send_window.rollback_detected = False
 
-    def _is_idle(self, epoch: Epoch, now_s: float) -> bool:
-        last_seq, since_s = self._filled.get(epoch.epoch, (0, now_s))
+    def _is_idle(self, epoch: SpoolSession, now_s: float) -> bool:
+        last_seq, since_s = self._last_activity.get(epoch.epoch, (0, now_s))
         if epoch.last_seq != last_seq:
-            self._filled[epoch.epoch] = epoch.last_seq, now_s
+            self._last_activity[epoch.epoch] = epoch.last_seq, now_s
             return False
         return epoch.acknowledged >= last_seq and now_s >= since_s + limits.EPOCH_IDLE_S
 
-    def _redate(self, epochs: list[int]) -> None:
+    def _replace_misdated(self, epochs: list[int]) -> None:
         log.info("the clock was set: batches go into new epochs")
-        self._filled.clear()
-        unsent = [epoch for epoch in epochs if self._uplink.never_sent(epoch)]
+        self._last_activity.clear()
+        unsent = [epoch for epoch in epochs if self._send_window.never_sent(epoch)]
         try:
             if unsent:
-                self._spool.unsent.renew(unsent, {})
-                self.follow()
+                self._spool.rewriter.renumber_sessions(unsent, {})
+                self.sync_send_window()
         except RetryError as error:
             log.warning("batches that waited for the clock could not be moved to a new epoch: %s", error)
-        for epoch in self._uplink.epochs.intersection(epochs):
-            self.end(epoch)
+        for epoch in self._send_window.epochs.intersection(epochs):
+            self.end_session(epoch)
 
-    def end(self, epoch: int) -> None:
+    def end_session(self, epoch: int) -> None:
         """End a session, so that further batches start a new one."""
-        self._spool.end(epoch)
-        self._uplink.ended(epoch)
-        self._filled.pop(epoch, None)
+        self._spool.end_session(epoch)
+        self._send_window.on_session_ended(epoch)
+        self._last_activity.pop(epoch, None)
 
-    def follow(self) -> None:
+    def sync_send_window(self) -> None:
         """Update the send window after sessions were renumbered. None of their batches has been sent."""
-        sessions = {session.epoch: session for session in self._spool.epochs()}
-        for number in self._uplink.epochs - sessions.keys():
-            self._uplink.forget(number)
-        for number in sessions.keys() - self._uplink.epochs:
-            self._uplink.appended(number, sessions[number].priority, sessions[number].last_seq)
+        sessions = {session.epoch: session for session in self._spool.list_sessions()}
+        for number in self._send_window.epochs - sessions.keys():
+            self._send_window.remove_session(number)
+        for number in sessions.keys() - self._send_window.epochs:
+            self._send_window.on_appended(number, sessions[number].priority, sessions[number].last_seq)
             if not sessions[number].own:
-                self._uplink.ended(number)
+                self._send_window.on_session_ended(number)

@@ -13,33 +13,33 @@ from edgewater.errors import RejectError, RetryError
 from edgewater.protocol import topics, wire
 from edgewater.system.crash_points import crash_point
 
-from .broker_failover import BrokerLine
-from .problems import Problems
-from .send_window import Uplink
+from .broker_failover import BrokerFailover
+from .problems import ProblemTracker
+from .send_window import SendWindow
 
-__all__ = ["Trimming"]
+__all__ = ["SpoolTrimmer"]
 
 _INTERVAL_S = 0.25
-_COMMITS_A_TRIM = 6
+_COMMITS_PER_TRIM = 6
 """With `commit_interval_s`, trimming less often keeps acknowledged batches a little longer but halves the disk writes.
 """
 
 log = logging.getLogger("edgewater.agent")
 
 
-class Trimming:
+class SpoolTrimmer:
     """Trims one spool. Use it from the sender's thread."""
 
     def __init__(
-        self, spool: Spool, uplink: Uplink, problems: Problems, commit_interval_s: float, *, closes: bool
+        self, spool: Spool, uplink: SendWindow, problems: ProblemTracker, commit_interval_s: float, *, closes: bool
     ) -> None:
         self._spool = spool
-        self._uplink = uplink
+        self._send_window = uplink
         self._problems = problems
-        self._interval_s = max(_INTERVAL_S, _COMMITS_A_TRIM * commit_interval_s)
-        self._closes = closes
-        self._at_s = 0.0
-        self._shrinks = False
+        self._interval_s = max(_INTERVAL_S, _COMMITS_PER_TRIM * commit_interval_s)
+        self._sends_close_records = closes
+        self._next_trim_s = 0.0
+        self._needs_shrinking = False
         """Whether the spool's file is larger than necessary, as it is after an outage."""
         self._topic = topics.batch_topic(spool.device)
         self.acknowledged: dict[int, int] = {}
@@ -48,49 +48,49 @@ class Trimming:
     @property
     def due_at_s(self) -> float | None:
         """When to call `trim()`, or None if there is nothing to trim."""
-        return self._at_s if self.acknowledged or self._shrinks else None
+        return self._next_trim_s if self.acknowledged or self._needs_shrinking else None
 
-    def hurry(self) -> None:
+    def use_shortest_interval(self) -> None:
         """Trim now, and at the shortest interval from now on."""
         self._interval_s = _INTERVAL_S
-        self._at_s = 0.0
+        self._next_trim_s = 0.0
 
     def trim(self, now_s: float) -> None:
         """Delete one slice of each epoch, if a trim is due."""
         # Trim ahead of schedule only if a batch is waiting for space.
-        if self.due_at_s is None or (now_s < self._at_s and "append" not in self._problems):
+        if self.due_at_s is None or (now_s < self._next_trim_s and "append" not in self._problems):
             return
-        self._at_s = now_s + self._interval_s
+        self._next_trim_s = now_s + self._interval_s
         try:
             for epoch, acknowledged in list(self.acknowledged.items()):
                 if self._spool.trim(epoch, acknowledged):
-                    self._at_s = now_s
+                    self._next_trim_s = now_s
                 else:
                     del self.acknowledged[epoch]
-            self._shrinks = self._spool.shrink()
+            self._needs_shrinking = self._spool.shrink()
             self._problems.clear("trim")
         except RetryError as error:
-            self._problems.note("trim", str(error))
+            self._problems.record("trim", str(error))
 
-    def close_drained(self, failover: BrokerLine) -> None:
+    def close_drained(self, failover: BrokerFailover) -> None:
         """Publish a close record for each drained, inactive session and delete it.
 
         Bridges treat the record as a hint.
         """
         if not failover.usable:
             return
-        for epoch, last_seq in self._uplink.closable():
+        for epoch, last_seq in self._send_window.list_closable():
             if epoch in self.acknowledged:
                 continue
             close = wire.encode_close(device=self._spool.device, epoch=epoch, seq_last=last_seq)
-            if self._closes and last_seq and not failover.publish(self._topic, close):
+            if self._sends_close_records and last_seq and not failover.publish(self._topic, close):
                 return
             crash_point("agent.close")
             try:
-                self._spool.forget(epoch)
+                self._spool.delete_session(epoch)
                 self._problems.clear("forget")
             except (RetryError, RejectError) as error:
-                self._problems.note("forget", str(error))
+                self._problems.record("forget", str(error))
                 return
-            self._uplink.forget(epoch)
+            self._send_window.remove_session(epoch)
             log.info("epoch %d is drained at seq %d", epoch, last_seq)

@@ -12,24 +12,24 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from edge_agent.clock.correction import ClockKeeper
-from edge_agent.functions.child_main import UNANSWERED_MAX
+from edge_agent.clock.correction import ClockCorrector
+from edge_agent.functions.child_main import UNACKED_BATCHES_MAX
 from edge_agent.spool.spool import NewBatch, Spool
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system import tracing
 
-from .problems import Problems
-from .send_window import Uplink
+from .problems import ProblemTracker
+from .send_window import SendWindow
 
-__all__ = ["Answer", "Intake", "Submitted"]
+__all__ = ["AcknowledgeBatch", "SpoolWriter", "SubmittedBatch"]
 
-MANY = UNANSWERED_MAX - 2
+EARLY_COMMIT_BATCHES = UNACKED_BATCHES_MAX - 2
 """More than a function flushes per second by default, but few enough that it can keep working during the sync."""
 _RETRY_S = 0.25
 
 
 @dataclass(frozen=True, slots=True)
-class Submitted:
+class SubmittedBatch:
     """A batch that is waiting to be spooled. `token` is passed back with its acknowledgement."""
 
     token: Any
@@ -37,25 +37,30 @@ class Submitted:
     began_ns: int = field(default_factory=tracing.begin)
 
 
-Answer: TypeAlias = Callable[[Any, str], None]
+AcknowledgeBatch: TypeAlias = Callable[[Any, str], None]
 """Receives a batch's token and the reason for a permanent rejection, or an empty string. It runs in the sender's
 thread.
 """
 
 
-class Intake:
+class SpoolWriter:
     """Appends batches to one spool. Use it from the sender's thread."""
 
     def __init__(
-        self, spool: Spool, uplink: Uplink, problems: Problems, answer: Answer, commit_interval_s: float
+        self,
+        spool: Spool,
+        uplink: SendWindow,
+        problems: ProblemTracker,
+        answer: AcknowledgeBatch,
+        commit_interval_s: float,
     ) -> None:
         self._spool = spool
-        self._uplink = uplink
+        self._send_window = uplink
         self._problems = problems
-        self._answer = answer
+        self._acknowledge = answer
         self.commit_interval_s = commit_interval_s
-        self.waiting: list[Submitted] = []
-        self.settled = 0
+        self.pending: list[SubmittedBatch] = []
+        self.resolved_count = 0
         """The number of batches that have been accepted or permanently rejected."""
         self._retry_at_s = 0.0
         self._commit_at_s = 0.0
@@ -63,54 +68,58 @@ class Intake:
     @property
     def due_at_s(self) -> float | None:
         """When to call `write_if_due()`, or None if nothing is pending."""
-        return max(self._retry_at_s, self._commit_at_s) if self.waiting else None
+        return max(self._retry_at_s, self._commit_at_s) if self.pending else None
 
-    def hurry(self) -> None:
+    def disable_commit_delay(self) -> None:
         """Commit without delay from now on."""
         self.commit_interval_s = self._commit_at_s = 0.0
 
-    def turn(self, clock_corrector: ClockKeeper | None, now_s: float) -> None:
+    def write_if_due(self, clock_corrector: ClockCorrector | None, now_s: float) -> None:
         """Append the pending batches if a commit is due.
 
         `clock_corrector` is given while the clock needs correcting.
         """
-        if self.waiting and now_s >= self._retry_at_s and (now_s >= self._commit_at_s or self._holds_up_a_function()):
+        if (
+            self.pending
+            and now_s >= self._retry_at_s
+            and (now_s >= self._commit_at_s or self._would_block_a_function())
+        ):
             self._append(clock_corrector, now_s)
 
-    def _holds_up_a_function(self) -> bool:
-        pending_by_stream = Counter((submitted.batch.function, submitted.batch.stream) for submitted in self.waiting)
-        return max(pending_by_stream.values()) >= MANY
+    def _would_block_a_function(self) -> bool:
+        pending_by_stream = Counter((submitted.batch.function, submitted.batch.stream) for submitted in self.pending)
+        return max(pending_by_stream.values()) >= EARLY_COMMIT_BATCHES
 
-    def _append(self, clock_corrector: ClockKeeper | None, now_s: float) -> None:
-        batches, self.waiting = self.waiting, []
+    def _append(self, clock_corrector: ClockCorrector | None, now_s: float) -> None:
+        batches, self.pending = self.pending, []
         self._commit_at_s = now_s + self.commit_interval_s
-        self._spool.protect(self._uplink.positions)
+        self._spool.protect_in_flight(self._send_window.positions)
         new_batches = [submitted.batch for submitted in batches]
         try:
             if clock_corrector is not None:
-                new_batches = [clock_corrector.stamped(batch) for batch in new_batches]
+                new_batches = [clock_corrector.flag_or_correct(batch) for batch in new_batches]
             results = self._spool.append(new_batches)
         except RetryError as error:
-            self._again(batches, error, now_s)
+            self._retry_later(batches, error, now_s)
             return
         for submitted, result in zip(batches, results, strict=True):
             if isinstance(result, RetryError):
-                self._again([submitted], result, now_s)
+                self._retry_later([submitted], result, now_s)
             elif isinstance(result, EdgewaterError):
-                self._settle(submitted, str(result))
+                self._resolve(submitted, str(result))
             else:
-                self._uplink.appended(result.epoch, result.priority, result.seq)
+                self._send_window.on_appended(result.epoch, result.priority, result.seq)
                 position = self._spool.device, result.epoch, result.seq
                 tracing.record("agent", "accept", submitted.began_ns, position, function=submitted.batch.function)
-                self._settle(submitted, "")
-        if not self.waiting:
+                self._resolve(submitted, "")
+        if not self.pending:
             self._problems.clear("append")
 
-    def _settle(self, submitted: Submitted, refused: str) -> None:
-        self.settled += 1
-        self._answer(submitted.token, refused)
+    def _resolve(self, submitted: SubmittedBatch, refused: str) -> None:
+        self.resolved_count += 1
+        self._acknowledge(submitted.token, refused)
 
-    def _again(self, batches: list[Submitted], error: RetryError, now_s: float) -> None:
-        self.waiting += batches
+    def _retry_later(self, batches: list[SubmittedBatch], error: RetryError, now_s: float) -> None:
+        self.pending += batches
         self._retry_at_s = now_s + _RETRY_S
-        self._problems.note("append", str(error))
+        self._problems.record("append", str(error))

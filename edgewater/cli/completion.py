@@ -14,14 +14,14 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from .error_messages import explained
+from .error_messages import explain_error
 from .parser import Parser
 
-__all__ = ["SHELLS", "Command", "add_completion_command", "commands", "script"]
+__all__ = ["SHELLS", "CommandCompletion", "add_completion_command", "collect_commands", "script"]
 
 
 @dataclass(frozen=True, slots=True)
-class Value:
+class ValueCompletion:
     """The values that an option or argument accepts: fixed words, a file (optionally with a suffix), or a directory.
 
     If no field is set, any value is accepted and nothing is completed.
@@ -34,22 +34,22 @@ class Value:
 
 
 @dataclass(frozen=True, slots=True)
-class Option:
+class OptionCompletion:
     """An option with all its names. `value` is None if the option takes no value."""
 
     names: tuple[str, ...]
     help: str
-    value: Value | None
+    value: ValueCompletion | None
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class CommandCompletion:
     """The subcommands, options and arguments that can follow `edgewater <path>`."""
 
     path: str
     subcommands: dict[str, str]
-    options: tuple[Option, ...]
-    arguments: tuple[Value, ...] = field(default=())
+    options: tuple[OptionCompletion, ...]
+    arguments: tuple[ValueCompletion, ...] = field(default=())
 
 
 def add_completion_command(parser: argparse.ArgumentParser) -> None:
@@ -73,86 +73,94 @@ def _run(arguments: argparse.Namespace) -> int:
 # Collect the commands from the parsers
 
 
-def commands() -> list[Command]:
+def collect_commands() -> list[CommandCompletion]:
     """Return every command and subcommand, starting with the top level, whose path is empty."""
     from .dispatch import command_parser, top_parser
     from .main import COMMANDS
 
     top = {name: text for name, (_, text) in COMMANDS.items()}
-    collected = [Command("", {**top, "help": "how a command is used"}, _options(top_parser()))]
+    collected = [CommandCompletion("", {**top, "help": "how a command is used"}, _collect_options(top_parser()))]
     for name in top:
         try:
-            collected += _below(name, command_parser(name))
+            collected += _walk_commands(name, command_parser(name))
         except ImportError as error:
             # If a command's extra is not installed, only its name is completed.
-            if explained(error) is None:
+            if explain_error(error) is None:
                 raise
-    return [*collected, Command("help", top, ())]
+    return [*collected, CommandCompletion("help", top, ())]
 
 
-def _below(path: str, parser: Parser) -> Iterator[Command]:
-    yield Command(path, parser.subcommand_help, _options(parser), tuple(_value(action) for action in parser.arguments))
+def _walk_commands(path: str, parser: Parser) -> Iterator[CommandCompletion]:
+    yield CommandCompletion(
+        path,
+        parser.subcommand_help,
+        _collect_options(parser),
+        tuple(_value_completion(action) for action in parser.arguments),
+    )
     for name, subcommand in parser.subcommands.items():
-        yield from _below(f"{path} {name}", subcommand)
+        yield from _walk_commands(f"{path} {name}", subcommand)
 
 
-def _options(parser: Parser) -> tuple[Option, ...]:
+def _collect_options(parser: Parser) -> tuple[OptionCompletion, ...]:
     return tuple(
-        Option(tuple(action.option_strings), action.help or "", None if action.nargs == 0 else _value(action))
+        OptionCompletion(
+            tuple(action.option_strings), action.help or "", None if action.nargs == 0 else _value_completion(action)
+        )
         for action in parser.options
     )
 
 
-def _value(action: argparse.Action) -> Value:
+def _value_completion(action: argparse.Action) -> ValueCompletion:
     if action.choices:
-        return Value(words=tuple(map(str, action.choices)))
+        return ValueCompletion(words=tuple(map(str, action.choices)))
     name = action.metavar if isinstance(action.metavar, str) else action.dest.upper()
     if name.startswith("{"):
-        return Value(words=tuple(name.strip("{}").split(",")))
+        return ValueCompletion(words=tuple(name.strip("{}").split(",")))
     if "DIR" in name or action.dest == "dir" or action.dest.endswith("_dir"):
-        return Value(directory=True)
+        return ValueCompletion(directory=True)
     ending = re.search(r"(?:FILE|PATH)[A-Z]*(\.\w+)?", name)
-    return Value(file=ending is not None, ending=(ending.group(1) or "") if ending else "")
+    return ValueCompletion(file=ending is not None, ending=(ending.group(1) or "") if ending else "")
 
 
 # Render the scripts
 
 
-def _quoted(text: str) -> str:
+def _shell_quote(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
 
 
-def _bash_value(value: Value, indent: str) -> str:
+def _bash_value(value: ValueCompletion, indent: str) -> str:
     if value.words:
-        return f"{indent}_edgewater_words {_quoted(' '.join(value.words))}"
+        return f"{indent}_edgewater_words {_shell_quote(' '.join(value.words))}"
     if value.directory:
         return f"{indent}_edgewater_files -d"
     if value.file and value.ending:
-        return f"{indent}_edgewater_files -f -X {_quoted('!*' + value.ending)}; _edgewater_files -d"
+        return f"{indent}_edgewater_files -f -X {_shell_quote('!*' + value.ending)}; _edgewater_files -d"
     return f"{indent}_edgewater_files -f" if value.file else f"{indent}:"
 
 
-def _paths(all_commands: list[Command]) -> str:
-    return "|".join(_quoted(command.path) for command in all_commands if command.path)
+def _case_pattern(all_commands: list[CommandCompletion]) -> str:
+    return "|".join(_shell_quote(command.path) for command in all_commands if command.path)
 
 
-def _bash(all_commands: list[Command]) -> str:
+def _render_bash(all_commands: list[CommandCompletion]) -> str:
     values, words = [], []
     for command in all_commands:
         for option in command.options:
             if option.value is not None:
-                names = "|".join(_quoted(f"{command.path}:{name}") for name in option.names)
+                names = "|".join(_shell_quote(f"{command.path}:{name}") for name in option.names)
                 values.append(f"        {names})\n{_bash_value(option.value, ' ' * 12)}\n            return ;;")
         options = " ".join(name for option in command.options for name in option.names)
         arguments = "\n".join(dict.fromkeys(_bash_value(argument, " " * 16) for argument in command.arguments))
         if command.subcommands:
-            arguments = f"{' ' * 16}_edgewater_words {_quoted(' '.join(command.subcommands))}"
+            arguments = f"{' ' * 16}_edgewater_words {_shell_quote(' '.join(command.subcommands))}"
         words.append(
-            f"        {_quoted(command.path)})\n            if [[ $current == -* ]]; then\n"
-            f"                _edgewater_words {_quoted(options)}\n            else\n{arguments or ' ' * 16 + ':'}\n"
+            f"        {_shell_quote(command.path)})\n            if [[ $current == -* ]]; then\n"
+            f"                _edgewater_words {_shell_quote(options)}\n            "
+            f"else\n{arguments or ' ' * 16 + ':'}\n"
             "            fi ;;"
         )
-    return _BASH.format(paths=_paths(all_commands), values="\n".join(values), words="\n".join(words))
+    return _BASH.format(paths=_case_pattern(all_commands), values="\n".join(values), words="\n".join(words))
 
 
 _BASH = """# Completion of edgewater for bash 3.2 and later, made by `edgewater completion bash`.
@@ -191,38 +199,38 @@ complete -F _edgewater edgewater
 """
 
 
-def _zsh_value(value: Value, indent: str) -> str:
+def _zsh_value(value: ValueCompletion, indent: str) -> str:
     if value.words:
-        return f"{indent}compadd -- {' '.join(map(_quoted, value.words))}"
+        return f"{indent}compadd -- {' '.join(map(_shell_quote, value.words))}"
     if value.directory:
         return f"{indent}_files -/"
     if value.file and value.ending:
-        return f"{indent}_files -g {_quoted('*' + value.ending)}"
+        return f"{indent}_files -g {_shell_quote('*' + value.ending)}"
     return f"{indent}_files" if value.file else f"{indent}:"
 
 
-def _described(name: str, help: str) -> str:
-    return _quoted(f"{name}:" + " ".join(help.replace("%%", "%").split()).replace(":", "\\:"))
+def _zsh_entry(name: str, help: str) -> str:
+    return _shell_quote(f"{name}:" + " ".join(help.replace("%%", "%").split()).replace(":", "\\:"))
 
 
-def _zsh(all_commands: list[Command]) -> str:
+def _render_zsh(all_commands: list[CommandCompletion]) -> str:
     values, words = [], []
     for command in all_commands:
         for option in command.options:
             if option.value is not None:
-                names = "|".join(_quoted(f"{command.path}:{name}") for name in option.names)
+                names = "|".join(_shell_quote(f"{command.path}:{name}") for name in option.names)
                 values.append(f"        {names})\n{_zsh_value(option.value, ' ' * 12)}\n            return ;;")
-        options = " ".join(_described(name, option.help) for option in command.options for name in option.names)
-        subcommands = " ".join(_described(name, text) for name, text in command.subcommands.items())
+        options = " ".join(_zsh_entry(name, option.help) for option in command.options for name in option.names)
+        subcommands = " ".join(_zsh_entry(name, text) for name, text in command.subcommands.items())
         arguments = "\n".join(dict.fromkeys(_zsh_value(argument, " " * 16) for argument in command.arguments))
         if subcommands:
             arguments = f"{' ' * 16}found=({subcommands})\n{' ' * 16}_describe command found"
         words.append(
-            f"        {_quoted(command.path)})\n            if [[ $current == -* ]]; then\n"
+            f"        {_shell_quote(command.path)})\n            if [[ $current == -* ]]; then\n"
             f"                found=({options})\n                _describe option found\n            else\n"
             f"{arguments or ' ' * 16 + ':'}\n            fi ;;"
         )
-    return _ZSH.format(paths=_paths(all_commands), values="\n".join(values), words="\n".join(words))
+    return _ZSH.format(paths=_case_pattern(all_commands), values="\n".join(values), words="\n".join(words))
 
 
 _ZSH = """#compdef edgewater
@@ -252,20 +260,20 @@ fi
 """
 
 
-def _fish(all_commands: list[Command]) -> str:
+def _render_fish(all_commands: list[CommandCompletion]) -> str:
     lines = []
     for command in all_commands:
         prefix = f"complete -c edgewater -n '__edgewater_at \"{command.path}\"'"
         lines += [
-            f"{prefix} -f -a {_quoted(name)} -d {_quoted(_one_line(text))}"
+            f"{prefix} -f -a {_shell_quote(name)} -d {_shell_quote(_one_line(text))}"
             for name, text in command.subcommands.items()
         ]
         for option in command.options:
             flags = " ".join(f"-l {n[2:]}" if n.startswith("--") else f"-s {n[1:]}" for n in option.names)
-            lines.append(f"{prefix} {flags}{_fish_value(option.value, '-r')} -d {_quoted(_one_line(option.help))}")
+            lines.append(f"{prefix} {flags}{_fish_value(option.value, '-r')} -d {_shell_quote(_one_line(option.help))}")
         lines += dict.fromkeys(f"{prefix}{_fish_value(argument, '')}" for argument in command.arguments)
     return _FISH.format(
-        paths=" ".join(_quoted(command.path) for command in all_commands if command.path), lines="\n".join(lines)
+        paths=" ".join(_shell_quote(command.path) for command in all_commands if command.path), lines="\n".join(lines)
     )
 
 
@@ -273,12 +281,12 @@ def _one_line(text: str) -> str:
     return " ".join(text.replace("%%", "%").split())
 
 
-def _fish_value(value: Value | None, needed: str) -> str:
+def _fish_value(value: ValueCompletion | None, needed: str) -> str:
     if value is None:
         return ""
     needed = f" {needed}" if needed else ""
     if value.words:
-        return f"{needed} -f -a {_quoted(' '.join(value.words))}"
+        return f"{needed} -f -a {_shell_quote(' '.join(value.words))}"
     if value.directory:
         return f"{needed} -f -a '(__fish_complete_directories)'"
     if value.file and value.ending:
@@ -311,10 +319,10 @@ complete -c edgewater -f
 {lines}
 """
 
-SHELLS = {"bash": _bash, "zsh": _zsh, "fish": _fish}
+SHELLS = {"bash": _render_bash, "zsh": _render_zsh, "fish": _render_fish}
 """The function that renders the script for each shell."""
 
 
 def script(shell: str) -> str:
     """Return the completion script for one of SHELLS."""
-    return SHELLS[shell](commands())
+    return SHELLS[shell](collect_commands())

@@ -15,18 +15,18 @@ import sys
 import traceback
 from collections.abc import Callable
 
-from edgewater.import_guard import load_ours
-from edgewater.text.escaping import escaped_lines, log_to_stderr
+from edgewater.import_guard import import_own_package
+from edgewater.text.escaping import escape_lines, log_to_stderr
 
-from .error_messages import EXIT_FAULT, explained, printable
+from .error_messages import EXIT_INTERNAL_ERROR, explain_error, make_printable
 from .main import COMMANDS, help_text
-from .parser import EXIT_USAGE, Parser, nearest
-from .stdout import STANDARD_OUTPUT, give_up_output, name_output
+from .parser import EXIT_USAGE, Parser, find_closest_name
+from .stdout import STANDARD_OUTPUT, discard_stdout, label_stdout_errors
 
 __all__ = ["command_parser", "run", "top_parser"]
 
 _EXIT_INTERRUPTED = 130
-_MEANT = {
+_SYNONYMS = {
     "up": "start run serve server launch begin stack",
     "query": "sql select ask from find search get chart plot export dump download",
     "import": "load upload ingest csv insert add read",
@@ -42,7 +42,7 @@ _MEANT = {
     "--version": "version",
 }
 """For each command, the names that other programs use for it. They produce a "did you mean" hint."""
-_END = ("stop", "down", "end", "kill", "quit", "restart")
+_STOP_WORDS = ("stop", "down", "end", "kill", "quit", "restart")
 
 
 def top_parser() -> Parser:
@@ -66,7 +66,7 @@ def version_text() -> str:
 
 def _add_commands(name: str, parser: Parser) -> None:
     module, _, function = COMMANDS[name][0].partition(":")
-    load_ours(module.partition(".")[0])
+    import_own_package(module.partition(".")[0])
     add: Callable[[Parser], None] = getattr(importlib.import_module(module), function)
     add(parser)
 
@@ -78,11 +78,11 @@ def command_parser(name: str) -> Parser:
     return parser
 
 
-def _unknown_command(name: str) -> str:
-    if name.lower() in _END:
+def _unknown_command_message(name: str) -> str:
+    if name.lower() in _STOP_WORDS:
         return f"there is no command {name!r}; stop `edgewater up` with Ctrl-C, or a service with `systemctl`"
-    suggestion = next((command for command, words in _MEANT.items() if name.lower() in words.split()), None)
-    suggestion = suggestion or nearest(name, [*COMMANDS, "help"])
+    suggestion = next((command for command, words in _SYNONYMS.items() if name.lower() in words.split()), None)
+    suggestion = suggestion or find_closest_name(name, [*COMMANDS, "help"])
     hint = f"did you mean {suggestion}? " if suggestion else f"the commands are {', '.join(COMMANDS)}; "
     return f"there is no command {name[:80]!r}; {hint}`edgewater --help` shows more"
 
@@ -109,11 +109,11 @@ def run(words: list[str]) -> int:
         (sys.stdout if global_options.help else sys.stderr).write(help_text(everything=global_options.all))
         return 0 if global_options.help else EXIT_USAGE
     if name not in COMMANDS:
-        _say(_unknown_command(name))
+        _print_error(_unknown_command_message(name))
         return EXIT_USAGE
     debug = "--debug" in words
     _configure_logging(debug)
-    name_output()
+    label_stdout_errors()
     try:
         arguments = command_parser(name).parse_args([*rest, "--help"] if global_options.help else rest)
         arguments.debug = debug
@@ -122,7 +122,7 @@ def run(words: list[str]) -> int:
     except KeyboardInterrupt:
         return _EXIT_INTERRUPTED
     except Exception as error:  # noqa: BLE001 - every error becomes one message; --debug adds the traceback
-        return _failed(error, debug)
+        return _report_failure(error, debug)
     return status
 
 
@@ -132,27 +132,27 @@ def _flush() -> None:
         sys.stdout.flush()
 
 
-def _failed(error: Exception, debug: bool) -> int:
+def _report_failure(error: Exception, debug: bool) -> int:
     """Print the error and return the exit status."""
     if isinstance(error, OSError) and error.filename == STANDARD_OUTPUT:
-        give_up_output()
+        discard_stdout()
         if error.errno == errno.EPIPE:
             # The reader closed the pipe, as `head` does. That is not a failure.
             return 0
     if debug:
-        sys.stderr.write(escaped_lines("".join(traceback.format_exception(error))))
-    explanation = explained(error)
+        sys.stderr.write(escape_lines("".join(traceback.format_exception(error))))
+    explanation = explain_error(error)
     if explanation is not None:
         message, status = explanation
-        _say(message)
+        _print_error(message)
         return status
     hint = "the traceback is above: please report it" if debug else "run again with --debug and report it"
-    _say(f"unexpected error: {type(error).__name__}: {error}; this is a bug in Edgewater: {hint}")
-    return EXIT_FAULT
+    _print_error(f"unexpected error: {type(error).__name__}: {error}; this is a bug in Edgewater: {hint}")
+    return EXIT_INTERNAL_ERROR
 
 
-def _say(text: str) -> None:
+def _print_error(text: str) -> None:
     with contextlib.suppress(OSError):
         # Indent continuation lines, so that a newline in an untrusted name cannot forge a separate message.
-        indented = re.sub(r"\n(?!\n)", "\n  ", printable(text))
+        indented = re.sub(r"\n(?!\n)", "\n  ", make_printable(text))
         print(f"edgewater: {indented}", file=sys.stderr, flush=True)

@@ -11,19 +11,19 @@ import errno
 import os
 from contextlib import suppress
 
-from edgewater.errors import EdgewaterError, redacted
-from edgewater.text.escaping import escaped
+from edgewater.errors import EdgewaterError, redact_url
+from edgewater.text.escaping import escape_text
 
-__all__ = ["EXIT_FAILED", "EXIT_FAULT", "explained", "printable"]
+__all__ = ["EXIT_FAILED", "EXIT_INTERNAL_ERROR", "explain_error", "make_printable"]
 
 EXIT_FAILED = 1
-EXIT_FAULT = 70
+EXIT_INTERNAL_ERROR = 70
 """The exit status for a bug in Edgewater: EX_SOFTWARE in sysexits.h."""
 
 _LINES_MAX = 20
 _LINE_CHARACTERS_MAX = 2000
 
-_OURS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
+_OWN_PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _EXTRAS = {
     "amqtt": "embedded",
     "transitions": "embedded",
@@ -41,7 +41,7 @@ _EXTRAS = {
 }
 """The extra that installs each third-party top-level module."""
 
-_STEPS = {
+_ADVICE_BY_ERRNO = {
     errno.ENOSPC: "no space is left on its disk; free some, or use a directory on another disk",
     errno.EDQUOT: "the user's quota is used up; free some space, or use a directory on another disk",
     errno.EFBIG: "the file size limit is reached; raise the limit (ulimit -f), or use another disk",
@@ -61,14 +61,14 @@ _STEPS = {
 """What each system error means, and the next step."""
 
 
-def explained(error: BaseException) -> tuple[str, int] | None:
+def explain_error(error: BaseException) -> tuple[str, int] | None:
     """Return the message and exit status for an expected error, or None if the error is a bug in Edgewater."""
     if isinstance(error, EdgewaterError):
         return str(error) or type(error).__name__, EXIT_FAILED
     if isinstance(error, ModuleNotFoundError):
-        text = _missing_package(error)
+        text = _explain_missing_package(error)
     elif isinstance(error, OSError):
-        text = _of_the_system(error)
+        text = _explain_os_error(error)
     elif isinstance(error, MemoryError):
         text = "there is not enough memory; free some, or lower the limits in bytes (`edgewater settings` lists them)"
     elif type(error).__module__ == "sqlite3":
@@ -78,18 +78,18 @@ def explained(error: BaseException) -> tuple[str, int] | None:
     return None if text is None else (text, EXIT_FAILED)
 
 
-def _missing_package(error: ModuleNotFoundError) -> str | None:
+def _explain_missing_package(error: ModuleNotFoundError) -> str | None:
     """Return what to install, or None if the missing module is not a third-party package."""
     top = (error.name or "").partition(".")[0]
-    if not top or top in _OURS:
+    if not top or top in _OWN_PACKAGES:
         return None
     extra = _EXTRAS.get(top, "all")
     return f"this command needs the package {top}, which is not installed: pip install 'edgewater[{extra}]'"
 
 
-def _of_the_system(error: OSError) -> str | None:
+def _explain_os_error(error: OSError) -> str | None:
     """Return a message for the error, or None if it has neither a known errno nor a path."""
-    advice = _STEPS.get(error.errno or 0)
+    advice = _ADVICE_BY_ERRNO.get(error.errno or 0)
     if error.errno in (errno.EACCES, errno.EPERM):
         # Imported here to save memory on devices.
         import getpass
@@ -110,12 +110,12 @@ def _of_the_system(error: OSError) -> str | None:
     return f"{' and '.join(names)}: {advice}" if names else f"{reason}: {advice}"
 
 
-def printable(text: str) -> str:
+def make_printable(text: str) -> str:
     """Escape control characters, redact passwords and truncate `text` to about one screen."""
     lines = []
     for line in text.splitlines():
-        safe = " ".join(redacted(word) if "://" in word else word for word in line.split(" "))
-        lines.append(escaped(safe)[:_LINE_CHARACTERS_MAX])
+        safe = " ".join(redact_url(word) if "://" in word else word for word in line.split(" "))
+        lines.append(escape_text(safe)[:_LINE_CHARACTERS_MAX])
     if len(lines) > _LINES_MAX:
         lines = [*lines[:_LINES_MAX], f"... {len(lines) - _LINES_MAX} lines more"]
     return "\n".join(lines)

@@ -75,7 +75,7 @@ COMMANDS = {
 }
 """For each command, the `module:function` that adds its options and subcommands, and its one-line description."""
 
-FIRST = ("up", "import", "query", "status", "devices", "doctor", "functions", "jobs", "agent", "lake")
+COMMON_COMMANDS = ("up", "import", "query", "status", "devices", "doctor", "functions", "jobs", "agent", "lake")
 """The commands that `edgewater --help` lists."""
 
 GROUPS = {
@@ -89,7 +89,7 @@ GROUPS = {
 """The headings of `edgewater help --all`, with their commands."""
 
 _USAGE = "usage: edgewater COMMAND [options]\n"
-_FIRST = """
+_SHORT_HELP_FOOTER = """
 first steps:
   edgewater functions new boiler    create an example function, boiler.py
   edgewater up boiler.py            run it; stop with Ctrl-C
@@ -97,7 +97,7 @@ first steps:
 
 `edgewater help COMMAND` explains a command; `edgewater help --all` lists all.
 """
-_ALL = """
+_FULL_HELP_FOOTER = """
 which health check to use (start with status):
   status           Are the services running and keeping up?
   devices          Which devices have stopped sending?
@@ -128,11 +128,15 @@ exit status:
 def help_text(*, everything: bool = False) -> str:
     """Return the top-level help: one screen by default, or all commands if `everything` is true."""
     if not everything:
-        return f"{_USAGE}\n{_listed(FIRST)}{_FIRST}"
-    return f"{_USAGE}\n" + "\n".join(f"{title}:\n{_listed(names)}" for title, names in GROUPS.items()) + _ALL
+        return f"{_USAGE}\n{_format_commands(COMMON_COMMANDS)}{_SHORT_HELP_FOOTER}"
+    return (
+        f"{_USAGE}\n"
+        + "\n".join(f"{title}:\n{_format_commands(names)}" for title, names in GROUPS.items())
+        + _FULL_HELP_FOOTER
+    )
 
 
-def _listed(names: tuple[str, ...]) -> str:
+def _format_commands(names: tuple[str, ...]) -> str:
     return "".join(f"  {name:<13}{COMMANDS[name][1]}\n" for name in names)
 
 

@@ -23,14 +23,14 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Any, NoReturn
 
-from edgewater.errors import quoted, redacted
+from edgewater.errors import quote_value, redact_url
 
-__all__ = ["EXIT_USAGE", "Parser", "nearest"]
+__all__ = ["EXIT_USAGE", "Parser", "find_closest_name"]
 
 EXIT_USAGE = 2
 
 _OPTIONS_SHOWN_MAX = 6
-_REWORDED = (
+_MESSAGE_REWRITES = (
     (r"expected one argument", r"{} needs a value"),
     (r"expected at least one argument", r"{} needs at least one value"),
     (r"expected (\d+) arguments", r"{} needs \1 values"),
@@ -43,14 +43,14 @@ _REWORDED = (
 """Patterns for argparse's messages about one argument, with their replacements. {} stands for the argument."""
 
 
-def nearest(name: str, candidates: Iterable[str]) -> str | None:
+def find_closest_name(name: str, candidates: Iterable[str]) -> str | None:
     """Return the candidate that `name` most likely misspells, or None if none is similar."""
     matches = difflib.get_close_matches(name, list(candidates), n=1)
     return matches[0] if matches else None
 
 
-def _or_list(name: str, choices: Sequence[str]) -> str:
-    closest = nearest(name, choices)
+def _suggest_choice(name: str, choices: Sequence[str]) -> str:
+    closest = find_closest_name(name, choices)
     return f"did you mean {closest}?" if closest else f"use one of {', '.join(choices)}"
 
 
@@ -113,7 +113,7 @@ class Parser(argparse.ArgumentParser):
         self._check_options(words)
         parsed, rest = super().parse_known_args(words, namespace)
         if rest:
-            self.error(self._left_over(rest))
+            self.error(self._extra_argument_message(rest))
         return parsed, rest
 
     def _check_options(self, words: Sequence[str]) -> None:
@@ -123,18 +123,18 @@ class Parser(argparse.ArgumentParser):
                 return
             name = word.partition("=")[0]
             if word.startswith("--") and " " not in word and name not in self._option_string_actions:
-                self.error(self._unknown_option(name))
+                self.error(self._unknown_option_message(name))
 
-    def _unknown_option(self, name: str) -> str:
-        closest = nearest(name, [text for action in self.options for text in action.option_strings])
-        return f"there is no option {redacted(name)[:80]}" + (f"; did you mean {closest}?" if closest else "")
+    def _unknown_option_message(self, name: str) -> str:
+        closest = find_closest_name(name, [text for action in self.options for text in action.option_strings])
+        return f"there is no option {redact_url(name)[:80]}" + (f"; did you mean {closest}?" if closest else "")
 
-    def _left_over(self, rest: Sequence[str]) -> str:
+    def _extra_argument_message(self, rest: Sequence[str]) -> str:
         first = rest[0]
         if first.startswith("-") and first != "-":
-            return self._unknown_option(first.partition("=")[0])
-        expected = " ".join(_shown(action) for action in self.arguments)
-        return f"{quoted(redacted(first))} is one argument too many; it takes {expected or 'options only'}"
+            return self._unknown_option_message(first.partition("=")[0])
+        expected = " ".join(_display_name(action) for action in self.arguments)
+        return f"{quote_value(redact_url(first))} is one argument too many; it takes {expected or 'options only'}"
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         """Override argparse's check of choices, to suggest the closest one."""
@@ -142,18 +142,18 @@ class Parser(argparse.ArgumentParser):
             return
         choices = [str(choice) for choice in action.choices]
         if action is self._subcommands_action:
-            text = f"there is no subcommand {quoted(value)}; {_or_list(str(value), choices)}"
+            text = f"there is no subcommand {quote_value(value)}; {_suggest_choice(str(value), choices)}"
         else:
-            text = f"{_shown(action)} is {quoted(value)}; {_or_list(str(value), choices)}"
-        raise _Worded(action, text)
+            text = f"{_display_name(action)} is {quote_value(value)}; {_suggest_choice(str(value), choices)}"
+        raise _FinalArgumentError(action, text)
 
     def error(self, message: str) -> NoReturn:
         """Exit with status 2 and one line that says what is wrong and what to do."""
-        text = self._worded(message)
+        text = self._rewrite_message(message)
         separator = " " if text.endswith("?") else "; "
         self.exit(EXIT_USAGE, f"{self.prog}: {text}{separator}`{self.prog} --help` shows more\n")
 
-    def _worded(self, message: str) -> str:
+    def _rewrite_message(self, message: str) -> str:
         missing = re.fullmatch(r"the following arguments are required: (.*)", message)
         if missing and self.subcommands:
             return f"a subcommand is missing; use one of {', '.join(self.subcommands)}"
@@ -165,11 +165,11 @@ class Parser(argparse.ArgumentParser):
         name = (
             f"option {argument_error.group(1)}" if argument_error.group(1).startswith("-") else argument_error.group(1)
         )
-        for pattern, replacement in _REWORDED:
+        for pattern, replacement in _MESSAGE_REWRITES:
             match = re.fullmatch(pattern, argument_error.group(2))
             if match:
-                return redacted(match.expand(replacement.replace("{}", name.replace("\\", r"\\"))))
-        return f"{name}: {redacted(argument_error.group(2))}"
+                return redact_url(match.expand(replacement.replace("{}", name.replace("\\", r"\\"))))
+        return f"{name}: {redact_url(argument_error.group(2))}"
 
     # Help
 
@@ -182,8 +182,10 @@ class Parser(argparse.ArgumentParser):
     def format_help(self) -> str:
         """Format the help as argparse does, but shorten the usage to one line if the command has many options."""
         if self.usage is None and len(self.options) > _OPTIONS_SHOWN_MAX:
-            required = [f"{action.option_strings[0]} {_shown(action)}" for action in self.options if action.required]
-            words = [self.prog, *required, "[options]", *(_usage(action) for action in self.arguments)]
+            required = [
+                f"{action.option_strings[0]} {_display_name(action)}" for action in self.options if action.required
+            ]
+            words = [self.prog, *required, "[options]", *(_format_usage(action) for action in self.arguments)]
             self.usage = " ".join(words).replace("%", "%%")
         return super().format_help()
 
@@ -196,20 +198,20 @@ class _Formatter(argparse.RawDescriptionHelpFormatter):
         return text if "\n" in text.strip() else textwrap.fill(text.strip(), width)
 
 
-class _Worded(argparse.ArgumentError):
+class _FinalArgumentError(argparse.ArgumentError):
     """An argument error whose message needs no prefix or rewriting."""
 
     def __str__(self) -> str:
         return str(self.message)
 
 
-def _shown(action: argparse.Action) -> str:
+def _display_name(action: argparse.Action) -> str:
     """Return the name of an argument as `--help` shows it."""
     if action.option_strings and not isinstance(action.metavar, str):
         return f"option {action.option_strings[-1]}" if action.nargs == 0 or action.choices else action.dest.upper()
     return action.metavar if isinstance(action.metavar, str) else action.dest
 
 
-def _usage(action: argparse.Action) -> str:
-    name = _shown(action)
+def _format_usage(action: argparse.Action) -> str:
+    name = _display_name(action)
     return {"*": f"[{name} ...]", "?": f"[{name}]", "+": f"{name} [{name} ...]"}.get(str(action.nargs), name)

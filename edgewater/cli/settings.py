@@ -9,11 +9,11 @@ import argparse
 import sys
 from typing import Any
 
-from edgewater.settings.loading import declared, sample, shown_default, value_name
-from edgewater.settings.sections import SECTIONS, declaration
-from edgewater.settings.values import with_unit
+from edgewater.settings.loading import format_default, get_declared_fields, get_metavar, render_sample_section
+from edgewater.settings.sections import SECTIONS, import_settings_class
+from edgewater.settings.values import format_with_unit
 
-__all__ = ["add_settings_command", "page"]
+__all__ = ["add_settings_command", "render_settings_page"]
 
 _INTRODUCTION = """# Settings
 
@@ -49,34 +49,34 @@ def add_settings_command(parser: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     names = [arguments.section] if arguments.section else list(SECTIONS)
     if arguments.markdown:
-        sys.stdout.write(page())
+        sys.stdout.write(render_settings_page())
     else:
-        sys.stdout.write("\n".join(sample(declaration(name), name) for name in names))
+        sys.stdout.write("\n".join(render_sample_section(import_settings_class(name), name) for name in names))
     return 0
 
 
-def page() -> str:
+def render_settings_page() -> str:
     """Return all settings as Markdown. This is most of docs/reference/settings.md."""
     parts = [_INTRODUCTION]
     for section in SECTIONS:
-        cls = declaration(section)
+        cls = import_settings_class(section)
         parts.append(f"\n## [{section}]\n\n{(cls.__doc__ or '').strip()}\n\n| setting | value | default | meaning |\n")
         parts.append("|---|---|---|---|\n")
-        for name, (kind, field) in declared(cls).items():
+        for name, (kind, field) in get_declared_fields(cls).items():
             cells = [
                 f"`{name}`",
-                _allowed(name, kind, field),
-                shown_default(name, field.default),
+                _describe_allowed_values(name, kind, field),
+                format_default(name, field.default),
                 field.metadata["help"],
             ]
             parts.append("| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |\n")
     return "".join(parts)
 
 
-def _allowed(name: str, kind: Any, field: Any) -> str:
-    description = value_name(name, kind, field).strip("{}").replace(",", ", ")
+def _describe_allowed_values(name: str, kind: Any, field: Any) -> str:
+    description = get_metavar(name, kind, field).strip("{}").replace(",", ", ")
     minimum, maximum = field.metadata["minimum"], field.metadata["maximum"]
     description = {"N": "whole number" if kind is int else "number", "DIR": "directory"}.get(description, description)
-    low = "" if minimum is None else f" from {with_unit(name, minimum)}"
-    high = "" if maximum is None else f" to {with_unit(name, maximum)}"
+    low = "" if minimum is None else f" from {format_with_unit(name, minimum)}"
+    high = "" if maximum is None else f" to {format_with_unit(name, maximum)}"
     return description.lower() + low + high

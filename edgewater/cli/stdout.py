@@ -8,12 +8,12 @@ import os
 import sys
 from typing import Any
 
-__all__ = ["STANDARD_OUTPUT", "give_up_output", "name_output"]
+__all__ = ["STANDARD_OUTPUT", "discard_stdout", "label_stdout_errors"]
 
 STANDARD_OUTPUT = "standard output"
 
 
-class _Named(io.FileIO):
+class _LabelledStdout(io.FileIO):
     def write(self, data: Any) -> int:
         try:
             return super().write(data)
@@ -22,7 +22,7 @@ class _Named(io.FileIO):
             raise
 
 
-def _shown(error: UnicodeError) -> tuple[str | bytes, int]:
+def _handle_encode_error(error: UnicodeError) -> tuple[str | bytes, int]:
     """Write the undecodable bytes of a file name unchanged, and escape characters that the locale cannot encode."""
     try:
         return codecs.lookup_error("surrogateescape")(error)
@@ -30,7 +30,7 @@ def _shown(error: UnicodeError) -> tuple[str | bytes, int]:
         return codecs.backslashreplace_errors(error)
 
 
-def name_output() -> None:
+def label_stdout_errors() -> None:
     """Replace sys.stdout with a stream whose errors have STANDARD_OUTPUT as their file name.
 
     Do nothing if sys.stdout has already been replaced, as it is in tests.
@@ -40,11 +40,11 @@ def name_output() -> None:
         return
     # With PYTHONUNBUFFERED there is no buffer between text and file.
     raw = getattr(old.buffer, "raw", old.buffer)
-    if not isinstance(raw, io.FileIO) or isinstance(raw, _Named) or raw.fileno() != 1:
+    if not isinstance(raw, io.FileIO) or isinstance(raw, _LabelledStdout) or raw.fileno() != 1:
         return
     old.flush()
-    codecs.register_error("edgewater.shown", _shown)
-    labelled: Any = _Named(1, "w", closefd=False)
+    codecs.register_error("edgewater.shown", _handle_encode_error)
+    labelled: Any = _LabelledStdout(1, "w", closefd=False)
     sys.stdout = io.TextIOWrapper(
         labelled if raw is old.buffer else io.BufferedWriter(labelled),
         encoding=old.encoding,
@@ -54,7 +54,7 @@ def name_output() -> None:
     )
 
 
-def give_up_output() -> None:
+def discard_stdout() -> None:
     """Redirect standard output to /dev/null, so that flushing its buffer at interpreter exit does not fail again."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, 1)

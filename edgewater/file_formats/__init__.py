@@ -11,23 +11,23 @@
 """
 
 from .ambiguity import Answer, Question
-from .plan import Batch, ColumnPlan, Options, Plan, Position, Readings, Rejected
+from .plan import ColumnPlan, DeviceReadings, FileBatch, FileOptions, FilePosition, Plan, RejectedRow
 from .plan_description import describe_plan, plan_to_arguments
-from .planner import plan_of
+from .planner import plan_file
 from .reader import read_batches
 
 __all__ = [
     "Answer",
-    "Batch",
     "ColumnPlan",
-    "Options",
+    "DeviceReadings",
+    "FileBatch",
+    "FileOptions",
+    "FilePosition",
     "Plan",
-    "Position",
     "Question",
-    "Readings",
-    "Rejected",
+    "RejectedRow",
     "describe_plan",
-    "plan_of",
+    "plan_file",
     "plan_to_arguments",
     "read_batches",
 ]

@@ -9,19 +9,19 @@ from typing import NamedTuple
 
 from edgewater.errors import StopError
 
-from .compression import Content
+from .compression import FileType
 from .csv_dialect import is_comment
-from .plan import Position, Rejected, Table
+from .plan import FilePosition, RejectedRow, TableFormat
 from .row_readers import (
     CHUNK_ROWS,
     KEYS_MAX,
     Chunk,
     Dialect,
     excel_sheets,
-    flattened,
+    extract_json_rows,
+    flatten_json,
     json_chunks,
     parquet_chunks,
-    rows_of,
     text_chunks,
 )
 
@@ -33,7 +33,7 @@ class Block(NamedTuple):
 
     columns: list[Sequence[str]]
     lines: Sequence[int]
-    bad: list[Rejected]
+    bad: list[RejectedRow]
     row: int
     """The number of rows in the file up to the end of this block."""
     line: int
@@ -41,23 +41,25 @@ class Block(NamedTuple):
 
 
 def blocks(
-    path: Path, table: Table, after: Position, size: int = CHUNK_ROWS, header: list[str] | None = None
+    path: Path, table: TableFormat, after: FilePosition, size: int = CHUNK_ROWS, header: list[str] | None = None
 ) -> Iterator[Block]:
     """Return the blocks after position `after`. If `header` is given, new JSON fields are appended to it."""
     if table.format == "csv":
         start = max(after.line, table.first_line - 1)
-        content = Content("text", table.packed, table.member, table.extent)
+        content = FileType("text", table.packed, table.member, table.extent)
         dialect = Dialect(table.delimiter, table.quote, table.cuts)
         width = 0 if table.comments or table.pairs else len(table.header)
-        return _fitted(text_chunks(path, content, table.encoding, dialect, start, size, width), table, after.row)
+        return _chunks_to_blocks(
+            text_chunks(path, content, table.encoding, dialect, start, size, width), table, after.row
+        )
     if table.format == "excel":
-        return _fitted(_excel_chunks(path, table, after, size), table, after.row)
+        return _chunks_to_blocks(_excel_chunks(path, table, after, size), table, after.row)
     if table.format == "parquet":
-        return _of_parquet(path, after.row, size)
-    return _of_json(path, table, after.row, size, header)
+        return _parquet_blocks(path, after.row, size)
+    return _json_blocks(path, table, after.row, size, header)
 
 
-def _fitted(chunks: Iterator[Chunk], table: Table, row: int) -> Iterator[Block]:
+def _chunks_to_blocks(chunks: Iterator[Chunk], table: TableFormat, row: int) -> Iterator[Block]:
     width = len(table.header)
     for chunk in chunks:
         if chunk.columns is not None:
@@ -65,15 +67,15 @@ def _fitted(chunks: Iterator[Chunk], table: Table, row: int) -> Iterator[Block]:
             yield Block(chunk.columns, chunk.lines, [], row, chunk.next_line - 1)
             continue
         rows, lines = chunk.rows, chunk.lines
-        bad = [Rejected(line, text.rstrip("\r\n"), reason) for line, text, reason in chunk.bad]
+        bad = [RejectedRow(line, text.rstrip("\r\n"), reason) for line, text, reason in chunk.bad]
         if table.comments or table.pairs or set(map(len, rows)) != {width}:
-            rows, lines = _sorted_out(chunk, table, bad)
+            rows, lines = _normalize_rows(chunk, table, bad)
         row += len(rows) + len(bad)
         columns: list[Sequence[str]] = list(zip(*rows, strict=True)) if rows else [()] * width
         yield Block(columns, lines, bad, row, chunk.next_line - 1)
 
 
-def _sorted_out(chunk: Chunk, table: Table, bad: list[Rejected]) -> tuple[list[list[str]], list[int]]:
+def _normalize_rows(chunk: Chunk, table: TableFormat, bad: list[RejectedRow]) -> tuple[list[list[str]], list[int]]:
     """Return the rows, padded or trimmed to the header's width, with their line numbers.
 
     Blank lines, comments and the footer are skipped. Other rows of the wrong width are appended to `bad`.
@@ -95,7 +97,7 @@ def _sorted_out(chunk: Chunk, table: Table, bad: list[Rejected]) -> tuple[list[l
             else:
                 if not (size == 1 and table.footer_line and line >= table.footer_line):
                     expectation = f"{expected_cells} are wanted" if table.pairs else f"the header has {width}"
-                    bad.append(Rejected(line, _joined(row, table), f"{size} cells; {expectation}"))
+                    bad.append(RejectedRow(line, _join_cells(row, table), f"{size} cells; {expectation}"))
                 continue
         elif table.comments and is_comment(row):
             continue
@@ -106,11 +108,11 @@ def _sorted_out(chunk: Chunk, table: Table, bad: list[Rejected]) -> tuple[list[l
     return rows, lines
 
 
-def _joined(row: Sequence[str], table: Table) -> str:
+def _join_cells(row: Sequence[str], table: TableFormat) -> str:
     return (table.delimiter if len(table.delimiter) == 1 else "  ").join(row)
 
 
-def _excel_chunks(path: Path, table: Table, after: Position, size: int) -> Iterator[Chunk]:
+def _excel_chunks(path: Path, table: TableFormat, after: FilePosition, size: int) -> Iterator[Chunk]:
     sheets = excel_sheets(path)
     if table.member not in sheets:
         raise StopError(f"{path} has no sheet {table.member!r} any more")
@@ -123,37 +125,37 @@ def _excel_chunks(path: Path, table: Table, after: Position, size: int) -> Itera
         line += len(chunk_rows)
 
 
-def _of_parquet(path: Path, after: int, size: int) -> Iterator[Block]:
+def _parquet_blocks(path: Path, after: int, size: int) -> Iterator[Block]:
     for start, columns in parquet_chunks(path, after, size):
         if start >= 0:
             end = start + len(columns[0])
             yield Block(list(columns), range(start + 1, end + 1), [], end, end)
 
 
-def _of_json(path: Path, table: Table, after: int, size: int, header: list[str] | None) -> Iterator[Block]:
+def _json_blocks(path: Path, table: TableFormat, after: int, size: int, header: list[str] | None) -> Iterator[Block]:
     names = list(table.header) if header is None else header
     seen_names = set(names)
     row = 0
-    content = Content("text", table.packed, table.member, table.extent)
+    content = FileType("text", table.packed, table.member, table.extent)
     for values, last_line in json_chunks(path, content, table.encoding, size):
         records: list[dict[str, str]] = []
         lines: list[int] = []
-        bad: list[Rejected] = []
+        bad: list[RejectedRow] = []
         for line, value in values:
-            rows = rows_of(value)
+            rows = extract_json_rows(value)
             if not rows:
-                bad.append(Rejected(line, str(value).rstrip("\r\n"), "it is no JSON object"))
+                bad.append(RejectedRow(line, str(value).rstrip("\r\n"), "it is no JSON object"))
             row += len(rows) or 1
             if row <= after:
                 continue
             for record in rows:
-                flat = flattened(record)
+                flat = flatten_json(record)
                 records.append(flat)
                 lines.append(line)
                 if not seen_names.issuperset(flat):
                     new = [name for name in flat if name not in seen_names]
                     if header is None:
-                        bad.append(Rejected(line, str(new), "fields that no row had when the file was planned"))
+                        bad.append(RejectedRow(line, str(new), "fields that no row had when the file was planned"))
                         continue
                     header += new
                     seen_names.update(new)

@@ -11,18 +11,18 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["BY_CHARACTER", "TABLE", "UNSEEN", "Reading", "readings"]
+__all__ = ["FREQUENCIES_FILE", "SCORED_BY_CHARACTER", "UNSEEN_TRIGRAM_COST", "Decoding", "rank_decodings"]
 
-TABLE = Path(__file__).with_name("letter_frequencies.xz")
+FREQUENCIES_FILE = Path(__file__).with_name("letter_frequencies.xz")
 """The n-gram costs, written by tools/letter_frequencies.py. Each line has a language, n, a cost and the n-grams with
 that cost.
 
 They were counted in the words of wordfreq (Robyn Speer, CC BY-SA 4.0) and of Debian's dictionaries.
 """
-BY_CHARACTER = frozenset({"ja", "ko", "zh", "zh-tw"})
+SCORED_BY_CHARACTER = frozenset({"ja", "ko", "zh", "zh-tw"})
 _WEST = "ca da de es fi fo fr is it nb nl pt sv"
 _CENTRAL = "cs hu pl ro sh sk sl"
-_PAGES = {
+_CODE_PAGES = {
     "cp1252": (0, _WEST),
     "cp1250": (5, _CENTRAL),
     "cp1251": (4, "bg mk ru uk"),
@@ -49,13 +49,13 @@ _PAGES = {
     "mac_roman": (8, _WEST),
 }
 """For each Windows, DOS, Mac and Unix code page, a cost for how rare it is, and the languages written in it."""
-_MISSING = 16
-UNSEEN = 2
-_MISSING_CHARACTER = 30
-_LETTER_AMONG_CHARACTERS = 9
-_CAPITAL_WITHIN = 8
-_SMALL_FIRST = 6
-_UNIT = 1
+_UNKNOWN_NGRAM_COST = 16
+UNSEEN_TRIGRAM_COST = 2
+_UNKNOWN_CHARACTER_COST = 30
+_ASCII_IN_CJK_COST = 9
+_MIXED_CASE_COST = 8
+_LOWERCASE_START_COST = 6
+_UNIT_SYMBOL_COST = 1
 _WORDS_MAX = 300
 _WORD = re.compile(r"(?:[a-zA-Z]|[^\x00-\x7f])+")
 _UNITS = re.compile(
@@ -65,7 +65,7 @@ _UNITS = re.compile(
 """Unit symbols, which are common in files of readings and are scored separately from words."""
 
 
-class Reading(NamedTuple):
+class Decoding(NamedTuple):
     """The words decoded with one code page. `strangeness` is the cost of that decoding."""
 
     strangeness: int
@@ -73,29 +73,29 @@ class Reading(NamedTuple):
     text: str
 
 
-def readings(words: list[bytes]) -> list[Reading]:
+def rank_decodings(words: list[bytes]) -> list[Decoding]:
     """Decode the words with every code page that can, and return the distinct results, most likely first."""
     data = b" ".join(words)
-    by_text: dict[str, Reading] = {}
-    for page, (rarity, languages) in _PAGES.items():
+    by_text: dict[str, Decoding] = {}
+    for page, (rarity, languages) in _CODE_PAGES.items():
         try:
             text = data.decode(page)
         except UnicodeDecodeError:
             continue
-        decoding = Reading(rarity + _strangeness(text, languages.split()), page, text)
+        decoding = Decoding(rarity + _text_cost(text, languages.split()), page, text)
         by_text[text] = min(decoding, by_text.get(text, decoding))
     return sorted(by_text.values())
 
 
-def _strangeness(text: str, languages: list[str]) -> int:
+def _text_cost(text: str, languages: list[str]) -> int:
     text, units = _UNITS.subn("", text)
     words = [word for word in _WORD.findall(text) if not word.isascii()][:_WORDS_MAX]
-    return _UNIT * units + sum(
-        min(_in_language(_small(word), language) for language in languages) + _odd_case(word) for word in words
+    return _UNIT_SYMBOL_COST * units + sum(
+        min(_word_cost(_to_lowercase(word), language) for language in languages) + _case_cost(word) for word in words
     )
 
 
-def _odd_case(word: str) -> int:
+def _case_cost(word: str) -> int:
     """Return a cost for unusual capitalization. Names are expected to be capitalized or all uppercase."""
     if word.isupper():
         return 0
@@ -104,32 +104,40 @@ def _odd_case(word: str) -> int:
         [letter for letter in word if letter < "\x7f"],
     )
     mixed = any(map(str.isupper, non_ascii)) or (len(ascii_letters) > 1 and "".join(ascii_letters).isupper())
-    return _SMALL_FIRST * ("\x7f" < word[0].lower() == word[0]) + _CAPITAL_WITHIN * mixed
+    return _LOWERCASE_START_COST * ("\x7f" < word[0].lower() == word[0]) + _MIXED_CASE_COST * mixed
 
 
-def _small(word: str) -> str:
+def _to_lowercase(word: str) -> str:
     """Lowercase a word, handling the dotted and dotless I of Turkish."""
     word = word.replace("\u0130", "i")
     return (word.replace("I", "\u0131") if "\u0131" in word else word).lower()
 
 
-def _missing_character(character: str) -> int:
+def _unknown_character_cost(character: str) -> int:
     """Return the cost of a character that a CJK table lacks. Latin letters are plausible there, but symbols are not."""
     if character < "\x7f":
-        return _LETTER_AMONG_CHARACTERS
-    return _MISSING if character < "\u0250" else _MISSING_CHARACTER if character.isalpha() else 2 * _MISSING_CHARACTER
+        return _ASCII_IN_CJK_COST
+    return (
+        _UNKNOWN_NGRAM_COST
+        if character < "\u0250"
+        else _UNKNOWN_CHARACTER_COST
+        if character.isalpha()
+        else 2 * _UNKNOWN_CHARACTER_COST
+    )
 
 
-def _in_language(word: str, language: str) -> int:
-    table = _table()[language]
-    if language in BY_CHARACTER:
-        return sum(table.get(character, _missing_character(character)) for character in word)
+def _word_cost(word: str, language: str) -> int:
+    table = _load_frequencies()[language]
+    if language in SCORED_BY_CHARACTER:
+        return sum(table.get(character, _unknown_character_cost(character)) for character in word)
     padded = f"_{word}_"
-    cost = table.get(padded[:2], _MISSING)
+    cost = table.get(padded[:2], _UNKNOWN_NGRAM_COST)
     for index in range(2, len(padded)):
         trigram_cost = table.get(padded[index - 2 : index + 1])
         cost += (
-            min(_MISSING, table.get(padded[index - 1 : index + 1], _MISSING) + UNSEEN)
+            min(
+                _UNKNOWN_NGRAM_COST, table.get(padded[index - 1 : index + 1], _UNKNOWN_NGRAM_COST) + UNSEEN_TRIGRAM_COST
+            )
             if trigram_cost is None
             else trigram_cost
         )
@@ -137,9 +145,9 @@ def _in_language(word: str, language: str) -> int:
 
 
 @functools.cache
-def _table() -> dict[str, dict[str, int]]:
+def _load_frequencies() -> dict[str, dict[str, int]]:
     tables: dict[str, dict[str, int]] = {}
-    for line in lzma.decompress(TABLE.read_bytes()).decode().splitlines():
+    for line in lzma.decompress(FREQUENCIES_FILE.read_bytes()).decode().splitlines():
         language, size, level, letters = line.split(" ")
         table = tables.setdefault(language, {})
         table.update((letters[start : start + int(size)], int(level)) for start in range(0, len(letters), int(size)))

@@ -15,22 +15,22 @@ from pathlib import Path
 import msgspec
 
 from .blocks import Block, blocks
-from .date_formats import day_us
-from .number_formats import UNDECIDED, marks_of, shape_of, shapes_counted, unit_of
-from .plan import Position, Rejected, Table
+from .date_formats import parse_date_us
+from .number_formats import AMBIGUOUS_NUMBER, analyze_separators, cell_shape, count_shapes, split_unit
+from .plan import FilePosition, RejectedRow, TableFormat
 
-__all__ = ["ORDERS", "ColumnSurvey", "Dates", "Survey", "surveyed"]
+__all__ = ["DATE_ORDERS", "ColumnProfile", "DateProfile", "FileProfile", "profile_file"]
 
 SHAPES_MAX = 4096
 DISTINCT_MAX = 64
 _CHANGES_MAX = 60
 _DATES_MAX = 100_000
-ORDERS = ("dmy", "mdy", "ymd")
-_OPEN_DATE = re.compile(r"\s*(\d{1,2}([-/.])\s?\d{1,2}\2\s?(?:\d{4}|\d{1,2}))(?!\d)")
+DATE_ORDERS = ("dmy", "mdy", "ymd")
+_AMBIGUOUS_DATE = re.compile(r"\s*(\d{1,2}([-/.])\s?\d{1,2}\2\s?(?:\d{4}|\d{1,2}))(?!\d)")
 
 
 @dataclass(slots=True)
-class ColumnSurvey:
+class ColumnProfile:
     """The statistics of one column. `shapes` counts the cells of each shape; `examples` has a (cell, line) for each."""
 
     shapes: Counter[str] = field(default_factory=Counter)
@@ -49,7 +49,7 @@ class ColumnSurvey:
     """The number of cells whose shapes were not recorded because SHAPES_MAX was reached."""
 
     def add(self, cells: Sequence[str], lines: Sequence[int]) -> None:
-        shape_counts = shapes_counted(cells)
+        shape_counts = count_shapes(cells)
         new = shape_counts.keys() - self.examples.keys()
         if new and len(self.examples) + len(new) > SHAPES_MAX:
             self.other_cells += sum(shape_counts.pop(shape) for shape in new)
@@ -57,7 +57,7 @@ class ColumnSurvey:
         self.shapes.update(shape_counts)
         if new:
             without_example = set(new)
-            for cell, line, shape in zip(cells, lines, map(shape_of, cells), strict=True):
+            for cell, line, shape in zip(cells, lines, map(cell_shape, cells), strict=True):
                 if shape in without_example:
                     self.examples[shape] = (cell, line)
                     without_example.discard(shape)
@@ -66,20 +66,20 @@ class ColumnSurvey:
         if len(self.distinct) < DISTINCT_MAX:
             self.distinct.update(itertools.islice(dict.fromkeys(cells), DISTINCT_MAX))
         if any(map(_LARGE_NEGATIVE.fullmatch, shape_counts)):
-            self._look_at_nines(cells)
-        if not (self.leading_zero and self.trailing_zero) and not marks_of(self.shapes).proven:
-            self._look_at_zeros(cells, shape_counts)
+            self._count_missing_markers(cells)
+        if not (self.leading_zero and self.trailing_zero) and not analyze_separators(self.shapes).proven:
+            self._check_zeros(cells, shape_counts)
 
-    def _look_at_nines(self, cells: Sequence[str]) -> None:
+    def _count_missing_markers(self, cells: Sequence[str]) -> None:
         for cell, count in Counter(cells).items():
             text = cell.strip()
             if _NINES.fullmatch(text):
                 self.nines[re.sub(r"[.,]0*$", "", text).replace(",", ".")] += count
-            elif not self.large_negative and _LARGE_NEGATIVE.fullmatch(shape_of(text)):
+            elif not self.large_negative and _LARGE_NEGATIVE.fullmatch(cell_shape(text)):
                 self.large_negative = text
 
-    def _look_at_zeros(self, cells: Sequence[str], shape_counts: Counter[str]) -> None:
-        if any(UNDECIDED.fullmatch(unit_of(shape.strip())[0]) for shape in shape_counts):
+    def _check_zeros(self, cells: Sequence[str], shape_counts: Counter[str]) -> None:
+        if any(AMBIGUOUS_NUMBER.fullmatch(split_unit(shape.strip())[0]) for shape in shape_counts):
             for cell in set(cells):
                 match = _UNDECIDED_CELL.match(cell)
                 if match is not None:
@@ -93,7 +93,7 @@ _UNDECIDED_CELL = re.compile(r"\s*[+-]?(\d{1,3})[.,](\d{3})(?!\d)")
 
 
 @dataclass(slots=True)
-class Dates:
+class DateProfile:
     """The statistics of a column's ambiguous dates, such as 03/04/2024."""
 
     failures: Counter[str] = field(default_factory=Counter)
@@ -107,7 +107,7 @@ class Dates:
         cells = block.columns[index]
         last_rows = {cell[:10]: last_row for last_row, cell in enumerate(cells)}
         for last_row in last_rows.values():
-            match = _OPEN_DATE.match(cells[last_row])
+            match = _AMBIGUOUS_DATE.match(cells[last_row])
             if match is None:
                 continue
             if match[1] not in self.known:
@@ -123,9 +123,9 @@ class Dates:
     def _add_date(self, match: re.Match[str]) -> None:
         if len(self.known) < _DATES_MAX:
             self.known.add(match[1])
-        for order in ORDERS:
+        for order in DATE_ORDERS:
             try:
-                day_us(match[1], order)
+                parse_date_us(match[1], order)
             except ValueError:
                 self.failures[order] += 1
             else:
@@ -135,21 +135,21 @@ class Dates:
     @property
     def orders(self) -> list[str]:
         """The date orders that fit the most dates. There are several if no date settles the question."""
-        fewest_failures = min(self.failures[order] for order in ORDERS)
-        return [order for order in ORDERS if self.failures[order] == fewest_failures]
+        fewest_failures = min(self.failures[order] for order in DATE_ORDERS)
+        return [order for order in DATE_ORDERS if self.failures[order] == fewest_failures]
 
 
 @dataclass(slots=True)
-class Survey:
+class FileProfile:
     """The statistics of a whole file."""
 
-    table: Table
-    columns: list[ColumnSurvey]
-    dates: dict[int, Dates]
+    table: TableFormat
+    columns: list[ColumnProfile]
+    dates: dict[int, DateProfile]
     head: Block
     """The first block of rows, for samples and trial parsing."""
     rows: int = 0
-    bad: list[Rejected] = field(default_factory=list)
+    bad: list[RejectedRow] = field(default_factory=list)
     """The first malformed lines."""
     bad_count: int = 0
     file: str = ""
@@ -158,22 +158,22 @@ class Survey:
     """The line number of the last row."""
 
 
-def surveyed(path: Path, table: Table, on_block: Callable[[Survey, Block], None]) -> Survey:
+def profile_file(path: Path, table: TableFormat, on_block: Callable[[FileProfile, Block], None]) -> FileProfile:
     """Read the whole file once and return its profile. Call `on_block` with the profile so far and each block."""
     header = list(table.header)
-    columns = [ColumnSurvey() for _ in header]
-    profile: Survey | None = None
-    dates: dict[int, Dates] = {}
-    for block in blocks(path, table, Position(), header=header if table.format == "json" else None):
-        columns += [ColumnSurvey() for _ in header[len(columns) :]]
+    columns = [ColumnProfile() for _ in header]
+    profile: FileProfile | None = None
+    dates: dict[int, DateProfile] = {}
+    for block in blocks(path, table, FilePosition(), header=header if table.format == "json" else None):
+        columns += [ColumnProfile() for _ in header[len(columns) :]]
         for index, cells in enumerate(block.columns):
             if cells:
                 columns[index].add(cells, block.lines)
-                if index in dates or any(map(_OPEN_DATE.match, columns[index].shapes)):
-                    dates.setdefault(index, Dates()).add(index, block)
+                if index in dates or any(map(_AMBIGUOUS_DATE.match, columns[index].shapes)):
+                    dates.setdefault(index, DateProfile()).add(index, block)
         if profile is None and block.lines:
             named = msgspec.structs.replace(table, header=tuple(header))
-            profile = Survey(named, columns, dates, block, file=str(path))
+            profile = FileProfile(named, columns, dates, block, file=str(path))
         if profile is not None:
             profile.rows += len(block.lines)
             profile.bad_count += len(block.bad)
@@ -181,7 +181,7 @@ def surveyed(path: Path, table: Table, on_block: Callable[[Survey, Block], None]
             profile.last_line = block.lines[-1] if block.lines else profile.last_line
             on_block(profile, block)
     if profile is None:
-        return Survey(table, columns, dates, Block([()] * len(header), (), [], 0, 0), file=str(path))
+        return FileProfile(table, columns, dates, Block([()] * len(header), (), [], 0, 0), file=str(path))
     if len(header) > len(profile.head.columns):
         empty = [[""] * len(profile.head.lines)] * (len(header) - len(profile.head.columns))
         profile.head = profile.head._replace(columns=[*profile.head.columns, *empty])

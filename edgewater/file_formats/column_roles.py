@@ -7,36 +7,38 @@ from __future__ import annotations
 
 from edgewater.errors import StopError
 
-from .column_profile import Survey
-from .columns import Columns
-from .date_formats import kind_of
-from .plan import Options, Plan
-from .time_columns import time_of
-from .value_columns import ReadingColumns
+from .column_profile import FileProfile
+from .columns import FileColumns
+from .date_formats import classify_time
+from .plan import FileOptions, Plan
+from .time_columns import plan_timestamps
+from .value_columns import ValueColumnPlanner
 
-__all__ = ["choose"]
+__all__ = ["assign_column_roles"]
 
 
-def choose(profile: Survey, options: Options, notes: list[str], *, numbers_only: bool = False) -> Plan:
+def assign_column_roles(
+    profile: FileProfile, options: FileOptions, notes: list[str], *, numbers_only: bool = False
+) -> Plan:
     """Return the plan without its row count and time range. Raise AmbiguousFileError if the user must decide."""
-    columns = Columns(profile, options, notes)
+    columns = FileColumns(profile, options, notes)
     device = columns.index(options.device_column, "device-column") if options.device_column else None
-    time = time_of(columns)
-    readings = ReadingColumns(columns)
+    time = plan_timestamps(columns)
+    readings = ValueColumnPlanner(columns)
     used_indexes = {*time.indexes, *([] if device is None else [device])}
     if numbers_only:
-        name, values = None, readings.of_numbers(used_indexes)
+        name, values = None, readings.choose_numeric_columns(used_indexes)
     else:
-        name, values = readings.chosen(used_indexes)
+        name, values = readings.choose_columns(used_indexes)
         if device is None and name is None:
-            readings.ask_for_devices(time, values)
-    clocks = [column.name for column in values if kind_of(column.name).what == "clock"]
+            readings.check_for_device_column(time, values)
+    clocks = [column.name for column in values if classify_time(column.name).what == "clock"]
     if len(clocks) > 2:
         raise StopError(
             f"{profile.file} has a column for each time of day ({', '.join(clocks[:3])}, ...): save it with a row "
             "for each, and its date, time and value in three columns"
         )
-    column_plans = readings.planned(values)
+    column_plans = readings.plan_columns(values)
     if not column_plans:
         time_names = ", ".join(columns.names[index] for index in time.indexes)
         raise StopError(f"there is no column of readings beside {time_names}")

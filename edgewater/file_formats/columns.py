@@ -6,43 +6,50 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 
-from edgewater.errors import SettingsError, quoted
-from edgewater.settings.sections import nearest
+from edgewater.errors import SettingsError, quote_value
+from edgewater.settings.sections import suggest_name
 
 from .ambiguity import Answer
-from .column_profile import ColumnSurvey, Survey
+from .column_profile import ColumnProfile, FileProfile
 from .csv_dialect import is_time_name
-from .date_formats import kind_of
-from .number_formats import MISSING, is_number, shape_of, unit_of
-from .plan import Options
+from .date_formats import classify_time
+from .number_formats import MISSING_MARKERS, cell_shape, is_number, split_unit
+from .plan import FileOptions
 
-__all__ = ["NAMES_OF_THINGS", "SWITCHES", "Column", "Columns", "Doubt", "is_float"]
+__all__ = [
+    "BOOLEAN_WORDS",
+    "IDENTIFIER_COLUMN_NAMES",
+    "AmbiguousFileError",
+    "ClassifiedColumn",
+    "FileColumns",
+    "is_float",
+]
 
 
-NAMES_OF_THINGS = re.compile(
+IDENTIFIER_COLUMN_NAMES = re.compile(
     r"(?<![a-z])id(?![a-z])|station|sensor|device|gerät|geraet|node|meter|zähler|address|location|room|raum|site|serial",
     re.IGNORECASE,
 )
 """Matches the names of columns that identify a device, station or location."""
 
 
-SWITCHES = frozenset({"on", "off", "true", "false", "yes", "no"})
+BOOLEAN_WORDS = frozenset({"on", "off", "true", "false", "yes", "no"})
 
 
-class Doubt(Exception):  # noqa: N818 - it becomes a question to the user
+class AmbiguousFileError(Exception):
     """The file can be read in several ways. If `survey` is set, it can provide sample rows for each answer."""
 
-    def __init__(self, subject: str, answers: Sequence[Answer], survey: Survey | None = None) -> None:
+    def __init__(self, subject: str, answers: Sequence[Answer], survey: FileProfile | None = None) -> None:
         super().__init__(subject)
         self.subject = subject
         self.answers = tuple(answers)
         self.survey = survey
 
 
-class Column:
+class ClassifiedColumn:
     """A column with its counts of non-empty cells, numbers and each kind of time."""
 
-    def __init__(self, index: int, name: str, survey: ColumnSurvey) -> None:
+    def __init__(self, index: int, name: str, survey: ColumnProfile) -> None:
         self.index = index
         self.name = name
         self.survey = survey
@@ -54,14 +61,14 @@ class Column:
         """The number of cells such as on and off, which also become numbers."""
         for shape, count in survey.shapes.items():
             text = shape.strip()
-            if not text or text.lower() in MISSING or survey.examples[shape][0].strip() == name:
+            if not text or text.lower() in MISSING_MARKERS or survey.examples[shape][0].strip() == name:
                 continue
             self.filled += count
-            if is_number(unit_of(text)[0]):
+            if is_number(split_unit(text)[0]):
                 self.numbers += count
                 continue
-            self.switches += count * (text.lower() in SWITCHES)
-            kind = kind_of(survey.examples[shape][0])
+            self.switches += count * (text.lower() in BOOLEAN_WORDS)
+            kind = classify_time(survey.examples[shape][0])
             self.kinds[kind.what] += count
             self.open |= kind.open
 
@@ -87,24 +94,28 @@ class Column:
     @property
     def examples(self) -> list[str]:
         """One cell of each shape."""
-        return [cell.strip() for cell, _ in self.survey.examples.values() if cell.strip().lower() not in MISSING | {""}]
+        return [
+            cell.strip()
+            for cell, _ in self.survey.examples.values()
+            if cell.strip().lower() not in MISSING_MARKERS | {""}
+        ]
 
     @property
     def number_examples(self) -> list[str]:
         """The examples that are numbers."""
-        return [cell for cell in self.examples if is_number(shape_of(cell))]
+        return [cell for cell in self.examples if is_number(cell_shape(cell))]
 
 
-class Columns:
+class FileColumns:
     """All columns of a file, with the user's options. Decisions to show to the user are appended to `notes`."""
 
-    def __init__(self, survey: Survey, options: Options, notes: list[str]) -> None:
+    def __init__(self, survey: FileProfile, options: FileOptions, notes: list[str]) -> None:
         self.survey = survey
         self.options = options
         self.notes = notes
-        self.names = _named(survey)
+        self.names = _unique_column_names(survey)
         self.all = [
-            Column(index, name, profile)
+            ClassifiedColumn(index, name, profile)
             for index, (name, profile) in enumerate(zip(self.names, survey.columns, strict=True))
         ]
 
@@ -120,20 +131,21 @@ class Columns:
         if lowered.count(name.lower().strip()) == 1:
             return lowered.index(name.lower().strip())
         raise SettingsError(
-            f"--{option}: {self.survey.file} has no column {quoted(name)}; {nearest(name, self.names, 'it has')}"
+            f"--{option}: {self.survey.file} has no column {quote_value(name)}; "
+            f"{suggest_name(name, self.names, 'it has')}"
         )
 
-    def cells(self, column: Column) -> list[str]:
+    def cells(self, column: ClassifiedColumn) -> list[str]:
         """Return the column's non-missing cells from the first 1000 rows."""
         cells = self.survey.head.columns[column.index]
-        return [cell.strip() for cell in cells[:1000] if cell.strip().lower() not in MISSING | {""}]
+        return [cell.strip() for cell in cells[:1000] if cell.strip().lower() not in MISSING_MARKERS | {""}]
 
-    def numbers(self, column: Column) -> list[str]:
+    def numbers(self, column: ClassifiedColumn) -> list[str]:
         """Return those of the column's first cells that are numbers."""
-        return [cell for cell in self.cells(column) if is_number(shape_of(cell))]
+        return [cell for cell in self.cells(column) if is_number(cell_shape(cell))]
 
 
-def _named(profile: Survey) -> list[str]:
+def _unique_column_names(profile: FileProfile) -> list[str]:
     """Return a unique name for each column: "Temp 2" for a second Temp, and "column 3" for an unnamed one."""
     header = [*profile.table.header]
     header += [""] * (len(profile.columns) - len(header))

@@ -20,13 +20,13 @@ from typing import IO, Any, NamedTuple, cast
 from edgewater import limits
 from edgewater.errors import StopError
 
-__all__ = ["DAMAGED", "Content", "content_of", "damage_told", "opened", "text_of"]
+__all__ = ["DAMAGED_FILE_ERRORS", "FileType", "detect_file_type", "open_decompressed", "open_text", "report_damage"]
 
-DAMAGED = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
+DAMAGED_FILE_ERRORS = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
 """The exceptions that reading a corrupt compressed file can raise."""
 _CHUNK_BYTES = limits.MIB
 _START_BYTES = 512
-_PACKED = {
+_COMPRESSION_BY_MAGIC = {
     b"\x1f\x8b": "gzip",
     b"BZh": "bzip2",
     b"\xfd7zXZ\0": "xz",
@@ -34,7 +34,7 @@ _PACKED = {
     b"\x04\x22\x4d\x18": "lz4",
 }
 _OPENERS: dict[str, Callable[..., Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
-_REFUSED = {
+_UNSUPPORTED_BY_MAGIC = {
     b"7z\xbc\xaf": "a 7z archive; unpack it first",
     b"Rar!": "a RAR archive; unpack it first",
     b"%PDF": "a PDF; export the table as CSV",
@@ -44,7 +44,7 @@ _REFUSED = {
 }
 
 
-class Content(NamedTuple):
+class FileType(NamedTuple):
     """A file's type: `kind` is text, excel or parquet, `packed` the compression, `member` the file in a ZIP."""
 
     kind: str
@@ -54,7 +54,7 @@ class Content(NamedTuple):
     """The number of bytes to read from a file that may still be growing, or 0 for all."""
 
 
-def content_of(path: Path) -> Content:
+def detect_file_type(path: Path) -> FileType:
     """Detect the file's type from its first bytes, never from its name. Raise StopError if it is unsupported."""
     try:
         mode = path.stat()
@@ -71,71 +71,71 @@ def content_of(path: Path) -> Content:
     if not start:
         raise StopError(f"file {path} is empty; there is nothing to read")
     if start.startswith(b"PAR1"):
-        return Content("parquet")
+        return FileType("parquet")
     if start.startswith(b"\xd0\xcf\x11\xe0"):
-        return Content("excel")
+        return FileType("excel")
     if start.startswith(b"PK\x03\x04"):
-        return _of_zip(path)
-    packed = next((name for magic, name in _PACKED.items() if start.startswith(magic)), "")
-    _refuse(path, start)
+        return _detect_zip_type(path)
+    packed = next((name for magic, name in _COMPRESSION_BY_MAGIC.items() if start.startswith(magic)), "")
+    _reject_unsupported(path, start)
     if packed:
-        content = Content("text", packed)
-        with opened(path, content) as file, damage_told(path):
-            _refuse(path, file.read(_START_BYTES))
+        content = FileType("text", packed)
+        with open_decompressed(path, content) as file, report_damage(path):
+            _reject_unsupported(path, file.read(_START_BYTES))
         return content
-    return Content("text")
+    return FileType("text")
 
 
-def _refuse(path: Path, start: bytes) -> None:
+def _reject_unsupported(path: Path, start: bytes) -> None:
     if start[257:262] == b"ustar":
         raise StopError(f"file {path} is a tar archive; unpack it first (tar xf FILE) and import its folder")
-    for magic, description in _REFUSED.items():
+    for magic, description in _UNSUPPORTED_BY_MAGIC.items():
         if start.startswith(magic):
             raise StopError(f"file {path} is {description}")
 
 
-def _of_zip(path: Path) -> Content:
-    with damage_told(path), zipfile.ZipFile(path) as archive:
+def _detect_zip_type(path: Path) -> FileType:
+    with report_damage(path), zipfile.ZipFile(path) as archive:
         names = [entry.filename for entry in archive.infolist() if not entry.is_dir()]
         # Ignore the metadata files that macOS adds.
         names = [name for name in names if not name.startswith("__MACOSX/") and not name.endswith(".DS_Store")]
     if any(name.startswith("xl/") for name in names) or "content.xml" in names:
-        return Content("excel")
+        return FileType("excel")
     if len(names) != 1:
         raise StopError(f"{path} holds {len(names)} files; unpack it into a folder and import that")
-    return Content("text", "zip", names[0])
+    return FileType("text", "zip", names[0])
 
 
 @contextlib.contextmanager
-def damage_told(path: Path) -> Iterator[None]:
+def report_damage(path: Path) -> Iterator[None]:
     """Convert decompression and read errors in the block to StopError."""
     try:
         yield
     except RuntimeError as error:  # zipfile raises this for a password-protected file.
         raise StopError(f"file {path} cannot be unpacked: {error}") from None
-    except DAMAGED as error:
+    except DAMAGED_FILE_ERRORS as error:
         raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
 
 
 @contextlib.contextmanager
-def opened(path: Path, content: Content) -> Iterator[IO[bytes]]:
+def open_decompressed(path: Path, content: FileType) -> Iterator[IO[bytes]]:
     """Open the file as a stream of decompressed bytes."""
     with contextlib.ExitStack() as stack:
-        with damage_told(path):
+        with report_damage(path):
             if content.packed == "zip":
                 archive = stack.enter_context(zipfile.ZipFile(path))
                 file: IO[bytes] = stack.enter_context(archive.open(content.member))
             elif content.packed:
-                opener = _OPENERS.get(content.packed) or functools.partial(_by_arrow, content.packed)
+                opener = _OPENERS.get(content.packed) or functools.partial(_open_with_arrow, content.packed)
                 file = stack.enter_context(opener(path))
             else:
                 file = stack.enter_context(path.open("rb"))
                 if content.extent:
-                    file = cast("IO[bytes]", _Beginning(file, content.extent))
+                    file = cast("IO[bytes]", _PrefixReader(file, content.extent))
         yield file
 
 
-class _Beginning(io.RawIOBase):
+class _PrefixReader(io.RawIOBase):
     """A reader for the first `size` bytes of a file."""
 
     def __init__(self, file: IO[bytes], size: int) -> None:
@@ -152,7 +152,7 @@ class _Beginning(io.RawIOBase):
         return len(data)
 
 
-def _by_arrow(packed: str, path: Path) -> Any:
+def _open_with_arrow(packed: str, path: Path) -> Any:
     try:
         arrow = importlib.import_module("pyarrow")
     except ImportError:
@@ -163,18 +163,18 @@ def _by_arrow(packed: str, path: Path) -> Any:
     return arrow.input_stream(str(path), compression=packed)
 
 
-def _no_text(error: UnicodeError) -> tuple[str, int]:
+def _handle_decode_error(error: UnicodeError) -> tuple[str, int]:
     """Handle errors like surrogateescape, but also accept bytes below 0x80, which occur in truncated UTF-16."""
     assert isinstance(error, UnicodeDecodeError)
     data = error.object[error.start : error.end]
     return "".join(chr(0xDC00 + byte) if byte >= 0x80 else "\ufffd" for byte in data), error.end
 
 
-codecs.register_error("edgewater-no-text", _no_text)
+codecs.register_error("edgewater-no-text", _handle_decode_error)
 
 
 @contextlib.contextmanager
-def text_of(path: Path, content: Content, encoding: str) -> Iterator[io.TextIOWrapper]:
+def open_text(path: Path, content: FileType, encoding: str) -> Iterator[io.TextIOWrapper]:
     """Open the file as text. Line endings are preserved, and undecodable bytes become lone surrogates."""
-    with opened(path, content) as file:
+    with open_decompressed(path, content) as file:
         yield io.TextIOWrapper(io.BufferedReader(file, _CHUNK_BYTES), encoding, "edgewater-no-text", newline="")  # type: ignore[type-var]

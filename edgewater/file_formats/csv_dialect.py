@@ -12,11 +12,11 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from .date_formats import kind_of
-from .number_formats import MISSING, is_number, shape_of, unit_of
-from .row_readers import Dialect, csv_chunks, cuts_of
+from .date_formats import classify_time
+from .number_formats import MISSING_MARKERS, cell_shape, is_number, split_unit
+from .row_readers import Dialect, csv_chunks, find_column_gaps
 
-__all__ = ["HEAD_ROWS", "Layout", "is_comment", "is_time_name", "layout_of", "layout_of_text", "value_kind"]
+__all__ = ["HEAD_ROWS", "TableLayout", "classify_cell", "detect_dialect", "detect_layout", "is_comment", "is_time_name"]
 
 HEAD_ROWS = 400
 _SPACED = ("wide", "spaces", "aligned")
@@ -29,12 +29,12 @@ _TIME_NAME = re.compile(
 )
 _DATE_PATTERN = re.compile(r"[dMy]{1,4}[-/.][dMy]{1,4}[-/.][dMy]{1,4}.*|HH:mm.*", re.IGNORECASE)
 """Matches the date format that SMA inverters declare in the last line of their header."""
-_KINDS_OF_VALUE = frozenset(
+_STATISTIC_LABELS = frozenset(
     ["counter", "analog", "avg", "smp", "min", "max", "tot", "std", "wvc", "ts", "rn", "sum", "inst", "mean"]
 )
 
 
-class Layout(NamedTuple):
+class TableLayout(NamedTuple):
     """A candidate table: the rows from index `first` on have `width` cells for the columns `names`."""
 
     names: tuple[str, ...]
@@ -51,14 +51,14 @@ class Layout(NamedTuple):
 
 
 @functools.lru_cache(maxsize=65_536)
-def value_kind(cell: str) -> str:
+def classify_cell(cell: str) -> str:
     """Return "time", "number", "missing" or "word"."""
     text = cell.strip()
-    if not text or text.lower() in MISSING:
+    if not text or text.lower() in MISSING_MARKERS:
         return "missing"
-    if is_number(unit_of(shape_of(text))[0]):
+    if is_number(split_unit(cell_shape(text))[0]):
         return "number"
-    return "time" if kind_of(text).what else "word"
+    return "time" if classify_time(text).what else "word"
 
 
 def is_time_name(name: str) -> bool:
@@ -72,11 +72,11 @@ def is_comment(row: Sequence[str]) -> bool:
     return first.startswith(("#", "//")) and first.strip() != "#"
 
 
-def _blank(row: Sequence[str]) -> bool:
+def _is_blank(row: Sequence[str]) -> bool:
     return not any(cell.strip() for cell in row)
 
 
-def layout_of_text(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layout] | None:
+def detect_dialect(lines: Sequence[str], delimiter: str) -> tuple[Dialect, TableLayout] | None:
     """Return the dialect that gives the best-scoring table, with that table's layout, or None if none gives a table."""
     skipped = 0
     while skipped < len(lines) and not lines[skipped].strip():
@@ -85,18 +85,18 @@ def layout_of_text(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layou
     if sep_line is not None:
         lines = [*[""] * (skipped + 1), *lines[skipped + 1 :]]
     candidates = (delimiter,) if delimiter else (sep_line[1],) if sep_line else _DELIMITERS
-    best: tuple[Dialect, Layout] | None = None
+    best: tuple[Dialect, TableLayout] | None = None
     for candidate in candidates:
         if candidate in _SPACED:
-            spaced = None if best is not None and best[1].score[0] else _spaced(lines, candidate)
+            spaced = None if best is not None and best[1].score[0] else _detect_space_separated(lines, candidate)
             if spaced is not None and (best is None or spaced[1].score > best[1].score):
                 best = spaced
             continue
         for quote in ('"', "'") if any("'" in line for line in lines[:20]) else ('"',):
             dialect = Dialect(candidate, quote)
             bad: list[int] = []
-            rows = _rows(lines, dialect, bad)
-            layout = layout_of(rows)
+            rows = _split_lines(lines, dialect, bad)
+            layout = detect_layout(rows)
             if layout is not None:
                 # Count a malformed line directly below the header as data, so that it is reported.
                 above = max((index for index, row in enumerate(rows[: layout.first]) if row), default=-1)
@@ -106,16 +106,16 @@ def layout_of_text(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layou
     return best
 
 
-def _spaced(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layout] | None:
+def _detect_space_separated(lines: Sequence[str], delimiter: str) -> tuple[Dialect, TableLayout] | None:
     """Return the dialect and layout of a space-separated table, or None if its rows differ in cell count."""
     dialect = Dialect(delimiter)
     if delimiter == "aligned":
         filled = [line.rstrip("\r\n") for line in lines if line.strip() and not is_comment([line])]
-        dialect = dialect._replace(cuts=cuts_of(filled[-max(2, len(filled) - 1) :]))
+        dialect = dialect._replace(cuts=find_column_gaps(filled[-max(2, len(filled) - 1) :]))
         if not dialect.cuts or "\t" in "".join(filled):
             return None
-    rows = _rows(lines, dialect)
-    layout = layout_of(rows)
+    rows = _split_lines(lines, dialect)
+    layout = detect_layout(rows)
     if layout is None or layout.trouble or len(layout.names) != layout.width:
         return None
     if any(row and len(row) != layout.width and not is_comment(row) for row in rows[layout.first :]):
@@ -123,7 +123,7 @@ def _spaced(lines: Sequence[str], delimiter: str) -> tuple[Dialect, Layout] | No
     return dialect, layout
 
 
-def _rows(lines: Sequence[str], dialect: Dialect, bad: list[int] | None = None) -> list[list[str]]:
+def _split_lines(lines: Sequence[str], dialect: Dialect, bad: list[int] | None = None) -> list[list[str]]:
     """Return one row for each line, so that indexes are line numbers. Continuation lines give empty rows."""
     rows: list[list[str]] = [[] for _ in lines]
     for chunk in csv_chunks(iter(lines), dialect, 0, len(lines) + 1):
@@ -134,23 +134,25 @@ def _rows(lines: Sequence[str], dialect: Dialect, bad: list[int] | None = None) 
     return rows
 
 
-def layout_of(rows: Sequence[Sequence[str]]) -> Layout | None:
+def detect_layout(rows: Sequence[Sequence[str]]) -> TableLayout | None:
     """Return the best layout for these rows, or None if they contain no table."""
-    filled = [index for index, row in enumerate(rows) if not _blank(row)]
+    filled = [index for index, row in enumerate(rows) if not _is_blank(row)]
     comments = [index for index in filled if is_comment(rows[index])]
     if 2 * len(comments) > len(filled) + 1 and len(filled) - len(comments) < 2:
         comments = []
     content_rows = [index for index in filled if index not in set(comments)]
     lengths = Counter(len(rows[index]) for index in content_rows)
-    best: Layout | None = None
+    best: TableLayout | None = None
     for width in sorted(lengths, key=lambda width: -lengths[width] * (width - 1))[:4]:
-        layout = _of_width(rows, content_rows, comments, width) if width > 1 else None
+        layout = _layout_for_width(rows, content_rows, comments, width) if width > 1 else None
         if layout is not None and (best is None or layout.score > best.score):
             best = layout
     return best
 
 
-def _of_width(rows: Sequence[Sequence[str]], content_rows: list[int], comments: list[int], width: int) -> Layout | None:
+def _layout_for_width(
+    rows: Sequence[Sequence[str]], content_rows: list[int], comments: list[int], width: int
+) -> TableLayout | None:
     body = [index for index in content_rows if len(rows[index]) == width]
     kinds: list[str] = []
     # Try several samples, because in a short file the header or a footer can outweigh the data rows.
@@ -167,7 +169,7 @@ def _of_width(rows: Sequence[Sequence[str]], content_rows: list[int], comments: 
     expected_kind = kinds[typed_columns[0]]
 
     def is_data_row(index: int) -> bool:
-        cell_kinds = [value_kind(rows[index][column]) for column in typed_columns]
+        cell_kinds = [classify_cell(rows[index][column]) for column in typed_columns]
         return expected_kind in cell_kinds and 2 * cell_kinds.count("word") <= len(cell_kinds)
 
     first = next((index for index in body if is_data_row(index)), None)
@@ -176,33 +178,33 @@ def _of_width(rows: Sequence[Sequence[str]], content_rows: list[int], comments: 
     fitting = sum(index >= first for index in body) / sum(index >= first for index in content_rows)
     typed_share = sum(kind != "word" for kind in kinds) / width
     score = (bool(time_columns), round(fitting, 1), round(fitting * typed_share, 1))
-    layout = _with_header(rows, [index for index in content_rows if index < first], first, width, kinds)
+    layout = _detect_header(rows, [index for index in content_rows if index < first], first, width, kinds)
     if not layout.names:
-        comment_rows = [_uncommented(rows[index]) for index in comments if index < first]
-        headers = [cells for cells in comment_rows if len(cells) == width and "number" not in map(value_kind, cells)]
+        comment_rows = [_strip_comment_marker(rows[index]) for index in comments if index < first]
+        headers = [cells for cells in comment_rows if len(cells) == width and "number" not in map(classify_cell, cells)]
         if headers:
             layout = layout._replace(names=tuple(headers[0]), units=tuple(headers[1]) if headers[1:] else ("",) * width)
     names = layout.names or ("",) * width
     return layout._replace(names=names, comments=bool(comments), score=(*score, not layout.trouble))
 
 
-def _uncommented(row: Sequence[str]) -> list[str]:
+def _strip_comment_marker(row: Sequence[str]) -> list[str]:
     cells = [row[0].lstrip("#/ \t"), *row[1:]]
     return cells[1:] if not cells[0] else cells
 
 
 def _column_kind(cells: Sequence[str]) -> str:
-    counts = Counter(map(value_kind, cells))
+    counts = Counter(map(classify_cell, cells))
     filled = sum(counts.values()) - counts["missing"]
     if not filled:
         return "missing"
     return next((kind for kind in ("time", "number") if counts[kind] >= 0.8 * filled), "word")
 
 
-def _with_header(
+def _detect_header(
     rows: Sequence[Sequence[str]], before: list[int], first: int, width: int, kinds: Sequence[str]
-) -> Layout:
-    headerless = Layout((), (), first, width)
+) -> TableLayout:
+    headerless = TableLayout((), (), first, width)
     if not before:
         return headerless
     block: list[list[str]] = [list(rows[index]) for index in before]
@@ -218,24 +220,28 @@ def _with_header(
         block = block[end:]
         if block and any(_DATE_PATTERN.fullmatch(cell) for cell in block[-1]):
             pattern = next(cell for cell in block[-1] if _DATE_PATTERN.fullmatch(cell))
-            named = [row for row in block[:-1] if not _says_kinds(row)]
+            named = [row for row in block[:-1] if not _is_statistic_row(row)]
             block = [named[-1], block[-1]] if named else block[-1:]
-        elif len(block) > 1 and (_filled(block[0]) < _filled(block[1]) or _goes_on_below(block[0], block[1])):
-            block = [_below_groups(block[0], block[1]), *block[2:]]
+        elif len(block) > 1 and (
+            _count_filled(block[0]) < _count_filled(block[1]) or _has_names_below_gaps(block[0], block[1])
+        ):
+            block = [_merge_group_headings(block[0], block[1]), *block[2:]]
     if not block:
         return headerless
     names = [cell.strip() or cell for cell in block[0]]
-    units = [cell.strip() for cell in block[1]] if len(block) > 1 and _says_units(block[1]) else []
+    units = [cell.strip() for cell in block[1]] if len(block) > 1 and _is_unit_row(block[1]) else []
     rest = [
-        index for index in before[len(before) - len(block) + 1 + bool(units) :] if value_kind(rows[index][-1]) != "word"
+        index
+        for index in before[len(before) - len(block) + 1 + bool(units) :]
+        if classify_cell(rows[index][-1]) != "word"
     ]
     if rest and not pattern and not is_campbell_toa:
         # Rows with a missing timestamp are still data rows.
         first = rest[0]
-    return _fitted(names, units, rows, first, width, kinds)._replace(date_pattern=pattern)
+    return _match_header_to_rows(names, units, rows, first, width, kinds)._replace(date_pattern=pattern)
 
 
-def _below_groups(groups: Sequence[str], names: Sequence[str]) -> list[str]:
+def _merge_group_headings(groups: Sequence[str], names: Sequence[str]) -> list[str]:
     """Prefix repeated names with the heading above them: Inside Temp, Outside Temp."""
     heading = ""
     merged = []
@@ -246,34 +252,34 @@ def _below_groups(groups: Sequence[str], names: Sequence[str]) -> list[str]:
     return merged
 
 
-def _goes_on_below(groups: Sequence[str], names: Sequence[str]) -> bool:
+def _has_names_below_gaps(groups: Sequence[str], names: Sequence[str]) -> bool:
     """Return True if an unnamed column has a name on the next line, as happens below merged cells."""
     return any(name.strip() and not group.strip() for group, name in zip(groups, names, strict=False))
 
 
-def _filled(row: Sequence[str]) -> int:
+def _count_filled(row: Sequence[str]) -> int:
     return sum(bool(cell.strip()) for cell in row)
 
 
-def _says_kinds(row: Sequence[str]) -> bool:
+def _is_statistic_row(row: Sequence[str]) -> bool:
     cells = [cell.strip().lower() for cell in row if cell.strip()]
-    return bool(cells) and all(cell in _KINDS_OF_VALUE for cell in cells)
+    return bool(cells) and all(cell in _STATISTIC_LABELS for cell in cells)
 
 
-def _says_units(row: Sequence[str]) -> bool:
+def _is_unit_row(row: Sequence[str]) -> bool:
     """Return True if a line below the header looks like units: short cells, none of them a number or a time."""
     cells = [cell.strip() for cell in row if cell.strip()]
-    return bool(cells) and all(len(cell) <= 24 and value_kind(cell) in {"word", "missing"} for cell in cells)
+    return bool(cells) and all(len(cell) <= 24 and classify_cell(cell) in {"word", "missing"} for cell in cells)
 
 
-def _fitted(
+def _match_header_to_rows(
     names: list[str], units: list[str], rows: Sequence[Sequence[str]], first: int, width: int, kinds: Sequence[str]
-) -> Layout:
+) -> TableLayout:
     """Return the layout for a header that may have more or fewer cells than the `width` of the rows."""
 
-    def layout(names: list[str], *, pairs: bool = False, trouble: str = "") -> Layout:
+    def layout(names: list[str], *, pairs: bool = False, trouble: str = "") -> TableLayout:
         filled = (units + [""] * len(names))[: len(names)]
-        return Layout(tuple(names), tuple(filled), first, width, pairs, trouble=trouble)
+        return TableLayout(tuple(names), tuple(filled), first, width, pairs, trouble=trouble)
 
     while len(names) > width and not names[-1].strip():
         names.pop()
@@ -283,7 +289,7 @@ def _fitted(
         return layout(names + [""] * (width - len(names)))
     time_index = next((position for position, kind in enumerate(kinds) if kind == "time"), 0)
     values = len(names) - 1
-    pairs = width == 1 + 2 * values and time_index == 0 and _fractions(rows[first][2::2])
+    pairs = width == 1 + 2 * values and time_index == 0 and _are_fraction_digits(rows[first][2::2])
     has_index_column = width == len(names) + 1
     under_time = has_index_column and time_index > 0 and is_time_name(names[time_index - 1])
     if pairs and not under_time and (is_time_name(names[0]) or not has_index_column):
@@ -302,5 +308,5 @@ def _fitted(
     )
 
 
-def _fractions(cells: Sequence[str]) -> bool:
+def _are_fraction_digits(cells: Sequence[str]) -> bool:
     return bool(cells) and all(cell.strip().isdigit() for cell in cells)

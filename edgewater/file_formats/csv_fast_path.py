@@ -26,11 +26,11 @@ def columns_of(lines: Sequence[str], delimiter: str, quote: str, width: int) -> 
     columns: list[Sequence[str]] = [cells[index::width] for index in range(width)]
     if quote not in text:
         return columns
-    unquoted = [_unquoted(column, quote) for column in columns]
+    unquoted = [_strip_quotes(column, quote) for column in columns]
     return None if None in unquoted else unquoted  # type: ignore[return-value]  # there is no None
 
 
-def _unquoted(column: Sequence[str], quote: str) -> Sequence[str] | None:
+def _strip_quotes(column: Sequence[str], quote: str) -> Sequence[str] | None:
     """Remove the quotes around every cell. Return None if the column has quotes anywhere else."""
     text = "\n".join(column)
     if quote not in text:

@@ -10,26 +10,26 @@ import re
 from datetime import date
 from typing import NamedTuple
 
-from edgewater.errors import quoted
+from edgewater.errors import quote_value
 
 __all__ = [
+    "AMBIGUOUS_ZONES",
     "DAY_US",
     "SECOND_US",
-    "SEVERAL_ZONES",
-    "Clock",
-    "Kind",
-    "clock_of",
-    "day_us",
-    "kind_of",
-    "moment",
-    "offset_of",
+    "ParsedTime",
+    "TimeKind",
+    "classify_time",
+    "parse_date_us",
+    "parse_datetime",
+    "parse_time_of_day",
+    "parse_utc_offset",
 ]
 
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
 _EPOCH_DAY = date(1970, 1, 1).toordinal()
 
-_MONTH_STARTS = (
+_MONTH_PREFIXES = (
     "jan gen ene sty led янв",
     "feb fev fév lut úno фев",
     "mar mär mrz maa bře мар",
@@ -44,7 +44,7 @@ _MONTH_STARTS = (
     "dec dez déc dic gru pro дек",
 )
 """The prefixes of month names in the languages of common data loggers."""
-_MONTHS = {start: month for month, starts in enumerate(_MONTH_STARTS, start=1) for start in starts.split()}
+_MONTHS = {start: month for month, starts in enumerate(_MONTH_PREFIXES, start=1) for start in starts.split()}
 _ZONES = {
     "z": 0,
     "utc": 0,
@@ -79,7 +79,7 @@ _ZONES = {
     "sast": 120,
 }
 """The offset of each zone abbreviation, in minutes east of UTC."""
-SEVERAL_ZONES = {
+AMBIGUOUS_ZONES = {
     "cst": ("America/Chicago", "Asia/Shanghai"),
     "ist": ("Asia/Kolkata", "Asia/Jerusalem", "Europe/Dublin"),
     "bst": ("Europe/London", "Asia/Dhaka"),
@@ -105,7 +105,7 @@ _DATE = re.compile(
     rf"|(?P<y3>\d{{4}})[-/ ](?P<n3>{_NAME})[-/ ](?P<d3>\d{{1,2}}))"
 )
 _AFTER_DATE = re.compile(r"[T_:-]|,?\s+|,")
-_WORDS_DATE = re.compile(
+_UNIX_DATE = re.compile(
     rf"(?:{_NAME}\.?,?\s+)?(?P<name>{_NAME})\s+(?P<day>\d{{1,2}})\s+(?P<clock>\d\d:\d\d:\d\d)(?:\s(?P<zone>[A-Z]+))?\s(?P<year>\d{{4}})"
 )
 """Matches the output of `date`: Wed Mar 13 08:00:00 CET 2024."""
@@ -116,14 +116,14 @@ _ASIAN = str.maketrans(
 )
 
 
-class Clock(NamedTuple):
+class ParsedTime(NamedTuple):
     """A local time in microseconds (since midnight or since 1970), and its UTC offset if the text had one."""
 
     us: int
     offset_us: int | None
 
 
-class Kind(NamedTuple):
+class TimeKind(NamedTuple):
     """The kind of time in a cell: "moment" (date and time), "day", "clock", "period" (month or year) or ""."""
 
     what: str
@@ -131,35 +131,35 @@ class Kind(NamedTuple):
     """Whether the order of day, month and year is ambiguous."""
 
 
-def _asian(text: str) -> str:
+def _normalize_cjk(text: str) -> str:
     if text.isascii() or not any(mark in text for mark in "年년"):
         return text
     return re.sub(r"[-:\s]+$", "", re.sub(r"-\s", " ", text.translate(_ASIAN)).replace(" :", ":"))
 
 
 @functools.lru_cache(maxsize=256)
-def offset_of(zone: str) -> int:
+def parse_utc_offset(zone: str) -> int:
     """Return a zone's offset in microseconds east of UTC. Raise ValueError if the zone is unknown or ambiguous."""
     text = zone.strip().lower()
     minutes = _ZONES.get(text)
     if minutes is None:
         digits = re.fullmatch(r"(?:utc|gmt)?\s?([+-])(\d{1,2}):?(\d{2})?", text)
         if digits is None:
-            raise ValueError(f"zone {quoted(zone)} is not known, or means several")
+            raise ValueError(f"zone {quote_value(zone)} is not known, or means several")
         minutes = (int(digits[2]) * 60 + int(digits[3] or 0)) * (-1 if digits[1] == "-" else 1)
         if abs(minutes) > 15 * 60:
-            raise ValueError(f"zone {quoted(zone)} is farther than 15 hours from UTC")
+            raise ValueError(f"zone {quote_value(zone)} is farther than 15 hours from UTC")
     return minutes * 60 * SECOND_US
 
 
-def clock_of(text: str, *, iso: bool = False) -> Clock:
+def parse_time_of_day(text: str, *, iso: bool = False) -> ParsedTime:
     """Parse a time of day with an optional zone: 8:00, 08:00:15.250, 08.15, 01:00:00 PM, 24:00 or 0815.
 
     08:00-09:00 is a range and gives its start. In ISO 8601 (`iso`) the same text is a time with a UTC offset.
     """
     if (plain := _PLAIN_CLOCK.fullmatch(text)) is not None:
         h, m, s = int(text[:2]), int(text[3:5]), int(text[6:8])
-        return Clock((h * 3600 + m * 60 + s) * SECOND_US + int((plain[1] or "0").ljust(6, "0")), None)
+        return ParsedTime((h * 3600 + m * 60 + s) * SECOND_US + int((plain[1] or "0").ljust(6, "0")), None)
     text = text.strip()
     if not iso and (hours := _RANGE.fullmatch(text)) and (hours[2].zfill(5) > hours[1].zfill(5) or hours[2] == "00:00"):
         text = hours[1]
@@ -169,45 +169,45 @@ def clock_of(text: str, *, iso: bool = False) -> Clock:
     else:
         match = _CLOCK_DIGITS.fullmatch(text)
         if match is None:
-            raise ValueError(f"{quoted(text)} is no time of day")
+            raise ValueError(f"{quote_value(text)} is no time of day")
         hour, minute, second, fraction, half = match[1], match[2], match[3], match[4], None
     h, m, s = int(hour), int(minute or 0), int(second or 0)
     if half is not None:
         # Some programs append AM or PM to a 24-hour time, as in 13:00 PM.
         h = h + 12 * (half[0] in "pP" and h < 12) - 12 * (half[0] in "aA" and h == 12)
     if h > 24 or m > 59 or s > 60 or (h == 24 and (m or s)):
-        raise ValueError(f"{quoted(text)} is no time of day")
+        raise ValueError(f"{quote_value(text)} is no time of day")
     us = (h * 3600 + m * 60 + s) * SECOND_US + int((fraction or "0")[:6].ljust(6, "0"))
     zone = match["zone"]
-    return Clock(us, None if zone is None or zone.strip().lower() in SEVERAL_ZONES else offset_of(zone))
+    return ParsedTime(us, None if zone is None or zone.strip().lower() in AMBIGUOUS_ZONES else parse_utc_offset(zone))
 
 
-def _year(text: str) -> int:
+def _parse_year(text: str) -> int:
     year = int(text)
     return year if len(text) > 2 else year + (2000 if year < 69 else 1900)
 
 
-def _month(name: str) -> int:
+def _parse_month(name: str) -> int:
     lowered = name.lower()
     month = _MONTHS.get(lowered[:4], _MONTHS.get(lowered[:3]))
     if month is None:
-        raise ValueError(f"{quoted(name)} is no month")
+        raise ValueError(f"{quote_value(name)} is no month")
     return month
 
 
-def _ordinal_us(year: int, month: int, day: int, text: str) -> int:
+def _date_to_us(year: int, month: int, day: int, text: str) -> int:
     try:
         return (date(year, month, day).toordinal() - _EPOCH_DAY) * DAY_US
     except ValueError as error:
-        raise ValueError(f"{quoted(text)} is no date: {error}") from None
+        raise ValueError(f"{quote_value(text)} is no date: {error}") from None
 
 
-def _open_date(match: re.Match[str]) -> bool:
+def _is_ambiguous_date(match: re.Match[str]) -> bool:
     """Return True for a numeric date that does not start with a four-digit year."""
     return match["a"] is not None and len(match["a"]) < 4
 
 
-def _of_match(match: re.Match[str], order: str) -> int:
+def _match_to_us(match: re.Match[str], order: str) -> int:
     text = match[0]
     if match["a"] is not None:
         a, b, c = match["a"], match["b"], match["c"]
@@ -218,82 +218,82 @@ def _of_match(match: re.Match[str], order: str) -> int:
         else:
             day, month, year = a, b, c
         if len(year) not in {2, 4} or len(day) > 2 or len(month) > 2:
-            raise ValueError(f"{quoted(text)} is no date")
-        return _ordinal_us(_year(year), int(month), int(day), text)
+            raise ValueError(f"{quote_value(text)} is no date")
+        return _date_to_us(_parse_year(year), int(month), int(day), text)
     if match["compact"] is not None:
         digits = match["compact"]
-        return _ordinal_us(int(digits[:4]), int(digits[4:6]), int(digits[6:]), text)
+        return _date_to_us(int(digits[:4]), int(digits[4:6]), int(digits[6:]), text)
     for variant in "123":
         if match["n" + variant] is not None:
-            return _ordinal_us(
-                _year(match["y" + variant]), _month(match["n" + variant]), int(match["d" + variant]), text
+            return _date_to_us(
+                _parse_year(match["y" + variant]), _parse_month(match["n" + variant]), int(match["d" + variant]), text
             )
-    raise ValueError(f"{quoted(text)} is no date")
+    raise ValueError(f"{quote_value(text)} is no date")
 
 
-def day_us(text: str, order: str) -> int:
+def parse_date_us(text: str, order: str) -> int:
     """Return the start of a day, month or year in microseconds since 1970. Raise ValueError for an invalid date."""
-    text = _asian(text.strip()).rstrip(", ")
+    text = _normalize_cjk(text.strip()).rstrip(", ")
     match = _DATE.fullmatch(text)
     if match is not None:
-        return _of_match(match, order)
+        return _match_to_us(match, order)
     period = _PERIOD.fullmatch(text)
     if period is None:
-        us, offset = moment(text, order)
+        us, offset = parse_datetime(text, order)
         if us % DAY_US or offset is not None:
-            raise ValueError(f"{quoted(text)} is no date")
+            raise ValueError(f"{quote_value(text)} is no date")
         return us
     year = period[1] or period[4] or period[6]
-    month = _month(period[5]) if period[5] else int(period[2] or period[3] or 1)
-    return _ordinal_us(_year(year), month, 1, text)
+    month = _parse_month(period[5]) if period[5] else int(period[2] or period[3] or 1)
+    return _date_to_us(_parse_year(year), month, 1, text)
 
 
-def moment(text: str, order: str) -> Clock:
+def parse_datetime(text: str, order: str) -> ParsedTime:
     """Parse a date with an optional time of day (default: midnight) as local microseconds since 1970."""
-    text = _asian(text.strip())
+    text = _normalize_cjk(text.strip())
     match = _DATE.match(text)
     if match is None:
-        words = _WORDS_DATE.fullmatch(text)
+        words = _UNIX_DATE.fullmatch(text)
         if words is None:
-            raise ValueError(f"{quoted(text)} is no time")
-        clock = clock_of(f"{words['clock']} {words['zone'] or ''}")
-        return Clock(
-            _ordinal_us(int(words["year"]), _month(words["name"]), int(words["day"]), text) + clock.us, clock[1]
+            raise ValueError(f"{quote_value(text)} is no time")
+        clock = parse_time_of_day(f"{words['clock']} {words['zone'] or ''}")
+        return ParsedTime(
+            _date_to_us(int(words["year"]), _parse_month(words["name"]), int(words["day"]), text) + clock.us, clock[1]
         )
     rest = text[match.end() :]
-    day = _of_match(match, order)
+    day = _match_to_us(match, order)
     if not rest:
-        return Clock(day, None)
+        return ParsedTime(day, None)
     gap = _AFTER_DATE.match(rest)
     if gap is None and match["compact"] is None:
-        raise ValueError(f"{quoted(text)} is no time")
-    clock = clock_of(rest[gap.end() :] if gap else rest, iso=rest[0] == "T")
-    return Clock(day + clock.us, clock.offset_us)
+        raise ValueError(f"{quote_value(text)} is no time")
+    clock = parse_time_of_day(rest[gap.end() :] if gap else rest, iso=rest[0] == "T")
+    return ParsedTime(day + clock.us, clock.offset_us)
 
 
-def kind_of(text: str) -> Kind:
+def classify_time(text: str) -> TimeKind:
     """Return the kind of time that `text` holds under any date order."""
-    text = _asian(text.strip())
+    text = _normalize_cjk(text.strip())
     if text.replace(".", "", 1).replace(",", "", 1).lstrip("+-").isdigit():
-        return Kind("")
+        return TimeKind("")
     match = _DATE.match(text)
-    is_ambiguous = match is not None and _open_date(match)
+    is_ambiguous = match is not None and _is_ambiguous_date(match)
     for order in ("dmy", "mdy", "ymd") if is_ambiguous else ("",):
         try:
-            moment(text, order)
+            parse_datetime(text, order)
         except ValueError:
             continue
-        return Kind("day" if match is not None and match.end() == len(text) else "moment", is_ambiguous)
+        return TimeKind("day" if match is not None and match.end() == len(text) else "moment", is_ambiguous)
     if _PERIOD.fullmatch(text):
         try:
-            day_us(text, "")
+            parse_date_us(text, "")
         except ValueError:
-            return Kind("")
-        return Kind("period")
+            return TimeKind("")
+        return TimeKind("period")
     if ":" in text or re.search(r"\d\s?[ap]\.?m", text.lower()):
         try:
-            clock_of(text)
+            parse_time_of_day(text)
         except ValueError:
-            return Kind("")
-        return Kind("clock")
-    return Kind("")
+            return TimeKind("")
+        return TimeKind("clock")
+    return TimeKind("")

@@ -5,21 +5,23 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 
 from .ambiguity import Answer
-from .column_profile import ORDERS
-from .columns import Column, Columns, Doubt
-from .date_formats import DAY_US, day_us
-from .day_intervals import NO_INTERVAL, Interval
+from .column_profile import DATE_ORDERS
+from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns
+from .date_formats import DAY_US, parse_date_us
+from .day_intervals import NO_INTERVAL, DayInterval
 from .plan import TimePlan
-from .plan_description import day_text
-from .timestamp_parser import Times
+from .plan_description import format_date_in_words
+from .timestamp_parser import TimestampParser
 
-__all__ = ["date_order"]
+__all__ = ["detect_date_order"]
 
 
-def date_order(file_columns: Columns, columns: Sequence[Column], interval: Interval = NO_INTERVAL) -> str:
+def detect_date_order(
+    file_columns: FileColumns, columns: Sequence[ClassifiedColumn], interval: DayInterval = NO_INTERVAL
+) -> str:
     """Return dmy, mdy or ymd for these columns, or "" if their dates are unambiguous.
 
     Raises:
@@ -27,9 +29,9 @@ def date_order(file_columns: Columns, columns: Sequence[Column], interval: Inter
     """
     dates = file_columns.survey.dates.get(columns[0].index)
     if file_columns.options.date_order:
-        if file_columns.options.date_order not in ORDERS:
+        if file_columns.options.date_order not in DATE_ORDERS:
             raise SettingsError(
-                f"--date-order is {quoted(file_columns.options.date_order)}; use one of {', '.join(ORDERS)}"
+                f"--date-order is {quote_value(file_columns.options.date_order)}; use one of {', '.join(DATE_ORDERS)}"
             )
         return file_columns.options.date_order
     if dates is None or not columns[0].open:
@@ -37,7 +39,7 @@ def date_order(file_columns: Columns, columns: Sequence[Column], interval: Inter
     pattern = re.findall(
         r"[dmy]", re.sub(r"(.)\1+", r"\1", file_columns.survey.table.date_pattern.lower().split(" ")[0])
     )
-    if "".join(pattern) in ORDERS:
+    if "".join(pattern) in DATE_ORDERS:
         return "".join(pattern)
     orders = dates.orders
     if "." in dates.example[0].strip()[:3] and "dmy" in orders:
@@ -52,27 +54,31 @@ def date_order(file_columns: Columns, columns: Sequence[Column], interval: Inter
         if len(orders) > 1 and index != columns[0].index and len(other.orders) == 1 and other.orders[0] in orders:
             return other.orders[0]
     if len(orders) > 1:
-        continuous = [order for order in orders if _goes_on(file_columns, order, columns, interval)]
+        continuous = [order for order in orders if _is_continuous(file_columns, order, columns, interval)]
         orders = continuous if len(continuous) == 1 else orders
     if len(orders) == 1:
         return orders[0]
     cell, line = dates.example
     answers = [
-        Answer(option=f"--date-order {order}", field="date_order", value=order, meaning=_date_meant(cell, order))
+        Answer(option=f"--date-order {order}", field="date_order", value=order, meaning=_describe_date(cell, order))
         for order in orders
     ]
-    raise Doubt(
-        f"line {line} has {quoted(cell.strip())}, and no row says which is day and month", answers, file_columns.survey
+    raise AmbiguousFileError(
+        f"line {line} has {quote_value(cell.strip())}, and no row says which is day and month",
+        answers,
+        file_columns.survey,
     )
 
 
-def _goes_on(file_columns: Columns, order: str, columns: Sequence[Column], interval: Interval) -> bool:
+def _is_continuous(
+    file_columns: FileColumns, order: str, columns: Sequence[ClassifiedColumn], interval: DayInterval
+) -> bool:
     """Return True if, under `order`, the rows cross midnight at least twice in about the same steps as within a day."""
     changes = file_columns.survey.dates[columns[0].index].changes
-    times = Times(TimePlan(indexes=(0,), order=order, interval_us=interval.us, first_interval=interval.first))
+    times = TimestampParser(TimePlan(indexes=(0,), order=order, interval_us=interval.us, first_interval=interval.first))
     steps, midnights = [], []
     for rows in changes:
-        timestamps = times.read([[row[column.index] for row in rows] for column in columns])
+        timestamps = times.parse([[row[column.index] for row in rows] for column in columns])
         if None in timestamps:
             return False
         before, last, after = timestamps
@@ -84,7 +90,7 @@ def _goes_on(file_columns: Columns, order: str, columns: Sequence[Column], inter
     return len(midnights) > 1 and 0 < max(midnights) <= 1.5 * max(steps) < DAY_US
 
 
-def _date_meant(cell: str, order: str) -> str:
+def _describe_date(cell: str, order: str) -> str:
     text = re.match(r"\s*[\d./-]+", cell)
     assert text is not None, "an ambiguous date is numeric"
-    return f"{text[0].strip()} is {day_text(day_us(text[0], order))}"
+    return f"{text[0].strip()} is {format_date_in_words(parse_date_us(text[0], order))}"

@@ -9,37 +9,37 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 
 from .ambiguity import Answer
-from .columns import NAMES_OF_THINGS, Column, Columns, Doubt
+from .columns import IDENTIFIER_COLUMN_NAMES, AmbiguousFileError, ClassifiedColumn, FileColumns
 from .date_formats import DAY_US
 
-__all__ = ["NO_INTERVAL", "Interval", "interval_of"]
+__all__ = ["NO_INTERVAL", "DayInterval", "detect_day_interval"]
 
-_A_DAY = (24, 48, 96, 144, 288, 1440)
+_INTERVALS_PER_DAY = (24, 48, 96, 144, 288, 1440)
 """The usual numbers of intervals in a day. A daylight saving change adds or removes an hour's worth."""
-_NAMED = re.compile(
+_INTERVAL_NAME = re.compile(
     r"period|interval|slot|block|half|quarter|viertel|hour|stunde|heure|hora|\buur|godz|hodin|tranche|zeit|time|"
     r"\b(hh|he|hr|sp|ptu?|mtu|isp|qh)\b",
     re.IGNORECASE,
 )
-_HOUR = re.compile(r"hour|stunde|heure|hora|\buur|godz|hodin|\b(he|hr)\b", re.IGNORECASE)
-_PART = re.compile(r"half|quarter|viertel|halb|demi|media", re.IGNORECASE)
+_HOUR_NAME = re.compile(r"hour|stunde|heure|hora|\buur|godz|hodin|\b(he|hr)\b", re.IGNORECASE)
+_HOUR_FRACTION_NAME = re.compile(r"half|quarter|viertel|halb|demi|media", re.IGNORECASE)
 
 
-class Interval(NamedTuple):
+class DayInterval(NamedTuple):
     """The column that numbers the intervals (if any), the length of an interval, and the first number of a day."""
 
-    column: Column | None = None
+    column: ClassifiedColumn | None = None
     us: int = 0
     first: int = 1
 
 
-NO_INTERVAL = Interval()
+NO_INTERVAL = DayInterval()
 
 
-def interval_of(columns: Columns, chosen: Sequence[Column]) -> Interval:
+def detect_day_interval(columns: FileColumns, chosen: Sequence[ClassifiedColumn]) -> DayInterval:
     """Return the intervals into which another column divides the dates in `chosen`, or NO_INTERVAL.
 
     Raises:
@@ -47,36 +47,38 @@ def interval_of(columns: Columns, chosen: Sequence[Column]) -> Interval:
     """
     minutes = columns.options.interval
     if minutes and not (re.fullmatch(r"\d{1,4}", minutes) and 0 < int(minutes) <= 1440):
-        raise SettingsError(f"--interval is {quoted(minutes)}; give minutes, as 30")
+        raise SettingsError(f"--interval is {quote_value(minutes)}; give minutes, as 30")
     time_option_count = len(columns.options.time)
-    if len(chosen) > 2 or (time_option_count == 1 and not minutes) or not _are_dates(columns, chosen[0]):
+    if len(chosen) > 2 or (time_option_count == 1 and not minutes) or not _has_repeated_dates(columns, chosen[0]):
         return NO_INTERVAL
     for column in chosen[1:] or [other for other in columns.all if other is not chosen[0]]:
-        numbers = _numbers(columns, column)
-        named = _NAMED.search(column.name) is not None
+        numbers = _consecutive_numbers(columns, column)
+        named = _INTERVAL_NAME.search(column.name) is not None
         if not numbers or not (
-            minutes or named or (len(numbers) >= _A_DAY[0] - 1 and not NAMES_OF_THINGS.search(column.name))
+            minutes
+            or named
+            or (len(numbers) >= _INTERVALS_PER_DAY[0] - 1 and not IDENTIFIER_COLUMN_NAMES.search(column.name))
         ):
             continue
         if minutes:
-            return Interval(column, int(minutes) * 60_000_000, min(numbers))
-        interval = _by_count(column, numbers)
-        is_hour = _HOUR.search(column.name) is not None and not _PART.search(column.name)
+            return DayInterval(column, int(minutes) * 60_000_000, min(numbers))
+        interval = _interval_from_count(column, numbers)
+        is_hour = _HOUR_NAME.search(column.name) is not None and not _HOUR_FRACTION_NAME.search(column.name)
         if is_hour and (min(numbers) == 0 or max(numbers) < 24):
             return NO_INTERVAL  # These are ordinary hours of the day.
         if interval.us and not is_hour and (time_option_count or named):
             length = interval.us // 60_000_000
-            columns.notes.append(f"{quoted(column.name)} numbers the intervals of a day, {length} minutes each")
+            columns.notes.append(f"{quote_value(column.name)} numbers the intervals of a day, {length} minutes each")
             return interval
         if time_option_count:
             return NO_INTERVAL
-        raise _doubt(columns, chosen[0], interval, is_hour=is_hour)
+        raise _interval_ambiguity(columns, chosen[0], interval, is_hour=is_hour)
     if len(chosen) == 1:
-        columns.notes.append(f"{quoted(chosen[0].name)} has no time of day: all rows of a day are at its midnight")
+        columns.notes.append(f"{quote_value(chosen[0].name)} has no time of day: all rows of a day are at its midnight")
     return NO_INTERVAL
 
 
-def _are_dates(columns: Columns, column: Column) -> bool:
+def _has_repeated_dates(columns: FileColumns, column: ClassifiedColumn) -> bool:
     """Return True if the column has dates without a time of day, and they repeat over several rows."""
     cells = columns.cells(column)
     if not column.is_kind("day") and not column.is_numeric:
@@ -86,7 +88,7 @@ def _are_dates(columns: Columns, column: Column) -> bool:
     return 2 * len(set(cells)) <= len(cells)
 
 
-def _numbers(columns: Columns, column: Column) -> set[int]:
+def _consecutive_numbers(columns: FileColumns, column: ClassifiedColumn) -> set[int]:
     """Return the column's distinct values if they are three or more consecutive integers, otherwise an empty set."""
     cells = columns.cells(column)
     texts = {*cells, *(cell.strip() for cell in column.survey.distinct)} - {""}
@@ -96,13 +98,15 @@ def _numbers(columns: Columns, column: Column) -> set[int]:
     return numbers if len(numbers) > 2 and numbers == set(range(min(numbers), max(numbers) + 1)) else set()
 
 
-def _by_count(column: Column, numbers: set[int]) -> Interval:
+def _interval_from_count(column: ClassifiedColumn, numbers: set[int]) -> DayInterval:
     """Derive the interval's length from the number of intervals in a day. The length is 0 if the count is unusual."""
-    count = next((count for count in _A_DAY if abs(len(numbers) - count) <= count // 24), 0)
-    return Interval(column, DAY_US // count if count and min(numbers) <= 1 else 0, min(numbers))
+    count = next((count for count in _INTERVALS_PER_DAY if abs(len(numbers) - count) <= count // 24), 0)
+    return DayInterval(column, DAY_US // count if count and min(numbers) <= 1 else 0, min(numbers))
 
 
-def _doubt(columns: Columns, day: Column, interval: Interval, *, is_hour: bool) -> Doubt:
+def _interval_ambiguity(
+    columns: FileColumns, day: ClassifiedColumn, interval: DayInterval, *, is_hour: bool
+) -> AmbiguousFileError:
     assert interval.column is not None, "the caller detected an interval column"
     name, minutes = interval.column.name, interval.us // 60_000_000
     date_option = f"--time {shlex.quote(day.name)}"
@@ -130,4 +134,6 @@ def _doubt(columns: Columns, day: Column, interval: Interval, *, is_hour: bool) 
         answers.append(
             Answer(option=date_option, field="time", value=day.name, meaning=f"{name} says nothing about the time")
         )
-    return Doubt(f"column {quoted(name)} numbers the rows of a day: what does it mean?", answers, columns.survey)
+    return AmbiguousFileError(
+        f"column {quote_value(name)} numbers the rows of a day: what does it mean?", answers, columns.survey
+    )

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from edgewater import limits
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 
-from .code_page_detection import readings
-from .compression import Content, damage_told, opened
+from .code_page_detection import rank_decodings
+from .compression import FileType, open_decompressed, report_damage
 
-__all__ = ["Letters", "encoding_of"]
+__all__ = ["EncodingCandidates", "detect_encoding"]
 
 _CHUNK_BYTES = limits.MIB
 _BOMS = (
@@ -25,43 +25,43 @@ _BOMS = (
 )
 _WORD = re.compile(rb"""(?<![^\x00-\x20,;"'0-9])[^\x00-\x20,;"'0-9]*[\x80-\xff][^\x00-\x20,;"'0-9]*""")
 _WORDS_MAX = 2000
-_OPEN = {"cp1252": 6, **dict.fromkeys(("gb18030", "big5", "shift_jis", "euc_kr", "euc_jp"), 20)}
-_OPEN_OTHERWISE = 11
+_AMBIGUITY_MARGINS = {"cp1252": 6, **dict.fromkeys(("gb18030", "big5", "shift_jis", "euc_kr", "euc_jp"), 20)}
+_DEFAULT_AMBIGUITY_MARGIN = 11
 """The user is asked unless the second-best code page costs more than the best by this margin.
 
 The margin is highest for CJK code pages, where a word may have only two characters.
 """
-_TOLD = 10
+_NOTE_MARGIN = 10
 """Within this further margin the best code page is used, but the user gets a note about the alternatives."""
 _ANSWERS_MAX = 6
 
 
-class Letters(NamedTuple):
+class EncodingCandidates(NamedTuple):
     """The plausible code pages, best first, each with a sample word decoded in it."""
 
     words: dict[str, str]
-    is_open: bool
+    is_ambiguous: bool
     """Whether the user must choose."""
 
 
-def encoding_of(path: Path, content: Content, requested: str) -> tuple[str, Letters | None]:
+def detect_encoding(path: Path, content: FileType, requested: str) -> tuple[str, EncodingCandidates | None]:
     """Return the file's encoding and the plausible candidates, or None for those if only one encoding fits."""
     if requested:
         try:
             b"".decode(requested)
         except LookupError:
             raise SettingsError(
-                f"there is no encoding {quoted(requested)}; write it as utf-8, cp1252 or utf-16"
+                f"there is no encoding {quote_value(requested)}; write it as utf-8, cp1252 or utf-16"
             ) from None
         return requested, None
     valid = invalid = 0
     words: dict[bytes, None] = {}
-    with opened(path, content) as file, damage_told(path):
+    with open_decompressed(path, content) as file, report_damage(path):
         chunk = file.read(_CHUNK_BYTES)
         for bom, name in _BOMS:
             if chunk.startswith(bom):
                 return name, None
-        if utf16 := _wide(chunk):
+        if utf16 := _detect_utf16(chunk):
             return utf16, None
         rest = b""
         while chunk:
@@ -70,18 +70,18 @@ def encoding_of(path: Path, content: Content, requested: str) -> tuple[str, Lett
                 # Cut at a line ending, so that no character is split between chunks.
                 cut = data.rfind(b"\n") + 1 or len(data)
                 data, rest = data[:cut], data[cut:]
-                good, bad = _counted(data, words)
+                good, bad = _count_utf8(data, words)
                 valid, invalid = valid + good, invalid + bad
             chunk = file.read(_CHUNK_BYTES)
-        good, bad = _counted(rest, words)
+        good, bad = _count_utf8(rest, words)
     valid, invalid = valid + good, invalid + bad
     # Tolerate a few damaged lines in a UTF-8 file.
     if not invalid or valid > 4 * invalid:
         return "utf-8", None
-    return _code_page(list(words))
+    return _choose_code_page(list(words))
 
 
-def _wide(start: bytes) -> str:
+def _detect_utf16(start: bytes) -> str:
     """Return the UTF-16 variant of text without a BOM, in which every other byte is zero. Otherwise return ""."""
     even, odd = start[0:4096:2].count(0), start[1:4096:2].count(0)
     half = min(len(start), 4096) // 2
@@ -90,7 +90,7 @@ def _wide(start: bytes) -> str:
     return ""
 
 
-def _counted(data: bytes, words: dict[bytes, None]) -> tuple[int, int]:
+def _count_utf8(data: bytes, words: dict[bytes, None]) -> tuple[int, int]:
     """Return counts of valid non-ASCII UTF-8 and of invalid bytes. If any byte is invalid, collect the words in
     `words`.
     """
@@ -106,23 +106,26 @@ def _counted(data: bytes, words: dict[bytes, None]) -> tuple[int, int]:
     return sum(letter > "\x7f" for letter in text) - lone, lone
 
 
-def _code_page(words: list[bytes]) -> tuple[str, Letters | None]:
+def _choose_code_page(words: list[bytes]) -> tuple[str, EncodingCandidates | None]:
     """Return the most likely code page for the words, and the candidates if others come close."""
-    decodings = readings(words)
+    decodings = rank_decodings(words)
     if not decodings:
         return "cp1252", None
     best = decodings[0]
     runners_up = [(decoding.strangeness - best.strangeness, decoding) for decoding in decodings[1:]]
-    margin = _OPEN.get(best.page, _OPEN_OTHERWISE)
-    if not runners_up or runners_up[0][0] > margin + _TOLD:
+    margin = _AMBIGUITY_MARGINS.get(best.page, _DEFAULT_AMBIGUITY_MARGIN)
+    if not runners_up or runners_up[0][0] > margin + _NOTE_MARGIN:
         return best.page, None
-    candidates = [best, *(decoding for distance, decoding in runners_up if distance <= margin + _TOLD)][:_ANSWERS_MAX]
-    return best.page, Letters(
-        {decoding.page: _differing(decoding.text, best.text) for decoding in candidates}, runners_up[0][0] <= margin
+    candidates = [best, *(decoding for distance, decoding in runners_up if distance <= margin + _NOTE_MARGIN)][
+        :_ANSWERS_MAX
+    ]
+    return best.page, EncodingCandidates(
+        {decoding.page: _first_differing_word(decoding.text, best.text) for decoding in candidates},
+        runners_up[0][0] <= margin,
     )
 
 
-def _differing(text: str, other: str) -> str:
+def _first_differing_word(text: str, other: str) -> str:
     """Return the first word of `text` that differs from `other`, or its first word if none differs."""
     pairs = zip(text.split(" "), other.split(" "), strict=False)
     return next((word for word, same in pairs if word != same), text.split(" ", maxsplit=1)[0])

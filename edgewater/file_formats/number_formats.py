@@ -13,17 +13,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 __all__ = [
-    "MISSING",
-    "UNDECIDED",
-    "Marks",
-    "factors_of",
+    "AMBIGUOUS_NUMBER",
+    "MISSING_MARKERS",
+    "SeparatorEvidence",
+    "analyze_separators",
+    "cell_shape",
+    "conversion_factors",
+    "count_shapes",
     "is_number",
-    "marks_of",
-    "plain_number",
-    "shape_of",
-    "shapes_counted",
-    "signed",
-    "unit_of",
+    "normalize_number",
+    "normalize_sign",
+    "split_unit",
 ]
 
 _DIGITS = str.maketrans("012345678\u2212", "999999999-") | {
@@ -33,7 +33,7 @@ _DIGITS = str.maketrans("012345678\u2212", "999999999-") | {
     0xFF0C: ",",
     0xFF0D: "-",
 }
-MISSING = frozenset(
+MISSING_MARKERS = frozenset(
     [
         "-",
         "--",
@@ -77,11 +77,11 @@ MISSING = frozenset(
     ]
 )
 """Cells that mean "no reading", in lowercase."""
-UNDECIDED = re.compile(r"[+-]?9{1,3}([.,])999")
+AMBIGUOUS_NUMBER = re.compile(r"[+-]?9{1,3}([.,])999")
 """Matches the shape of a number whose one separator could be either a decimal or a thousands separator."""
-_GROUPS = " '\u00a0\u202f\u2009\u2019"
+_THOUSANDS_SEPARATORS = " '\u00a0\u202f\u2009\u2019"
 _NUMBER = re.compile(
-    rf"[+-]?(?:9{{1,3}}(?:([{_GROUPS}])999)+(?:[.,]9+)?|9{{1,3}}(?:,999)+(?:\.9+)?|9{{1,3}}(?:\.999)+(?:,9+)?"
+    rf"[+-]?(?:9{{1,3}}(?:([{_THOUSANDS_SEPARATORS}])999)+(?:[.,]9+)?|9{{1,3}}(?:,999)+(?:\.9+)?|9{{1,3}}(?:\.999)+(?:,9+)?"
     r"|9+[.,]?9*(?:[eE][+-]9{1,3})?|9+[.,]9+[eE]9{1,2}|[.,]9+(?:[eE][+-]9{1,3})?)"
 )
 _NUMBER_CHARACTERS_MAX = 64
@@ -98,29 +98,29 @@ _PREFIXES = {"": 1.0, "k": 1e3, "M": 1e6, "G": 1e9, "m": 1e-3, "µ": 1e-6, "h": 
 _WITH_UNIT = re.compile(r"([+-]?[9.,'\u00a0\u202f]*9[.,]?)\s?(\D+)")
 
 
-def shapes_counted(cells: Sequence[str]) -> Counter[str]:
+def count_shapes(cells: Sequence[str]) -> Counter[str]:
     """Return the number of cells of each shape."""
     joined = "\x1f".join(cells)
     if joined.count("\x1f") != len(cells) - 1:
-        return Counter(map(shape_of, cells))
+        return Counter(map(cell_shape, cells))
     return Counter(joined.translate(_DIGITS).split("\x1f"))
 
 
-def shape_of(cell: str) -> str:
+def cell_shape(cell: str) -> str:
     """Return the cell with every digit replaced by 9."""
     return cell.translate(_DIGITS)
 
 
-def signed(text: str) -> str:
+def normalize_sign(text: str) -> str:
     """Rewrite the accounting notations (3.5) and 3.5- as -3.5."""
     if text[:1] == "(" and text[-1:] == ")" and text[1:2].isdigit():
         return "-" + text[1:-1]
     return "-" + text[:-1] if text[-1:] == "-" and text[:1].isdigit() else text
 
 
-def unit_of(shape: str) -> tuple[str, str]:
+def split_unit(shape: str) -> tuple[str, str]:
     """Split a shape into its number and its unit. The unit is "" if there is none or it is unknown."""
-    shape = signed(shape)
+    shape = normalize_sign(shape)
     if shape and not shape[-1].isdigit():
         match = _WITH_UNIT.fullmatch(shape)
         if match is not None and match[2].strip() in _UNITS:
@@ -128,7 +128,7 @@ def unit_of(shape: str) -> tuple[str, str]:
     return shape, ""
 
 
-def factors_of(units: Iterable[str]) -> dict[str, float]:
+def conversion_factors(units: Iterable[str]) -> dict[str, float]:
     """Return each unit's factor to their common base unit (W: 1, kW: 1000), or an empty dict if they have none."""
     present = set(units)
     for base in _BASES:
@@ -144,7 +144,7 @@ def is_number(shape: str) -> bool:
 
 
 @dataclass(slots=True)
-class Marks:
+class SeparatorEvidence:
     """What the cells of one column reveal about its separators and units."""
 
     proven: set[str] = field(default_factory=set)
@@ -157,16 +157,16 @@ class Marks:
     large: bool = False
 
 
-def marks_of(shapes: Iterable[str]) -> Marks:
+def analyze_separators(shapes: Iterable[str]) -> SeparatorEvidence:
     """Collect the evidence from a column's shapes, ignoring those that are not numbers."""
-    evidence = Marks()
+    evidence = SeparatorEvidence()
     for full_shape in shapes:
-        shape, unit = unit_of(full_shape)
+        shape, unit = split_unit(full_shape)
         if not is_number(shape):
             continue
         evidence.units.add(unit)
         digits = shape.lstrip("+-")
-        undecided = UNDECIDED.fullmatch(shape)
+        undecided = AMBIGUOUS_NUMBER.fullmatch(shape)
         if undecided is not None:
             evidence.open.add(undecided[1])
         elif "." in digits and "," in digits:
@@ -183,13 +183,13 @@ def marks_of(shapes: Iterable[str]) -> Marks:
     return evidence
 
 
-def plain_number(cell: str, decimal: str) -> str:
+def normalize_number(cell: str, decimal: str) -> str:
     """Rewrite a number so that `float()` can parse it. If `decimal` is "", the last separator is the decimal one."""
     text = cell.replace("\u2212", "-")
     if not text.isascii():
         text = unicodedata.normalize("NFKC", text)
     if not text.isascii() or " " in text or "'" in text:
-        text = text.translate(_WITHOUT_GROUPS)
+        text = text.translate(_DELETE_THOUSANDS_SEPARATORS)
     if not decimal:
         decimal = "." if text.rfind(".") > text.rfind(",") else ","
     if decimal == ",":
@@ -197,4 +197,4 @@ def plain_number(cell: str, decimal: str) -> str:
     return text.replace(",", "")
 
 
-_WITHOUT_GROUPS: Mapping[int, None] = dict.fromkeys(map(ord, _GROUPS))
+_DELETE_THOUSANDS_SEPARATORS: Mapping[int, None] = dict.fromkeys(map(ord, _THOUSANDS_SEPARATORS))

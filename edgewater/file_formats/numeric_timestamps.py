@@ -7,45 +7,45 @@ import re
 from collections.abc import Sequence
 from decimal import Decimal
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 
 from .ambiguity import Answer
-from .columns import Column, Columns, Doubt, is_float
+from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
 from .csv_dialect import is_time_name
 from .date_formats import DAY_US
 from .plan import TimePlan
-from .timestamp_parser import UNITS, Times
+from .timestamp_parser import MICROSECONDS_PER_UNIT, TimestampParser
 
-__all__ = ["NumberTimes"]
+__all__ = ["NumericTimeDetector"]
 
 _SPREADSHEET_ZERO_US = -25_569 * DAY_US
 """1899-12-30, from which spreadsheets count days."""
 _TICKS_ZERO_US = -62_135_596_800_000_000
 """The year 1, from which .NET counts ticks."""
-_EPOCH_S = (631_152_000, 4_102_444_800)
+_PLAUSIBLE_RANGE_S = (631_152_000, 4_102_444_800)
 """The years 1990 and 2100 in Unix seconds."""
 _HOUR_NAME = re.compile(r"hour|stunde|heure|hora\b|uhr|\bhh\b|\bstd\b", re.IGNORECASE)
 
 
-class NumberTimes:
+class NumericTimeDetector:
     """Decides whether and how the numeric columns of a file are timestamps."""
 
-    def __init__(self, columns: Columns) -> None:
+    def __init__(self, columns: FileColumns) -> None:
         self._columns = columns
         self._options = columns.options
 
-    def is_epoch(self, column: Column, *, named: bool) -> bool:
+    def is_epoch(self, column: ClassifiedColumn, *, named: bool) -> bool:
         """Return True if the column holds absolute timestamps. With `named`, its name must also suggest a time."""
         if not column.is_numeric or (named and not is_time_name(column.name)):
             return False
         cells = column.number_examples
         return (
-            _unit_by_size(cells) != ""
+            _unit_by_magnitude(cells) != ""
             or _is_compact(cells, (10, 12, 14))
             or (named and _is_spreadsheet_days(self._columns.numbers(column)))
         )
 
-    def is_compact_day(self, column: Column) -> bool:
+    def is_compact_day(self, column: ClassifiedColumn) -> bool:
         """Return True if the column has dates such as 20240313."""
         return (
             column.is_numeric
@@ -53,14 +53,14 @@ class NumberTimes:
             and (_is_compact(self._columns.numbers(column), (8,)))
         )
 
-    def is_hour(self, column: Column) -> bool:
+    def is_hour(self, column: ClassifiedColumn) -> bool:
         """Return True if the column has hours such as 8, 24 or 0815."""
         cells = self._columns.cells(column)
         return bool(cells and _HOUR_NAME.search(column.name)) and all(
             cell.isdigit() and int(cell) <= 2400 and len(cell) <= 4 for cell in cells
         )
 
-    def is_year(self, column: Column) -> bool:
+    def is_year(self, column: ClassifiedColumn) -> bool:
         """Return True if the column has consecutive years."""
         cells = self._columns.cells(column)
         years = [int(cell) for cell in cells if cell.isdigit() and 1800 <= int(cell) <= 2200]
@@ -69,30 +69,33 @@ class NumberTimes:
             bool(cells) and len(years) == len(cells) and is_time_name(column.name) and (steps <= {1} or steps <= {-1})
         )
 
-    def unit_of(self, column: Column) -> tuple[str, int, bool]:
+    def detect_unit(self, column: ClassifiedColumn) -> tuple[str, int, bool]:
         """Return the column's unit, the time that 0 stands for, and whether that time came from `--start`."""
         cells = self._columns.numbers(column)
         options = self._options
         if options.start:
-            return self._counted(column)
+            return self._unit_from_start_option(column)
         if not options.time_unit:
             if _is_compact(column.number_examples, (8, 10, 12, 14)) or self.is_year(column):
                 return "", 0, False
-            unit = _unit_by_size(column.number_examples)
+            unit = _unit_by_magnitude(column.number_examples)
             if _are_rounded(column.number_examples, unit):
-                raise self._rounded(column, unit)
+                raise self._rounding_ambiguity(column, unit)
             if not unit and _is_spreadsheet_days(cells):
                 unit = "days"
             if unit:
-                return unit, _zero_of(unit), False
-            raise self._elapsed(column, cells)
-        if options.time_unit not in UNITS:
-            raise SettingsError(f"--time-unit is {quoted(options.time_unit)}; use one of {', '.join(UNITS)}")
-        return options.time_unit, _zero_of(options.time_unit), False
+                return unit, _epoch_for_unit(unit), False
+            raise self._elapsed_time_ambiguity(column, cells)
+        if options.time_unit not in MICROSECONDS_PER_UNIT:
+            raise SettingsError(
+                f"--time-unit is {quote_value(options.time_unit)}; use one of {', '.join(MICROSECONDS_PER_UNIT)}"
+            )
+        return options.time_unit, _epoch_for_unit(options.time_unit), False
 
-    def _rounded(self, column: Column, unit: str) -> Doubt:
-        return Doubt(
-            f"column {quoted(column.name)} has times such as {column.number_examples[0]}: a spreadsheet or program has "
+    def _rounding_ambiguity(self, column: ClassifiedColumn, unit: str) -> AmbiguousFileError:
+        return AmbiguousFileError(
+            f"column {quote_value(column.name)} has times such as {column.number_examples[0]}: "
+            "a spreadsheet or program has "
             "rounded them, so the exact times are lost. It is best to export the file again",
             [
                 Answer(option="--time COLUMN", field="time", meaning="another column has the times"),
@@ -106,19 +109,19 @@ class NumberTimes:
             self._columns.survey,
         )
 
-    def _counted(self, column: Column) -> tuple[str, int, bool]:
+    def _unit_from_start_option(self, column: ClassifiedColumn) -> tuple[str, int, bool]:
         zone = self._options.timezone
         try:
-            start = Times(TimePlan(indexes=(0,), zone=zone or "UTC")).read([[self._options.start]])[0]
+            start = TimestampParser(TimePlan(indexes=(0,), zone=zone or "UTC")).parse([[self._options.start]])[0]
         except ValueError:
             start = None
         if start is None:
-            raise SettingsError(f"--start is {quoted(self._options.start)}; write it as 2024-03-13T08:00:00")
-        unit = self._options.time_unit or _unit_of_elapsed(column.name)
+            raise SettingsError(f"--start is {quote_value(self._options.start)}; write it as 2024-03-13T08:00:00")
+        unit = self._options.time_unit or _unit_from_column_name(column.name)
         return unit, start, True
 
-    def _elapsed(self, column: Column, cells: Sequence[str]) -> Doubt:
-        unit = _unit_of_elapsed(column.name)
+    def _elapsed_time_ambiguity(self, column: ClassifiedColumn, cells: Sequence[str]) -> AmbiguousFileError:
+        unit = _unit_from_column_name(column.name)
         answers = [
             Answer(
                 option="--start TIME",
@@ -132,21 +135,24 @@ class NumberTimes:
             answers.append(
                 Answer(option="--time-unit days", field="time_unit", value="days", meaning="spreadsheet serial dates")
             )
-        return Doubt(
-            f"column {quoted(column.name)} counts from a start ({', '.join(cells[:3])}, ...)",
+        return AmbiguousFileError(
+            f"column {quote_value(column.name)} counts from a start ({', '.join(cells[:3])}, ...)",
             answers,
             self._columns.survey,
         )
 
 
-def _zero_of(unit: str) -> int:
+def _epoch_for_unit(unit: str) -> int:
     return {"days": _SPREADSHEET_ZERO_US, "ticks": _TICKS_ZERO_US}.get(unit, 0)
 
 
-def _unit_by_size(cells: Sequence[str]) -> str:
+def _unit_by_magnitude(cells: Sequence[str]) -> str:
     """Return the unit (s, ms, us, ns or ticks) in which all cells lie between 1990 and 2100, or ""."""
     for unit in ("s", "ms", "us", "ticks", "ns"):
-        low, high = (Decimal(limit * 1_000_000 - _zero_of(unit)) / UNITS[unit] for limit in _EPOCH_S)
+        low, high = (
+            Decimal(limit * 1_000_000 - _epoch_for_unit(unit)) / MICROSECONDS_PER_UNIT[unit]
+            for limit in _PLAUSIBLE_RANGE_S
+        )
         if unit == "s":
             low = Decimal(900_000_000)
         if cells and all(is_float(cell) and low <= Decimal(cell.replace(",", ".")) < high for cell in cells):
@@ -176,7 +182,7 @@ def _is_compact(cells: Sequence[str], lengths: Sequence[int]) -> bool:
     ):
         return False
     try:
-        times = [Times(TimePlan(indexes=(0,))).read([[cell]])[0] for cell in cells]
+        times = [TimestampParser(TimePlan(indexes=(0,))).parse([[cell]])[0] for cell in cells]
         return None not in times and all(1950 <= int(cell[:4]) <= 2100 for cell in cells)
     except ValueError:
         return False
@@ -199,7 +205,7 @@ def _is_spreadsheet_days(cells: Sequence[str]) -> bool:
     return chance_of_coincidence < 1e-3
 
 
-def _unit_of_elapsed(name: str) -> str:
+def _unit_from_column_name(name: str) -> str:
     lowered = name.lower()
     if re.search(r"(?<![a-z])(ms|msec|millis\w*)(?![a-z])", lowered):
         return "ms"

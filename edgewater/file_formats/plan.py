@@ -14,10 +14,20 @@ from typing import NamedTuple
 
 import msgspec
 
-__all__ = ["Batch", "ColumnPlan", "Options", "Plan", "Position", "Readings", "Rejected", "Table", "TimePlan"]
+__all__ = [
+    "ColumnPlan",
+    "DeviceReadings",
+    "FileBatch",
+    "FileOptions",
+    "FilePosition",
+    "Plan",
+    "RejectedRow",
+    "TableFormat",
+    "TimePlan",
+]
 
 
-class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The user's options for a file, named like the flags (`--date-order dmy`). An empty value means auto-detect."""
 
     device_column: str = ""
@@ -51,7 +61,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """The only columns to import as readings."""
 
 
-class Table(msgspec.Struct, frozen=True, kw_only=True):
+class TableFormat(msgspec.Struct, frozen=True, kw_only=True):
     """The format of a file, the position of its rows, and its column names."""
 
     format: str
@@ -130,7 +140,7 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
     """The days (since 1970) whose repeated daylight saving hour occurs twice in the file. Used only if `descending`."""
 
 
-class Position(msgspec.Struct, frozen=True, kw_only=True):
+class FilePosition(msgspec.Struct, frozen=True, kw_only=True):
     """The position after a row. Pass it to `read_batches` to resume there. It can be stored like a plan."""
 
     row: int = 0
@@ -141,7 +151,7 @@ class Position(msgspec.Struct, frozen=True, kw_only=True):
     """The per-device state that resolves the repeated hour at the end of daylight saving time."""
 
 
-class Readings(NamedTuple):
+class DeviceReadings(NamedTuple):
     """The readings of one device. Row i is `ts_us[i]`, `names[codes[i]]`, `values[i]`."""
 
     device: str | None
@@ -155,7 +165,7 @@ class Readings(NamedTuple):
     """An array('d') in `FileBatch.numbers`, and a list of strings in `FileBatch.texts`."""
 
 
-class Rejected(NamedTuple):
+class RejectedRow(NamedTuple):
     """A row or cell that cannot be imported."""
 
     row: int
@@ -164,15 +174,15 @@ class Rejected(NamedTuple):
     reason: str
 
 
-class Batch(NamedTuple):
+class FileBatch(NamedTuple):
     """The readings from a run of consecutive rows, grouped by device."""
 
-    numbers: list[Readings]
-    texts: list[Readings]
-    rejected: list[Rejected]
+    numbers: list[DeviceReadings]
+    texts: list[DeviceReadings]
+    rejected: list[RejectedRow]
     rows: int
     """The number of rows with a valid timestamp."""
-    position: Position
+    position: FilePosition
     """The position after the last row."""
 
 
@@ -180,7 +190,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """How to convert one file to readings. `plan_file` derives it from the whole file."""
 
     version: int = 1
-    table: Table
+    table: TableFormat
     time: TimePlan
     device_index: int | None = None
     name_index: int | None = None

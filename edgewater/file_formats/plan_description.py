@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from edgewater.text.escaping import escaped
+from edgewater.text.escaping import escape_text
 
 from .plan import Plan, TimePlan
 
-__all__ = ["day_text", "describe_plan", "plan_to_arguments", "time_text"]
+__all__ = ["describe_plan", "format_date_in_words", "format_timestamp", "plan_to_arguments"]
 
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - shown as UTC
 _ORDERS = {"dmy": "day first", "mdy": "month first", "ymd": "year first"}
@@ -22,12 +22,12 @@ _UNITS = {
 }
 
 
-def time_text(us: int) -> str:
+def format_timestamp(us: int) -> str:
     """Format microseconds since 1970 as a UTC date and time."""
     return (_EPOCH + timedelta(microseconds=us)).isoformat(" ")
 
 
-def day_text(us: int) -> str:
+def format_date_in_words(us: int) -> str:
     """Format a date with the name of its month, so that day and month cannot be confused."""
     day = _EPOCH + timedelta(microseconds=us)
     months = [
@@ -70,8 +70,8 @@ def describe_plan(plan: Plan) -> str:
         file_details.append(table.member)
     lines = [
         f"file      {', '.join(file_details)}; {plan.row_count:,} rows",
-        f"time      {_time(plan, time)}",
-        f"          {time_text(plan.first_us)} to {time_text(plan.last_us)} UTC",
+        f"time      {_describe_time(plan, time)}",
+        f"          {format_timestamp(plan.first_us)} to {format_timestamp(plan.last_us)} UTC",
     ]
     if plan.device_index is not None:
         lines.append(f"device    {table.header[plan.device_index]}")
@@ -84,16 +84,16 @@ def describe_plan(plan: Plan) -> str:
             ("readings  " if not index else " " * 10) + column.name + (f"  ({', '.join(details)})" if details else "")
         )
     lines += [f"note      {note}" for note in plan.notes]
-    return "\n".join(map(escaped, lines))
+    return "\n".join(map(escape_text, lines))
 
 
-def _time(plan: Plan, time: TimePlan) -> str:
+def _describe_time(plan: Plan, time: TimePlan) -> str:
     names = " and ".join(plan.table.header[index] or f"column {index + 1}" for index in time.indexes)
     details = [_ORDERS[time.order]] if time.order else []
     if time.interval_us:
         details.append(f"intervals of {time.interval_us // 60_000_000} minutes, counted from {time.first_interval}")
     if time.unit:
-        since = time_text(time.start_us) if time.counted or time.start_us else "1970"
+        since = format_timestamp(time.start_us) if time.counted or time.start_us else "1970"
         details.append(f"{_UNITS[time.unit]} since {since}")
     details.append(time.zone)
     return f"{names} ({', '.join(details)})"
@@ -111,7 +111,7 @@ def plan_to_arguments(plan: Plan) -> list[str]:
     if time.interval_us:
         words += ["--interval", str(time.interval_us // 60_000_000)]
     if time.counted:
-        words += ["--start", time_text(time.start_us).replace(" ", "T") + "Z"]
+        words += ["--start", format_timestamp(time.start_us).replace(" ", "T") + "Z"]
     words += ["--timezone", time.zone]
     if plan.device_index is not None:
         words += ["--device-column", header[plan.device_index]]

@@ -20,25 +20,25 @@ from typing import TextIO
 import msgspec
 
 from edgewater import limits
-from edgewater.errors import StopError, quoted
+from edgewater.errors import StopError, quote_value
 
 from .ambiguity import Answer, Question
 from .blocks import Block, blocks
-from .column_profile import Survey, surveyed
-from .column_roles import choose
-from .columns import Doubt
-from .compression import Content, content_of, text_of
-from .csv_dialect import HEAD_ROWS, Layout, layout_of, layout_of_text
-from .encodings import encoding_of
-from .plan import Options, Plan, Position, Table
-from .plan_description import time_text
+from .column_profile import FileProfile, profile_file
+from .column_roles import assign_column_roles
+from .columns import AmbiguousFileError
+from .compression import FileType, detect_file_type, open_text
+from .csv_dialect import HEAD_ROWS, TableLayout, detect_dialect, detect_layout
+from .encodings import detect_encoding
+from .plan import FileOptions, FilePosition, Plan, TableFormat
+from .plan_description import format_timestamp
 from .reader import read_batches
 from .row_readers import excel_sheets, parquet_chunks
-from .timestamp_parser import Times
+from .timestamp_parser import TimestampParser
 
-__all__ = ["plan_of"]
+__all__ = ["plan_file"]
 
-_SHOWN_ROWS = 2
+_SAMPLE_ROWS = 2
 _HEAD_CHARACTERS = 4 * limits.MIB
 _LINE_PROTOCOL = re.compile(
     r"""[^\s,=]+(,[^\s,=]+=[^\s,]+)* [^\s,=]+=VALUE(,[^\s,=]+=VALUE)*( \d{10,19})?""".replace(
@@ -49,7 +49,7 @@ _LATE_GAP_US = 20 * 60_000_000
 """Timestamps this far into a skipped daylight saving hour are tolerated, because a clock may switch a little late."""
 
 
-def plan_of(path: Path, options: Options | None = None, *, numbers_only: bool = False) -> Plan | Question:
+def plan_file(path: Path, options: FileOptions | None = None, *, numbers_only: bool = False) -> Plan | Question:
     """Return the plan for reading `path`, based on all of its rows, or a Question if the file is ambiguous.
 
     To answer a Question, call again with the answer in `options`. With `numbers_only`, each numeric column becomes a
@@ -58,25 +58,27 @@ def plan_of(path: Path, options: Options | None = None, *, numbers_only: bool = 
     Raises:
         StopError: The file is missing, empty or damaged, or has no table with timestamps. The message says what to do.
     """
-    options = options or Options()
+    options = options or FileOptions()
     path = Path(path)
     try:
-        table, notes = _table_of(path, options)
-        early_scan = _FirstGuess(options, numbers_only)
-        profile = surveyed(path, table, early_scan.add)
+        table, notes = _detect_table(path, options)
+        early_scan = _EarlyTimestampScan(options, numbers_only)
+        profile = profile_file(path, table, early_scan.add)
         profile.table = _without_footer(profile, notes)
         if not profile.rows:
             raise StopError(f"{path} has no rows below its header")
-        plan = choose(profile, options, notes, numbers_only=numbers_only)
-        plan = _timed(
-            path, plan, early_scan.span if early_scan.span is not None and early_scan.span.is_of(plan) else None
+        plan = assign_column_roles(profile, options, notes, numbers_only=numbers_only)
+        plan = _add_time_range(
+            path, plan, early_scan.span if early_scan.span is not None and early_scan.span.applies_to(plan) else None
         )
-    except Doubt as ambiguity:
-        return Question(subject=f"{path}: {ambiguity.subject}", answers=tuple(_shown(path, options, ambiguity)))
+    except AmbiguousFileError as ambiguity:
+        return Question(
+            subject=f"{path}: {ambiguity.subject}", answers=tuple(_answers_with_samples(path, options, ambiguity))
+        )
     return plan
 
 
-def _shown(path: Path, options: Options, ambiguity: Doubt) -> Iterator[Answer]:
+def _answers_with_samples(path: Path, options: FileOptions, ambiguity: AmbiguousFileError) -> Iterator[Answer]:
     """Yield each possible answer with the sample rows that it would produce."""
     for answer in ambiguity.answers:
         rows: tuple[tuple[str, ...], ...] = ()
@@ -84,66 +86,68 @@ def _shown(path: Path, options: Options, ambiguity: Doubt) -> Iterator[Answer]:
             is_tuple = isinstance(getattr(options, answer.field), tuple)
             value: object = tuple(answer.value.split("\n")) if is_tuple else answer.value
             try:
-                plan = choose(ambiguity.survey, msgspec.structs.replace(options, **{answer.field: value}), [])
-            except (Doubt, StopError):
+                plan = assign_column_roles(
+                    ambiguity.survey, msgspec.structs.replace(options, **{answer.field: value}), []
+                )
+            except (AmbiguousFileError, StopError):
                 pass  # Another question will follow once this one is answered.
             else:
-                rows = tuple(_rows_shown(path, plan))
+                rows = tuple(_sample_rows(path, plan))
         yield msgspec.structs.replace(answer, rows=rows)
 
 
-def _rows_shown(path: Path, plan: Plan) -> Iterator[tuple[str, ...]]:
-    batch = next(read_batches(plan, path, Position(), size=50), None)
+def _sample_rows(path: Path, plan: Plan) -> Iterator[tuple[str, ...]]:
+    batch = next(read_batches(plan, path, FilePosition(), size=50), None)
     for part in batch.numbers[:1] if batch is not None else []:
-        for index in range(min(_SHOWN_ROWS, len(part.ts_us))):
-            yield time_text(part.ts_us[index]), part.names[part.codes[index]], f"{part.values[index]:g}"
+        for index in range(min(_SAMPLE_ROWS, len(part.ts_us))):
+            yield format_timestamp(part.ts_us[index]), part.names[part.codes[index]], f"{part.values[index]:g}"
 
 
 # Stage 1: the table's format
 
 
-def _table_of(path: Path, options: Options) -> tuple[Table, list[str]]:
-    content = content_of(path)
+def _detect_table(path: Path, options: FileOptions) -> tuple[TableFormat, list[str]]:
+    content = detect_file_type(path)
     if content.kind == "parquet":
         header = next(iter(parquet_chunks(path)))[1]
-        return Table(format="parquet", header=tuple(cells[0] for cells in header)), []
+        return TableFormat(format="parquet", header=tuple(cells[0] for cells in header)), []
     if content.kind == "excel":
-        return _sheet_of(path, options), []
-    encoding, alternatives = encoding_of(path, content, options.encoding)
+        return _choose_sheet(path, options), []
+    encoding, alternatives = detect_encoding(path, content, options.encoding)
     notes = []
     if alternatives:
-        if alternatives.is_open:
+        if alternatives.is_ambiguous:
             answers = [
                 Answer(option=f"--encoding {name}", field="encoding", value=name, meaning=word)
                 for name, word in alternatives.words.items()
             ]
-            raise Doubt("its text is valid in several encodings", answers)
+            raise AmbiguousFileError("its text is valid in several encodings", answers)
         words = ", ".join(f"{name} {word!r}" for name, word in alternatives.words.items() if name != encoding)
         notes.append(
             f"the text is read as {encoding}: {alternatives.words[encoding]!r}; it could also be {words} (--encoding)"
         )
-    with text_of(path, content, encoding) as text:
-        lines = _head(text)
+    with open_text(path, content, encoding) as text:
+        lines = _read_first_lines(text)
     filled = [line.lstrip("\ufeff \t") for line in lines if line.strip("\ufeff \t\r\n")]
     start = next((line for line in filled if not line.startswith(("#", "//"))), "")
     if start.startswith(("{", "[{", "[[")) or start.strip() == "[":
-        return Table(format="json", packed=content.packed, member=content.member, encoding=encoding), notes
+        return TableFormat(format="json", packed=content.packed, member=content.member, encoding=encoding), notes
     if _LINE_PROTOCOL.fullmatch(start.rstrip()):
         raise StopError(f"{path} is InfluxDB's line protocol; export it as CSV (influx query --raw, or -format csv)")
     if start.lower().startswith(("<!doctype html", "<html", "<table")):
         raise StopError(f"{path} is a web page; open it in a spreadsheet and save it as .xlsx or CSV")
     delimiter = {"tab": "\t", "\\t": "\t"}.get(options.delimiter, options.delimiter)
-    detected = layout_of_text(lines, delimiter)
+    detected = detect_dialect(lines, delimiter)
     if detected is None:
         raise StopError(
-            f"{path} has no table of values in its first {len(lines)} lines; it begins with {quoted(start[:80])}"
+            f"{path} has no table of values in its first {len(lines)} lines; it begins with {quote_value(start[:80])}"
         )
     dialect, layout = detected
-    table = _of_layout(path, layout, "csv", content, encoding)
+    table = _table_from_layout(path, layout, "csv", content, encoding)
     return msgspec.structs.replace(table, delimiter=dialect.delimiter, quote=dialect.quote, cuts=dialect.cuts), notes
 
 
-def _head(text: TextIO) -> list[str]:
+def _read_first_lines(text: TextIO) -> list[str]:
     """Return the first lines, or the beginning of a file that has no line breaks."""
     lines: list[str] = []
     remaining = _HEAD_CHARACTERS
@@ -155,10 +159,12 @@ def _head(text: TextIO) -> list[str]:
     return lines
 
 
-def _of_layout(path: Path, layout: Layout, kind: str, content: Content, encoding: str = "") -> Table:
+def _table_from_layout(
+    path: Path, layout: TableLayout, kind: str, content: FileType, encoding: str = ""
+) -> TableFormat:
     if layout.trouble:
         raise StopError(f"{path}: {layout.trouble}")
-    return Table(
+    return TableFormat(
         format=kind,
         packed=content.packed,
         member=content.member,
@@ -168,54 +174,56 @@ def _of_layout(path: Path, layout: Layout, kind: str, content: Content, encoding
         first_line=layout.first + 1,
         pairs=layout.pairs,
         comments=layout.comments,
-        least=min(layout.width, _named(layout.names)),
+        least=min(layout.width, _count_named_columns(layout.names)),
         date_pattern=layout.date_pattern,
     )
 
 
-def _named(names: Sequence[str]) -> int:
+def _count_named_columns(names: Sequence[str]) -> int:
     """Return the number of columns up to and including the last one with a name."""
     return max((number for number, name in enumerate(names, start=1) if name.strip()), default=len(names))
 
 
-def _sheet_of(path: Path, options: Options) -> Table:
+def _choose_sheet(path: Path, options: FileOptions) -> TableFormat:
     sheets = excel_sheets(path)
     if options.sheet and options.sheet not in sheets:
-        raise StopError(f"{path} has no sheet {quoted(options.sheet)}; it has: {', '.join(sheets)}")
-    tables: dict[str, Table] = {}
+        raise StopError(f"{path} has no sheet {quote_value(options.sheet)}; it has: {', '.join(sheets)}")
+    tables: dict[str, TableFormat] = {}
     for name, rows in sheets.items():
         if options.sheet in {"", name}:
-            layout = layout_of(list(islice(rows(), HEAD_ROWS)))
+            layout = detect_layout(list(islice(rows(), HEAD_ROWS)))
             if layout is not None:
-                tables[name] = _of_layout(path, layout, "excel", Content("excel", "", name))
+                tables[name] = _table_from_layout(path, layout, "excel", FileType("excel", "", name))
     if not tables:
         raise StopError(f"{path} has no sheet with a table of values")
     if len(tables) > 1:
-        answers = [Answer(option=f"--sheet {quoted(name)}", field="sheet", value=name, meaning="") for name in tables]
-        raise Doubt(f"it has {len(tables)} sheets with a table", answers)
+        answers = [
+            Answer(option=f"--sheet {quote_value(name)}", field="sheet", value=name, meaning="") for name in tables
+        ]
+        raise AmbiguousFileError(f"it has {len(tables)} sheets with a table", answers)
     return next(iter(tables.values()))
 
 
-def _without_footer(profile: Survey, notes: list[str]) -> Table:
+def _without_footer(profile: FileProfile, notes: list[str]) -> TableFormat:
     """Return the table with `footer_line` set if lines of text follow the last row."""
     below = [bad for bad in profile.bad if bad.row > profile.last_line]
     # A truncated row, such as 2024-03-13 08:1, is not a footer.
     is_footer = below and all(re.search(r"[^\W\d_]{2}", bad.text) for bad in below)
     if not is_footer or profile.table.format != "csv" or len(below) > 20:
         return profile.table
-    notes.append(f"left out below the table: {quoted(below[0].text)}")
+    notes.append(f"left out below the table: {quote_value(below[0].text)}")
     return msgspec.structs.replace(profile.table, footer_line=profile.last_line + 1)
 
 
 # Stage 4: the timestamps
 
 
-class _Span:
+class _TimestampStats:
     """The range and direction of a file's timestamps under one plan."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
-        self.times = Times(plan.time)
+        self.times = TimestampParser(plan.time)
         self.first, self.last = 1 << 63, -(1 << 63)
         self.rows = self.ups = self.downs = 0
 
@@ -224,7 +232,7 @@ class _Span:
             return
         time, device = self._plan.time, self._plan.device_index
         keys = None if device is None else block.columns[device]
-        timestamps = self.times.read([block.columns[index] for index in time.indexes], keys)
+        timestamps = self.times.parse([block.columns[index] for index in time.indexes], keys)
         valid = [us for us in timestamps if us is not None]
         self.rows = block.row
         if valid:
@@ -232,7 +240,7 @@ class _Span:
             self.ups += valid[-1] > valid[0]
             self.downs += valid[-1] < valid[0]
 
-    def is_of(self, plan: Plan) -> bool:
+    def applies_to(self, plan: Plan) -> bool:
         """Return True if `plan` parses the timestamps in the same way."""
         mine, others = (
             (candidate.time, candidate.device_index, candidate.table.footer_line) for candidate in (self._plan, plan)
@@ -240,47 +248,49 @@ class _Span:
         return mine == others
 
 
-class _FirstGuess:
+class _EarlyTimestampScan:
     """Parses the timestamps during profiling, with a plan guessed from the first block. This usually saves a pass."""
 
-    def __init__(self, options: Options, numbers_only: bool) -> None:
+    def __init__(self, options: FileOptions, numbers_only: bool) -> None:
         self._options = options
         self._numbers_only = numbers_only
         self._first: Block | None = None
-        self.span: _Span | None = None
+        self.span: _TimestampStats | None = None
 
-    def add(self, profile: Survey, block: Block) -> None:
+    def add(self, profile: FileProfile, block: Block) -> None:
         if self._first is None:
             self._first = block
-            with contextlib.suppress(Doubt, StopError):  # Later rows may resolve this.
-                self.span = _Span(choose(profile, self._options, [], numbers_only=self._numbers_only))
+            with contextlib.suppress(AmbiguousFileError, StopError):  # Later rows may resolve this.
+                self.span = _TimestampStats(
+                    assign_column_roles(profile, self._options, [], numbers_only=self._numbers_only)
+                )
         if self.span is not None:
             self.span.add(block)
 
 
-def _timed(path: Path, plan: Plan, stats: _Span | None = None) -> Plan:
+def _add_time_range(path: Path, plan: Plan, stats: _TimestampStats | None = None) -> Plan:
     """Return the plan with its row count, time range and row order. Pass `stats` if they are already computed."""
     if stats is None:
-        stats = _Span(plan)
-        for block in blocks(path, plan.table, Position()):
+        stats = _TimestampStats(plan)
+        for block in blocks(path, plan.table, FilePosition()):
             stats.add(block)
     times = stats.times
     if times.gap_us > _LATE_GAP_US:
-        _ask_for_zone(plan, times)
+        _raise_wrong_zone(plan, times)
     if stats.first > stats.last:
         raise StopError(f"{path}: none of its times can be read as {plan.time.unit or 'dates'}")
     twice = tuple(sorted(times.twice)) if plan.time.descending else ()
     if stats.downs > stats.ups and times.twice and (not plan.time.descending or plan.time.twice != twice):
         # The file is newest first. Reparse it in that direction to resolve the repeated daylight saving hours.
         time = msgspec.structs.replace(plan.time, descending=True, twice=twice)
-        return _timed(path, msgspec.structs.replace(plan, time=time))
+        return _add_time_range(path, msgspec.structs.replace(plan, time=time))
     return msgspec.structs.replace(plan, row_count=stats.rows, first_us=stats.first, last_us=stats.last)
 
 
-def _ask_for_zone(plan: Plan, times: Times) -> None:
+def _raise_wrong_zone(plan: Plan, times: TimestampParser) -> None:
     offset = times.winter_offset_hours
     zone = f"Etc/GMT{-offset:+d}" if offset else "UTC"
-    raise Doubt(
+    raise AmbiguousFileError(
         f"{times.gap_text} does not exist in {plan.time.zone}, where the clocks went forward: the file's clock "
         "must use another zone",
         [Answer(option=f"--timezone {zone}", field="timezone", value=zone, meaning="winter time all year")],

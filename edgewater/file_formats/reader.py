@@ -13,60 +13,72 @@ from typing import NamedTuple
 
 from edgewater import limits
 from edgewater.errors import RejectError
-from edgewater.protocol.reading_values import NO_READING, ReadingValue, reading_value
+from edgewater.protocol.reading_values import NO_READING, ReadingValue, to_reading_value
 
 from .blocks import Block, blocks
-from .number_formats import MISSING, is_number, plain_number, shape_of, shapes_counted, signed, unit_of
-from .plan import Batch, ColumnPlan, Plan, Position, Readings, Rejected
+from .number_formats import (
+    MISSING_MARKERS,
+    cell_shape,
+    count_shapes,
+    is_number,
+    normalize_number,
+    normalize_sign,
+    split_unit,
+)
+from .plan import ColumnPlan, DeviceReadings, FileBatch, FilePosition, Plan, RejectedRow
 from .row_readers import CHUNK_ROWS
-from .timestamp_parser import Times
+from .timestamp_parser import TimestampParser
 
-__all__ = ["Cells", "read_batches", "timed"]
+__all__ = ["CellCache", "read_batches", "read_timed_blocks"]
 
-_REMEMBERED_MAX = 50_000
+_CACHE_SIZE_MAX = 50_000
 _EXACT_MAX = float(1 << 53)
 _WITH_COMMA = re.compile(r"-?9{1,15}(,9{1,17})?|")
 
 
-class Cells(dict[str, ReadingValue]):
+class CellCache(dict[str, ReadingValue]):
     """A cache from the text of a cell to its reading, because the cells of a column often repeat."""
 
     def __init__(self, column: ColumnPlan) -> None:
         self.column = column
 
     def __missing__(self, cell: str) -> ReadingValue:
-        if len(self) >= _REMEMBERED_MAX:
+        if len(self) >= _CACHE_SIZE_MAX:
             self.clear()
-        value = self[cell] = _value(cell, self.column)
+        value = self[cell] = _parse_cell(cell, self.column)
         return value
 
 
 @functools.cache
-def _numbers(texts: str) -> frozenset[float]:
+def _parse_missing_markers(texts: str) -> frozenset[float]:
     return frozenset(map(float, texts.split()))
 
 
-def _value(cell: str, column: ColumnPlan) -> ReadingValue:
+def _parse_cell(cell: str, column: ColumnPlan) -> ReadingValue:
     """Convert a cell to a reading. Raise RejectError if that is not possible."""
     text = cell.strip()
-    if not text or text.lower() in MISSING:
+    if not text or text.lower() in MISSING_MARKERS:
         return NO_READING
     if column.texts:
-        return reading_value(text)
-    text = signed(text)
-    number, unit = unit_of(shape_of(text))
+        return to_reading_value(text)
+    text = normalize_sign(text)
+    number, unit = split_unit(cell_shape(text))
     if not is_number(number):
         # This covers cells such as 1e300 or inf in a numeric column.
-        return reading_value(text, numbers_in_text=True)
-    plain = plain_number(text[: len(number)], column.decimal)
-    if column.missing and float(plain) in _numbers(column.missing):
+        return to_reading_value(text, numbers_in_text=True)
+    plain = normalize_number(text[: len(number)], column.decimal)
+    if column.missing and float(plain) in _parse_missing_markers(column.missing):
         return NO_READING
     if column.factors and unit:
-        return reading_value(float(plain) * column.factors[unit]) if unit in column.factors else reading_value(text)
-    return reading_value(plain, numbers_in_text=True)
+        return (
+            to_reading_value(float(plain) * column.factors[unit]) if unit in column.factors else to_reading_value(text)
+        )
+    return to_reading_value(plain, numbers_in_text=True)
 
 
-def read_batches(plan: Plan, path: Path, after: Position | None = None, size: int = CHUNK_ROWS) -> Iterator[Batch]:
+def read_batches(
+    plan: Plan, path: Path, after: FilePosition | None = None, size: int = CHUNK_ROWS
+) -> Iterator[FileBatch]:
     """Yield the readings after position `after` (None: from the start) in file order, up to `size` rows a batch.
 
     An invalid row or cell is listed in the batch's `rejected`, and all other data is still returned.
@@ -74,63 +86,65 @@ def read_batches(plan: Plan, path: Path, after: Position | None = None, size: in
     Raises:
         StopError: The file is damaged, or is not the one that the plan was made for.
     """
-    after = after or Position()
-    times = Times(plan.time, after.clocks)
-    cells = {column.index: Cells(column) for column in plan.columns}
+    after = after or FilePosition()
+    times = TimestampParser(plan.time, after.clocks)
+    cells = {column.index: CellCache(column) for column in plan.columns}
     size = max(1, min(size, limits.BATCH_ROWS_MAX // max(1, len(plan.columns))))
     for block in blocks(path, plan.table, after, size):
-        yield _batch(plan, _timed(plan, block, times), times, cells)
+        yield _build_batch(plan, _parse_timestamps(plan, block, times), times, cells)
 
 
-class Timed(NamedTuple):
+class TimedBlock(NamedTuple):
     """The rows of a block that have a valid timestamp, their timestamps, and the rejected rows."""
 
     block: Block
     ts_us: array[int]
-    rejected: list[Rejected]
+    rejected: list[RejectedRow]
 
 
-def timed(plan: Plan, path: Path, after: Position, size: int = CHUNK_ROWS) -> Iterator[Timed]:
+def read_timed_blocks(plan: Plan, path: Path, after: FilePosition, size: int = CHUNK_ROWS) -> Iterator[TimedBlock]:
     """Yield the rows after position `after` with parsed timestamps but otherwise unconverted cells."""
-    times = Times(plan.time, after.clocks)
+    times = TimestampParser(plan.time, after.clocks)
     for block in blocks(path, plan.table, after, size):
-        yield _timed(plan, block, times)
+        yield _parse_timestamps(plan, block, times)
 
 
-def _timed(plan: Plan, block: Block, times: Times) -> Timed:
+def _parse_timestamps(plan: Plan, block: Block, times: TimestampParser) -> TimedBlock:
     rejected = list(block.bad)
     columns = block.columns
     time_columns = [columns[index] for index in plan.time.indexes]
     devices = None if plan.device_index is None else [cell.strip() for cell in columns[plan.device_index]]
-    ts = times.read(time_columns, devices) if block.lines else []
+    ts = times.parse(time_columns, devices) if block.lines else []
     valid_ts = array("q", [us for us in ts if us is not None])
     if len(valid_ts) < len(ts):
         valid_rows = [row for row, us in enumerate(ts) if us is not None]
         rejected += [
-            Rejected(block.lines[row], _row(block, row), times.reason([column[row] for column in time_columns]))
+            RejectedRow(
+                block.lines[row], _row_text(block, row), times.explain_invalid([column[row] for column in time_columns])
+            )
             for row, us in enumerate(ts)
             if us is None and any(column[row].strip() for column in columns) and not _is_header(plan, block, row)
         ]
         valid_columns: list[Sequence[str]] = [[column[row] for row in valid_rows] for column in columns]
         block = block._replace(columns=valid_columns, lines=[block.lines[row] for row in valid_rows])
-    return Timed(block, valid_ts, rejected)
+    return TimedBlock(block, valid_ts, rejected)
 
 
-def _batch(plan: Plan, timed_block: Timed, times: Times, cells: dict[int, Cells]) -> Batch:
+def _build_batch(plan: Plan, timed_block: TimedBlock, times: TimestampParser, cells: dict[int, CellCache]) -> FileBatch:
     block, ts_us, rejected = timed_block
     devices = None if plan.device_index is None else [cell.strip() for cell in block.columns[plan.device_index]]
-    numbers: list[Readings] = []
-    texts: list[Readings] = []
-    for device, rows in _by_device(devices, len(ts_us), block, rejected):
-        builder = _Part(plan, device)
+    numbers: list[DeviceReadings] = []
+    texts: list[DeviceReadings] = []
+    for device, rows in _group_by_device(devices, len(ts_us), block, rejected):
+        builder = _ReadingsBuilder(plan, device)
         builder.add(block, ts_us, rows, cells, rejected)
         numbers += builder.numbers()
         texts += builder.texts()
-    position = Position(row=block.row, line=block.line, clocks=dict(times.states))
-    return Batch(numbers, texts, rejected, len(ts_us), position)
+    position = FilePosition(row=block.row, line=block.line, clocks=dict(times.states))
+    return FileBatch(numbers, texts, rejected, len(ts_us), position)
 
 
-def _row(block: Block, at: int) -> str:
+def _row_text(block: Block, at: int) -> str:
     """Return a row as text, for error reports."""
     return ",".join(column[at] for column in block.columns)
 
@@ -140,8 +154,8 @@ def _is_header(plan: Plan, block: Block, at: int) -> bool:
     return all(column[at].strip() == name for column, name in zip(block.columns, plan.table.header, strict=True))
 
 
-def _by_device(
-    devices: Sequence[str] | None, rows: int, block: Block, rejected: list[Rejected]
+def _group_by_device(
+    devices: Sequence[str] | None, rows: int, block: Block, rejected: list[RejectedRow]
 ) -> Iterator[tuple[str | None, Sequence[int] | None]]:
     """Yield each device with the indexes of its rows. None instead of indexes means all rows."""
     if not rows:
@@ -153,7 +167,7 @@ def _by_device(
     for row, name in enumerate(devices):
         by_name.setdefault(name, []).append(row)
     nameless = by_name.pop("", [])
-    rejected += [Rejected(block.lines[row], _row(block, row), "it names no device") for row in nameless]
+    rejected += [RejectedRow(block.lines[row], _row_text(block, row), "it names no device") for row in nameless]
     if len(by_name) == 1 and len(next(iter(by_name.values()))) == rows:
         yield next(iter(by_name)), None
     else:
@@ -166,11 +180,11 @@ def _plain_numbers(column: ColumnPlan, cells: Sequence[str]) -> Sequence[str] | 
         return cells
     if column.decimal != "," or column.texts or column.missing or column.factors:
         return None
-    plain = all(map(_WITH_COMMA.fullmatch, shapes_counted(cells)))
+    plain = all(map(_WITH_COMMA.fullmatch, count_shapes(cells)))
     return [cell.replace(",", ".") for cell in cells] if plain else None
 
 
-class _Part:
+class _ReadingsBuilder:
     """Collects the readings of one device from a block."""
 
     def __init__(self, plan: Plan, device: str | None) -> None:
@@ -186,8 +200,8 @@ class _Part:
         block: Block,
         ts: array[int],
         rows: Sequence[int] | None,
-        cells: dict[int, Cells],
-        rejected: list[Rejected],
+        cells: dict[int, CellCache],
+        rejected: list[RejectedRow],
     ) -> None:
         """Add the given rows of the block, or all of them if `rows` is None."""
         if rows is not None:
@@ -196,13 +210,13 @@ class _Part:
             values = block.columns[column.index]
             if rows is not None:
                 values = [values[row] for row in rows]
-            codes = self._codes_of(column, block, rows, len(ts))
+            codes = self._name_codes(column, block, rows, len(ts))
             numbers = _plain_numbers(column, values)
             if numbers is not None and self._add_plain(ts, codes, numbers):
                 continue
             self._add_cells(column, ts, codes, values, cells[column.index], (block, rows, rejected))
 
-    def _codes_of(self, column: ColumnPlan, block: Block, rows: Sequence[int] | None, count: int) -> array[int]:
+    def _name_codes(self, column: ColumnPlan, block: Block, rows: Sequence[int] | None, count: int) -> array[int]:
         names, index = self._names, self._plan.name_index
         if index is None:
             return array("i", [names.setdefault(column.name, len(names))]) * count
@@ -236,8 +250,8 @@ class _Part:
         ts: array[int],
         codes: array[int],
         values: Sequence[str],
-        cells: Cells,
-        context: tuple[Block, Sequence[int] | None, list[Rejected]],
+        cells: CellCache,
+        context: tuple[Block, Sequence[int] | None, list[RejectedRow]],
     ) -> None:
         for index, cell in enumerate(values):
             try:
@@ -245,7 +259,7 @@ class _Part:
             except RejectError as error:
                 block, rows, rejected = context
                 line = block.lines[index if rows is None else rows[index]]
-                rejected.append(Rejected(line, cell, f"{column.name}: {error}"))
+                rejected.append(RejectedRow(line, cell, f"{column.name}: {error}"))
                 continue
             if number is not None:
                 self._ts.append(ts[index])
@@ -256,12 +270,14 @@ class _Part:
                 self._text_codes.append(codes[index])
                 self._texts.append(text)
 
-    def numbers(self) -> list[Readings]:
+    def numbers(self) -> list[DeviceReadings]:
         """Return the numeric readings as a list of one element, or an empty list."""
-        return [Readings(self._device, self._ts, tuple(self._names), self._codes, self._values)] if self._ts else []
+        return (
+            [DeviceReadings(self._device, self._ts, tuple(self._names), self._codes, self._values)] if self._ts else []
+        )
 
-    def texts(self) -> list[Readings]:
+    def texts(self) -> list[DeviceReadings]:
         """Return the string readings as a list of one element, or an empty list."""
         if not self._texts:
             return []
-        return [Readings(self._device, self._text_ts, tuple(self._names), self._text_codes, self._texts)]
+        return [DeviceReadings(self._device, self._text_ts, tuple(self._names), self._text_codes, self._texts)]

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, TextIO
 from edgewater import limits
 from edgewater.errors import StopError
 
-from .compression import DAMAGED, Content, text_of
+from .compression import DAMAGED_FILE_ERRORS, FileType, open_text
 from .csv_fast_path import columns_of
 
 __all__ = [
@@ -30,12 +30,12 @@ __all__ = [
     "Chunk",
     "Dialect",
     "csv_chunks",
-    "cuts_of",
     "excel_sheets",
-    "flattened",
+    "extract_json_rows",
+    "find_column_gaps",
+    "flatten_json",
     "json_chunks",
     "parquet_chunks",
-    "rows_of",
     "text_chunks",
 ]
 
@@ -60,7 +60,7 @@ class Dialect(NamedTuple):
     """For an aligned table, the start and end of each gap between columns."""
 
 
-def cuts_of(lines: Sequence[str]) -> tuple[tuple[int, int], ...]:
+def find_column_gaps(lines: Sequence[str]) -> tuple[tuple[int, int], ...]:
     """Return the ranges between columns in which all lines have spaces."""
     width = max(map(len, lines), default=0)
     blank = [all(position >= len(line) or line[position].isspace() for line in lines) for position in range(width)]
@@ -70,7 +70,7 @@ def cuts_of(lines: Sequence[str]) -> tuple[tuple[int, int], ...]:
     return tuple(zip(edges[::2], edges[1::2], strict=False))
 
 
-def _aligned(line: str, cuts: tuple[tuple[int, int], ...]) -> list[str]:
+def _split_aligned_line(line: str, cuts: tuple[tuple[int, int], ...]) -> list[str]:
     """Split a fixed-width line into cells. Return the line as one cell if a value runs into the next column."""
     cells, begin = [], 0
     for start, end in cuts:
@@ -97,12 +97,12 @@ class Chunk(NamedTuple):
 # CSV and other delimited text
 
 
-def _lines(text: TextIO) -> Iterator[str]:
+def _read_lines(text: TextIO) -> Iterator[str]:
     """Return the lines with their endings (LF, CR LF or CR). A line that is too long is truncated."""
-    return chain.from_iterable(_pieces(text))
+    return chain.from_iterable(_read_line_groups(text))
 
 
-def _pieces(text: TextIO) -> Iterator[Iterable[str]]:
+def _read_line_groups(text: TextIO) -> Iterator[Iterable[str]]:
     rest, dropping = "", False
     while chunk := text.read(limits.MIB):
         if dropping:
@@ -126,7 +126,7 @@ def _pieces(text: TextIO) -> Iterator[Iterable[str]]:
 
 def text_chunks(
     path: Path,
-    content: Content,
+    content: FileType,
     encoding: str,
     dialect: Dialect,
     after_line: int = 0,
@@ -134,13 +134,13 @@ def text_chunks(
     width: int = 0,
 ) -> Iterator[Chunk]:
     """Yield the rows after line `after_line`. If `width` is given, chunks of clean lines are returned as columns."""
-    with text_of(path, content, encoding) as text:
+    with open_text(path, content, encoding) as text:
         try:
-            lines = _lines(text)
+            lines = _read_lines(text)
             for _ in islice(lines, after_line):
                 pass
             yield from csv_chunks(lines, dialect, after_line + 1, rows, width)
-        except DAMAGED as error:
+        except DAMAGED_FILE_ERRORS as error:
             raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
 
 
@@ -175,7 +175,7 @@ def _splitter(dialect: Dialect) -> Callable[[str], list[str]] | None:
         wide = re.compile(r" {2,}")
         return lambda line: wide.split(line.strip()) if line.strip() else []
     if dialect.delimiter == "aligned":
-        return lambda line: _aligned(line, dialect.cuts) if line.strip() else []
+        return lambda line: _split_aligned_line(line, dialect.cuts) if line.strip() else []
     return None
 
 
@@ -193,10 +193,10 @@ def _csv_chunk(lines: list[str], dialect: Dialect, number: int, *, at_end: bool)
         rows = [[] if len(row) == 1 and _RULE.fullmatch(row[0]) else row for row in rows]
     if len(rows) == len(lines):
         return Chunk(rows, range(number, number + len(lines)), [], number + len(lines)), []
-    return _careful_chunk(lines, dialect, number, at_end=at_end)
+    return _parse_irregular_chunk(lines, dialect, number, at_end=at_end)
 
 
-def _careful_chunk(lines: list[str], dialect: Dialect, number: int, *, at_end: bool) -> tuple[Chunk, list[str]]:
+def _parse_irregular_chunk(lines: list[str], dialect: Dialect, number: int, *, at_end: bool) -> tuple[Chunk, list[str]]:
     """Parse lines with multi-line cells or invalid CSV. Also return the lines of an unfinished last row."""
     delimiter, quote = dialect.delimiter, dialect.quote
     rows: list[list[str]] = []
@@ -234,7 +234,7 @@ _BETWEEN = re.compile(r"(?:[\s,\x1e\ufeff]+|(?:#|//)[^\n]*\n)*")
 
 
 def json_chunks(
-    path: Path, content: Content, encoding: str, size: int = CHUNK_ROWS
+    path: Path, content: FileType, encoding: str, size: int = CHUNK_ROWS
 ) -> Iterator[tuple[list[tuple[int, Any]], int]]:
     """Yield chunks of (line, value) pairs, each with the number of its last line.
 
@@ -244,7 +244,7 @@ def json_chunks(
     values: list[tuple[int, Any]] = []
     line = 0
     names: list[str] = []
-    with text_of(path, content, encoding) as text:
+    with open_text(path, content, encoding) as text:
         try:
             for line, parsed in _json_values(text):
                 value = parsed
@@ -258,7 +258,7 @@ def json_chunks(
                     yield values, line - 1
                     values = []
                 values.append((line, value))
-        except DAMAGED as error:
+        except DAMAGED_FILE_ERRORS as error:
             raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
     if values:
         last = values[-1][1]
@@ -300,7 +300,7 @@ def _json_values(text: TextIO) -> Iterator[tuple[int, Any]]:
             if (
                 not in_array
                 and not at_eof
-                and _open_braces(data, offset, end_of_line)
+                and _continues_on_next_line(data, offset, end_of_line)
                 and len(data) - offset < JSON_VALUE_MAX
             ):
                 more = text.read(max(limits.MIB, len(data) - offset))
@@ -320,13 +320,13 @@ def _json_values(text: TextIO) -> Iterator[tuple[int, Any]]:
         offset = end
 
 
-def _open_braces(data: str, start: int, end: int) -> bool:
+def _continues_on_next_line(data: str, start: int, end: int) -> bool:
     """Return True if the object continues after its first line, as in pretty-printed JSON."""
     line = data[start:end].rstrip()
     return line.endswith(("{", "[", ","))
 
 
-def rows_of(value: Any) -> list[dict[str, Any]]:
+def extract_json_rows(value: Any) -> list[dict[str, Any]]:
     """Return the rows in a JSON value: the value itself, or the rows of a nested table plus the scalars around it."""
     if isinstance(value, list):
         return [{f"column {number}": member for number, member in enumerate(value, start=1)}]
@@ -342,16 +342,16 @@ def rows_of(value: Any) -> list[dict[str, Any]]:
     scalars = {key: member for key, member in value.items() if not isinstance(member, (list, dict))}
     objects = [key for key, member in lists.items() if all(isinstance(item, dict) for item in member)]
     if len(objects) == 1:
-        return [{**scalars, **row} for item in lists[objects[0]] for row in rows_of(item)]
+        return [{**scalars, **row} for item in lists[objects[0]] for row in extract_json_rows(item)]
     if not objects and len(lists) > 1 and len({len(member) for member in lists.values()}) == 1:
         return [{**scalars, **dict(zip(lists, row, strict=True))} for row in zip(*lists.values(), strict=True)]
-    inner = [member for member in value.values() if isinstance(member, dict) and len(rows_of(member)) > 1]
+    inner = [member for member in value.values() if isinstance(member, dict) and len(extract_json_rows(member)) > 1]
     if len(inner) == 1:
-        return [{**scalars, **row} for row in rows_of(inner[0])]
+        return [{**scalars, **row} for row in extract_json_rows(inner[0])]
     return [value]
 
 
-def flattened(value: dict[str, Any], prefix: str = "") -> dict[str, str]:
+def flatten_json(value: dict[str, Any], prefix: str = "") -> dict[str, str]:
     """Flatten {"boiler": {"temp": "61.5"}} to {"boiler.temp": "61.5"}."""
     flat: dict[str, str] = {}
     for key, member in value.items():
@@ -359,9 +359,9 @@ def flattened(value: dict[str, Any], prefix: str = "") -> dict[str, str]:
         if isinstance(member, str):
             flat[name] = member
         elif isinstance(member, dict):
-            flat.update(flattened(member, name + "."))
+            flat.update(flatten_json(member, name + "."))
         elif isinstance(member, list):
-            flat.update(flattened({str(index): item for index, item in enumerate(member)}, name + "."))
+            flat.update(flatten_json({str(index): item for index, item in enumerate(member)}, name + "."))
         else:
             flat[name] = "" if member is None else str(member).lower()
     return flat
@@ -370,7 +370,7 @@ def flattened(value: dict[str, Any], prefix: str = "") -> dict[str, str]:
 # Spreadsheets and Parquet
 
 
-def _library(name: str, path: Path, file_kind: str) -> Any:
+def _import_optional(name: str, path: Path, file_kind: str) -> Any:
     try:
         return importlib.import_module(name)
     except ImportError:
@@ -384,7 +384,7 @@ def excel_sheets(path: Path) -> dict[str, Callable[[], Iterator[list[str]]]]:
 
     A sheet is held in memory while it is read, so the workbook's size is limited to WORKBOOK_BYTES_MAX.
     """
-    library = _library("python_calamine", path, "a spreadsheet")
+    library = _import_optional("python_calamine", path, "a spreadsheet")
     _check_size(path)
     try:
         book = library.CalamineWorkbook.from_path(str(path))
@@ -430,8 +430,8 @@ def _cell_text(cell: Any) -> str:
 
 def parquet_chunks(path: Path, after_row: int = 0, size: int = CHUNK_ROWS) -> Iterator[tuple[int, list[list[str]]]]:
     """Yield (zero-based number of the first row, string columns). The first chunk is the header, with the number -1."""
-    pa = _library("pyarrow", path, "Parquet")
-    pq = _library("pyarrow.parquet", path, "Parquet")
+    pa = _import_optional("pyarrow", path, "Parquet")
+    pq = _import_optional("pyarrow.parquet", path, "Parquet")
     try:
         with pq.ParquetFile(path) as file:
             yield -1, [[name] for name in _flat_names(file.schema_arrow, pa)]
@@ -442,7 +442,7 @@ def parquet_chunks(path: Path, after_row: int = 0, size: int = CHUNK_ROWS) -> It
                     table = pa.Table.from_batches([remaining])
                     while any(pa.types.is_struct(field.type) for field in table.schema):
                         table = table.flatten()
-                    yield max(batch_start, after_row), [_texts(column, pa) for column in table.columns]
+                    yield max(batch_start, after_row), [_column_to_strings(column, pa) for column in table.columns]
                 batch_start += batch.num_rows
     except (pa.ArrowException, OSError) as error:
         raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
@@ -455,7 +455,7 @@ def _flat_names(schema: Any, pa: Any) -> list[str]:
     return list(table.column_names)
 
 
-def _texts(column: Any, pa: Any) -> list[str]:
+def _column_to_strings(column: Any, pa: Any) -> list[str]:
     kind = column.type
     if pa.types.is_dictionary(kind):
         column = column.cast(kind.value_type)

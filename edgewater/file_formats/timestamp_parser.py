@@ -16,15 +16,23 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal, InvalidOperation
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 
-from .date_formats import DAY_US, SECOND_US, Clock, clock_of, day_us, moment, offset_of
+from .date_formats import (
+    DAY_US,
+    SECOND_US,
+    ParsedTime,
+    parse_date_us,
+    parse_datetime,
+    parse_time_of_day,
+    parse_utc_offset,
+)
 from .plan import TimePlan
 
-__all__ = ["UNITS", "Times", "zone_of"]
+__all__ = ["MICROSECONDS_PER_UNIT", "TimestampParser", "parse_timezone"]
 
-UNITS = {
+MICROSECONDS_PER_UNIT = {
     "s": Decimal(1_000_000),
     "ms": Decimal(1000),
     "us": Decimal(1),
@@ -35,18 +43,18 @@ UNITS = {
 """The length of each unit. A .NET tick is 100 nanoseconds."""
 LOCAL_UNITS = frozenset({"days", "ticks"})
 """The units that count in local time instead of UTC."""
-_REMEMBERED_MAX = 100_000
+_CACHE_SIZE_MAX = 100_000
 _HOUR_US = 3_600_000_000
 _MINUTE = re.compile(r"(?:[01]?\d|2[0-3]):[0-5]\d", re.ASCII)
 _SECOND = re.compile(r":([0-5]\d)(?:\.(\d{1,12}))?(Z|[+-]\d\d:?\d\d)?", re.ASCII)
 """Matches the most common format of what follows the minute: seconds, a fraction and a zone."""
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - local times are added to it
-_State = tuple[int, int, int]
+_DstState = tuple[int, int, int]
 """A device's state on a daylight saving day: its last local time, its fold (1 in the repeated hour) and its last step.
 """
 
 
-def zone_of(name: str) -> tzinfo:
+def parse_timezone(name: str) -> tzinfo:
     """Return the zone for an IANA name or an offset such as +01:00. Raise SettingsError if it is unknown."""
     import zoneinfo
 
@@ -54,60 +62,61 @@ def zone_of(name: str) -> tzinfo:
         return UTC
     if name[0] in "+-":
         try:
-            return timezone(timedelta(microseconds=offset_of(name)))
+            return timezone(timedelta(microseconds=parse_utc_offset(name)))
         except ValueError as error:
-            raise SettingsError(f"timezone {quoted(name)}: {error}; write it as +01:00 or Europe/Berlin") from None
+            raise SettingsError(f"timezone {quote_value(name)}: {error}; write it as +01:00 or Europe/Berlin") from None
     try:
         return zoneinfo.ZoneInfo(name)
     # zoneinfo can raise RecursionError when it tries to import the name as a module.
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError, RecursionError):
         zones = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
     if not zones:
-        raise SettingsError(f"timezone {quoted(name)}: this machine has no time zones; install tzdata")
+        raise SettingsError(f"timezone {quote_value(name)}: this machine has no time zones; install tzdata")
     same_city = sorted(zone for lowered, zone in zones.items() if lowered.rpartition("/")[2] == name.lower())
     similar = [zones[match] for match in difflib.get_close_matches(name.lower(), zones, n=3)]
     hint = " or ".join((same_city or similar)[:3])
     raise SettingsError(
-        f"there is no timezone {quoted(name)}; " + (f"did you mean {hint}?" if hint else "write it as Europe/Berlin")
+        f"there is no timezone {quote_value(name)}; "
+        + (f"did you mean {hint}?" if hint else "write it as Europe/Berlin")
     )
 
 
-class _Texts(dict[str, int]):
+class _ParseCache(dict[str, int]):
     """A cache of parsed texts. Looking up an unparsable text raises ValueError."""
 
     def __init__(self, read: Callable[[str], int]) -> None:
         self._read = read
 
     def __missing__(self, text: str) -> int:
-        if len(self) >= _REMEMBERED_MAX:
+        if len(self) >= _CACHE_SIZE_MAX:
             self.clear()
         value = self[text] = self._read(text)
         return value
 
 
-def _naive(text: str, *, iso: bool) -> int:
-    clock = clock_of(text, iso=iso)
+def _parse_naive_time(text: str, *, iso: bool) -> int:
+    clock = parse_time_of_day(text, iso=iso)
     if clock.offset_us is not None:
         raise ValueError("it has a zone")
     return clock.us
 
 
-def _aware(text: str, *, iso: bool) -> int:
-    clock = clock_of(text, iso=iso)
+def _parse_aware_time(text: str, *, iso: bool) -> int:
+    clock = parse_time_of_day(text, iso=iso)
     if clock.offset_us is None:
         raise ValueError("it has no zone")
     return clock.us - clock.offset_us
 
 
-def _second(text: str, *, aware: bool) -> int:
+def _parse_seconds(text: str, *, aware: bool) -> int:
     match = _SECOND.fullmatch(text)
     if match is None or (match[3] is not None) != aware:
         raise ValueError("it is spelled otherwise")
-    offset_us = offset_of(match[3]) if aware else 0
+    offset_us = parse_utc_offset(match[3]) if aware else 0
     return int(match[1]) * SECOND_US + int((match[2] or "0")[:6].ljust(6, "0")) - offset_us
 
 
-def _joined(columns: Sequence[Sequence[str]]) -> list[list[str]]:
+def _join_components(columns: Sequence[Sequence[str]]) -> list[list[str]]:
     """Combine columns of year, month, day, hour, minute and second into a date column and a time-of-day column."""
     days = ["-".join(map(str.strip, row)) for row in zip(*columns[:3], strict=True)]
     clocks = [":".join(cell.strip().zfill(2) for cell in row) for row in zip(*columns[3:], strict=True)] or [
@@ -116,20 +125,20 @@ def _joined(columns: Sequence[Sequence[str]]) -> list[list[str]]:
     return [days, [clock if ":" in clock else clock + ":00" for clock in clocks]]
 
 
-class Times:
+class TimestampParser:
     """Parses a file's timestamps in row order. `states` is saved in `FilePosition` so that reading can resume."""
 
-    def __init__(self, plan: TimePlan, states: dict[str, _State] | None = None) -> None:
+    def __init__(self, plan: TimePlan, states: dict[str, _DstState] | None = None) -> None:
         self._plan = plan
-        self._zone = zone_of(plan.zone)
-        self._days = _Texts(lambda text: day_us(text, plan.order))
+        self._zone = parse_timezone(plan.zone)
+        self._days = _ParseCache(lambda text: parse_date_us(text, plan.order))
         self._clocks = {
-            (aware, iso): _Texts(functools.partial(_aware if aware else _naive, iso=iso))
+            (aware, iso): _ParseCache(functools.partial(_parse_aware_time if aware else _parse_naive_time, iso=iso))
             for aware in (False, True)
             for iso in (False, True)
         }
-        self._minutes = {mark: _Texts(functools.partial(self._minute, mark=mark)) for mark in ("T", " ", "")}
-        self._seconds = {aware: _Texts(functools.partial(_second, aware=aware)) for aware in (False, True)}
+        self._minutes = {mark: _ParseCache(functools.partial(self._parse_minute, mark=mark)) for mark in ("T", " ", "")}
+        self._seconds = {aware: _ParseCache(functools.partial(_parse_seconds, aware=aware)) for aware in (False, True)}
         self._offsets: dict[int, int | None] = {}
         self._by_minute: dict[int, tuple[int, int]] = {}
         fixed = self._zone.utcoffset(None)
@@ -144,25 +153,25 @@ class Times:
 
     # Timestamps as text
 
-    def read(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None = None) -> list[int | None]:
+    def parse(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None = None) -> list[int | None]:
         """Return each row's timestamp, or None if it is invalid. `keys` has the device of each row."""
         if self._plan.unit:
-            local = [self._number(cell) for cell in columns[0]] if self._plan.unit else []
+            local = [self._parse_number(cell) for cell in columns[0]] if self._plan.unit else []
             if self._plan.unit not in LOCAL_UNITS or self._plan.counted:
                 return local
-            return self._from_wall(local, keys)
+            return self._local_to_utc(local, keys)
         if self._plan.interval_us:
-            return [self._in_day(day, number) for day, number in zip(*columns, strict=True)]
+            return [self._interval_start(day, number) for day, number in zip(*columns, strict=True)]
         if len(columns) > 2:
-            columns = _joined(columns)
-        for fast_path in (self._by_minutes, self._by_clocks):
+            columns = _join_components(columns)
+        for fast_path in (self._by_minutes, self._parse_by_time_of_day):
             for aware in (False, True):
                 try:
                     timestamps = fast_path(columns, aware=aware)
                 except ValueError:
                     continue
-                return timestamps if aware else self._from_wall(timestamps, keys)
-        return self._one_by_one(columns, keys)
+                return timestamps if aware else self._local_to_utc(timestamps, keys)
+        return self._parse_each_row(columns, keys)
 
     def _by_minutes(self, columns: Sequence[Sequence[str]], *, aware: bool) -> list[int | None]:
         """Parse rows that share minutes and end alike (:15 or :15.250Z). Raise ValueError for other rows."""
@@ -178,7 +187,7 @@ class Times:
         days = self._days
         return [days[day] + minutes[cell[:cut]] + seconds[cell[cut:]] for day, cell in zip(*columns, strict=True)]
 
-    def _minute(self, text: str, mark: str) -> int:
+    def _parse_minute(self, text: str, mark: str) -> int:
         """Parse 2024-03-13 08:00 with the separator `mark`, or just 08:00 if `mark` is empty."""
         day, _, clock = text.partition(mark) if mark else ("", "", text)
         if _MINUTE.fullmatch(clock) is None:
@@ -186,7 +195,7 @@ class Times:
         us = (int(clock[:-3]) * 60 + int(clock[-2:])) * 60 * SECOND_US
         return us + self._days[day] if mark else us
 
-    def _by_clocks(self, columns: Sequence[Sequence[str]], *, aware: bool) -> list[int | None]:
+    def _parse_by_time_of_day(self, columns: Sequence[Sequence[str]], *, aware: bool) -> list[int | None]:
         days, clocks = self._days, self._clocks[aware, False]
         if len(columns) == 2:
             return [days[day] + clocks[clock] for day, clock in zip(*columns, strict=True)]
@@ -200,7 +209,7 @@ class Times:
         clocks = self._clocks[aware, mark == "T"]
         return [days[day] + clocks[clock] for cell in cells for day, _, clock in (cell.partition(mark),)]
 
-    def _in_day(self, day: str, number: str) -> int | None:
+    def _interval_start(self, day: str, number: str) -> int | None:
         """Return the start of a numbered interval. A daylight saving day has 23 or 25 hours of intervals."""
         try:
             midnight = self._days[day]
@@ -210,60 +219,60 @@ class Times:
         begin, end = (us - self._offset(us, 0) for us in (midnight, midnight + DAY_US))
         return begin + elapsed_us if 0 <= elapsed_us < end - begin else None
 
-    def _one(self, cells: Sequence[str]) -> Clock:
+    def _parse_row(self, cells: Sequence[str]) -> ParsedTime:
         if len(cells) == 1:
             try:
-                return moment(cells[0], self._plan.order)
+                return parse_datetime(cells[0], self._plan.order)
             except ValueError:
-                return Clock(self._days[cells[0]], None)
-        clock = clock_of(cells[1])
-        return Clock(self._days[cells[0]] + clock.us, clock.offset_us)
+                return ParsedTime(self._days[cells[0]], None)
+        clock = parse_time_of_day(cells[1])
+        return ParsedTime(self._days[cells[0]] + clock.us, clock.offset_us)
 
-    def _one_by_one(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None) -> list[int | None]:
+    def _parse_each_row(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None) -> list[int | None]:
         aware: list[int | None] = []
         naive: list[int | None] = []
         for cells in zip(*columns, strict=True):
             try:
-                us, offset_us = self._one(cells)
+                us, offset_us = self._parse_row(cells)
             except ValueError:
                 us, offset_us = None, None
             aware.append(None if us is None or offset_us is None else us - offset_us)
             naive.append(us if offset_us is None else None)
-        converted = self._from_wall(naive, keys)
+        converted = self._local_to_utc(naive, keys)
         return [converted_us if us is None else us for us, converted_us in zip(aware, converted, strict=True)]
 
-    def reason(self, cells: Sequence[str]) -> str:
+    def explain_invalid(self, cells: Sequence[str]) -> str:
         """Return the reason why these cells of one row are not a valid timestamp."""
         if not any(cell.strip() for cell in cells):
             return "the time is missing"
         if self._plan.interval_us:
-            return f"{quoted(cells[1])} of {quoted(cells[0])} is no interval of a day"
+            return f"{quote_value(cells[1])} of {quote_value(cells[0])} is no interval of a day"
         if len(cells) > 2:
-            cells = [column[0] for column in _joined([[cell] for cell in cells])]
+            cells = [column[0] for column in _join_components([[cell] for cell in cells])]
         try:
             if self._plan.unit:
-                return f"time {quoted(cells[0])} is no number, or outside the years 1 to 9999"
-            us, _ = self._one(cells)
+                return f"time {quote_value(cells[0])} is no number, or outside the years 1 to 9999"
+            us, _ = self._parse_row(cells)
         except ValueError as error:
             return f"time: {error}"
         return f"{_EPOCH + timedelta(microseconds=us)} does not exist in {self._plan.zone}: the clocks went forward"
 
     # Numeric timestamps
 
-    def _number(self, cell: str) -> int | None:
+    def _parse_number(self, cell: str) -> int | None:
         unit = self._plan.unit
         try:
             if unit != "days":
-                us = self._plan.start_us + int(Decimal(cell.replace(",", ".")) * UNITS[unit] // 1)
+                us = self._plan.start_us + int(Decimal(cell.replace(",", ".")) * MICROSECONDS_PER_UNIT[unit] // 1)
             else:
-                us = self._plan.start_us + _of_days(Decimal(cell.replace(",", ".")))
+                us = self._plan.start_us + _spreadsheet_days_to_us(Decimal(cell.replace(",", ".")))
         except (InvalidOperation, ValueError, OverflowError):
             return None
         return us if TIME_US_MIN <= us <= TIME_US_MAX else None
 
     # Local time and daylight saving time
 
-    def _from_wall(self, local: list[int | None], keys: Sequence[str] | None) -> list[int | None]:
+    def _local_to_utc(self, local: list[int | None], keys: Sequence[str] | None) -> list[int | None]:
         """Convert local times in the plan's zone to UTC."""
         fixed = self._fixed_us
         if fixed == 0:
@@ -281,7 +290,7 @@ class Times:
             if offset is not None:
                 timestamps.append(us - offset)
             else:
-                timestamps.append(self._on_a_day_of_change(us, "" if keys is None else keys[row]))
+                timestamps.append(self._to_utc_on_dst_day(us, "" if keys is None else keys[row]))
         if local and local[-1] is not None and offsets[local[-1] // DAY_US] is not None:
             self.states.clear()
         return timestamps
@@ -301,7 +310,7 @@ class Times:
         minute = us // 60_000_000
         offsets = self._by_minute.get(minute)
         if offsets is None:
-            if len(self._by_minute) >= _REMEMBERED_MAX:
+            if len(self._by_minute) >= _CACHE_SIZE_MAX:
                 self._by_minute.clear()
             offsets = self._by_minute[minute] = (self._offset(us, 0), self._offset(us, 1))
         return offsets
@@ -312,17 +321,17 @@ class Times:
         assert offset is not None, "a zone has one"
         return offset // timedelta(microseconds=1)
 
-    def _on_a_day_of_change(self, us: int, key: str) -> int | None:
+    def _to_utc_on_dst_day(self, us: int, key: str) -> int | None:
         first, second = self._both_offsets(us)
         last, fold, step = self.states.get(key, (0, 0, 0))
         if first < second:
             self._note_gap(us, first)
             return None
-        fold = 0 if first == second else self._second_time(us, last, fold, step)
+        fold = 0 if first == second else self._resolve_fold(us, last, fold, step)
         self.states[key] = (us, fold, abs(us - last) or step)
         return us - (second if fold else first)
 
-    def _second_time(self, us: int, last: int, fold: int, step: int) -> int:
+    def _resolve_fold(self, us: int, last: int, fold: int, step: int) -> int:
         """Return 1 if a time in the repeated hour belongs to its second occurrence, otherwise 0."""
         day = us // DAY_US
         before, after = self._both_offsets(last)
@@ -347,7 +356,7 @@ class Times:
             self.winter_offset_hours = first // _HOUR_US
 
 
-def _of_days(days: Decimal) -> int:
+def _spreadsheet_days_to_us(days: Decimal) -> int:
     """Convert a spreadsheet's serial days to microseconds, rounding to a whole second if the fraction's precision
     allows.
     """

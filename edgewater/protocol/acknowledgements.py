@@ -22,7 +22,7 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 from .names import EPOCH_MAX
 
@@ -30,23 +30,23 @@ __all__ = [
     "INVITATION",
     "MESSAGE_BYTES_MAX",
     "NONCE_BYTES",
-    "VISITOR",
+    "VISITOR_NONCE_PREFIX",
     "Acknowledgement",
-    "HeldEpoch",
     "Hello",
+    "SpooledEpoch",
     "decode_acknowledgement",
     "decode_hello",
     "encode",
     "make_acknowledgement",
     "make_hello",
-    "visiting_nonce",
+    "make_visitor_nonce",
 ]
 
 _VERSION = 1
 NONCE_BYTES = 8
 INVITATION = bytes(NONCE_BYTES)
 """The nonce that marks an invitation. Older agents take it for another connection's nonce and ignore the message."""
-VISITOR = b"file"
+VISITOR_NONCE_PREFIX = b"file"
 """The nonce prefix of an import or a check. They connect alongside the device's agent and must not be taken for a clone
 of it.
 """
@@ -55,12 +55,12 @@ MESSAGE_BYTES_MAX = 8 * 1024
 M = TypeVar("M", "Hello", "Acknowledgement")
 
 
-def visiting_nonce() -> bytes:
+def make_visitor_nonce() -> bytes:
     """Return a nonce for a connection that uses the name of a device whose own agent may be connected too."""
-    return VISITOR + secrets.token_bytes(NONCE_BYTES - len(VISITOR))
+    return VISITOR_NONCE_PREFIX + secrets.token_bytes(NONCE_BYTES - len(VISITOR_NONCE_PREFIX))
 
 
-class HeldEpoch(msgspec.Struct, array_like=True, frozen=True):
+class SpooledEpoch(msgspec.Struct, array_like=True, frozen=True):
     """An epoch that is in the device's spool.
 
     `first_seq` is the first seq that the spool holds or, if it holds none, the next one that it will assign. Only the
@@ -77,7 +77,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
 
     version: int
     nonce: bytes
-    epochs: tuple[HeldEpoch, ...]
+    epochs: tuple[SpooledEpoch, ...]
 
 
 class Acknowledgement(msgspec.Struct, array_like=True, frozen=True):
@@ -89,7 +89,7 @@ class Acknowledgement(msgspec.Struct, array_like=True, frozen=True):
     time_us: int
 
 
-def make_hello(nonce: bytes, epochs: tuple[HeldEpoch, ...]) -> Hello:
+def make_hello(nonce: bytes, epochs: tuple[SpooledEpoch, ...]) -> Hello:
     """Return a hello of the current version. Raise LimitError for more than HELLO_EPOCHS_MAX epochs."""
     if len(epochs) > limits.HELLO_EPOCHS_MAX:
         raise LimitError("hello epochs", len(epochs), limits.HELLO_EPOCHS_MAX, "send the rest in another hello")
@@ -133,7 +133,7 @@ def _decode(data: bytes, kind: type[M]) -> M:
         raise DecodeError(f"{kind.__name__} of {len(data)} bytes; at most {MESSAGE_BYTES_MAX} are allowed")
     try:
         message = msgspec.msgpack.decode(data, type=kind)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise DecodeError(f"not a {kind.__name__}: {error}") from None
     if message.version != _VERSION or len(message.nonce) != NONCE_BYTES:
         raise DecodeError(

@@ -14,28 +14,28 @@ from edgewater.errors import LimitError
 from .columns import Column
 from .wire import decode_body, encode_columns
 
-__all__ = ["cut_body", "cut_column"]
+__all__ = ["slice_column", "split_body"]
 
 _OFFSET_BYTES = 4
-_CODES = {1: "B", 2: "h", 4: "i"}
+_TYPECODE_BY_WIDTH = {1: "B", 2: "h", 4: "i"}
 
 
-def _bits(bitmap: bytes, start: int, end: int) -> bytes:
+def _slice_bitmap(bitmap: bytes, start: int, end: int) -> bytes:
     count = end - start
     bits = int.from_bytes(bitmap, "little") >> start & ((1 << count) - 1)
     return bits.to_bytes((count + 7) // 8, "little")
 
 
-def _numbers(typecode: str, data: bytes) -> array[Any]:
+def _to_array(typecode: str, data: bytes) -> array[Any]:
     numbers: array[Any] = array(typecode, data)
     if sys.byteorder == "big":
         numbers.byteswap()
     return numbers
 
 
-def _used(column: Column) -> Column:
+def _drop_unused_entries(column: Column) -> Column:
     """Return a dictionary column without the entries that none of its rows use."""
-    codes = _numbers(_CODES[column.width], column.buffers[0])
+    codes = _to_array(_TYPECODE_BY_WIDTH[column.width], column.buffers[0])
     used = sorted(set(codes))
     if not 0 <= used[0] <= used[-1] < len(column.names):
         return column  # The codes are out of range; the reader will report that.
@@ -46,25 +46,25 @@ def _used(column: Column) -> Column:
     return replace(column, buffers=(data.tobytes(),), names=tuple(column.names[code] for code in used))
 
 
-def cut_column(column: Column, start: int, end: int) -> Column:
+def slice_column(column: Column, start: int, end: int) -> Column:
     """Return the rows from `start` up to but excluding `end`. The range must not be empty."""
-    validity = None if column.validity is None else _bits(column.validity, start, end)
+    validity = None if column.validity is None else _slice_bitmap(column.validity, start, end)
     part = replace(column, rows=end - start, validity=validity)
     (data, *texts) = column.buffers
     if column.type == "bool":
-        return replace(part, buffers=(_bits(data, start, end),))
+        return replace(part, buffers=(_slice_bitmap(data, start, end),))
     if column.type == "string":
-        offsets = _numbers("i", data[start * _OFFSET_BYTES : (end + 1) * _OFFSET_BYTES])
+        offsets = _to_array("i", data[start * _OFFSET_BYTES : (end + 1) * _OFFSET_BYTES])
         rebased = array("i", [offset - offsets[0] for offset in offsets])
         if sys.byteorder == "big":
             rebased.byteswap()
         return replace(part, buffers=(rebased.tobytes(), texts[0][offsets[0] : offsets[-1]]))
     width = column.width or 8
     part = replace(part, buffers=(data[start * width : end * width],))
-    return _used(part) if column.type == "dictionary" else part
+    return _drop_unused_entries(part) if column.type == "dictionary" else part
 
 
-def cut_body(body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_max: int) -> list[tuple[bytes, int]]:
+def split_body(body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_max: int) -> list[tuple[bytes, int]]:
     """Halve a batch's body recursively until each part fits in a message of `bytes_max`. Return (body, rows) pairs.
 
     `size(body, rows)` returns the size of the resulting message. Parts of several rows stay below the largest power of
@@ -85,7 +85,7 @@ def cut_body(body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_ma
     return [
         part
         for start, end in halves
-        for part in cut_body(
-            encode_columns([cut_column(column, start, end) for column in columns]), end - start, size, bytes_max
+        for part in split_body(
+            encode_columns([slice_column(column, start, end) for column in columns]), end - start, size, bytes_max
         )
     ]

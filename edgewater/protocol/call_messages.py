@@ -22,16 +22,16 @@ import msgspec
 
 from edgewater.errors import DecodeError
 from edgewater.limits import KIB
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 __all__ = [
-    "ANSWER",
     "BODY_BYTES_MAX",
-    "CALL",
+    "CALL_TOPIC_PREFIX",
+    "DISCOVERY_TOPIC_PREFIX",
     "HEAD_BYTES_MAX",
     "REPLY_MARGIN_S",
+    "REPLY_TOPIC_PREFIX",
     "TIMEOUT_MAX_S",
-    "WANTED",
     "Call",
     "Offer",
     "Probe",
@@ -39,15 +39,15 @@ __all__ = [
     "decode",
     "device_clock_s",
     "encode",
-    "failure",
+    "enforce_reply_limits",
+    "error_reply",
     "json_reply",
-    "too_late",
-    "within_bounds",
+    "reply_if_expired",
 ]
 
-WANTED = "edgewater/wanted/"
-CALL = "edgewater/call/"
-ANSWER = "edgewater/answer/"
+DISCOVERY_TOPIC_PREFIX = "edgewater/wanted/"
+CALL_TOPIC_PREFIX = "edgewater/call/"
+REPLY_TOPIC_PREFIX = "edgewater/answer/"
 BODY_BYTES_MAX = 448 * KIB
 HEAD_BYTES_MAX = 32 * KIB
 REPLY_MARGIN_S = 1.0
@@ -111,7 +111,7 @@ def decode(payload: bytes) -> Probe | Offer | Call | Reply:
     """Decode an MQTT payload. Raise DecodeError if it is not one of the four messages."""
     try:
         message: Probe | Offer | Call | Reply = _decoder.decode(payload)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise DecodeError(f"{len(payload)} bytes are no message about a call: {error}") from None
     return message
 
@@ -126,21 +126,21 @@ def json_reply(call_id: str, value: object, status: int = 200, outcome: Outcome 
     return Reply(call_id, outcome, status, [("content-type", "application/json")], msgspec.json.encode(value) + b"\n")
 
 
-def failure(call_id: str, outcome: Outcome, status: int, why: str) -> Reply:
+def error_reply(call_id: str, outcome: Outcome, status: int, why: str) -> Reply:
     """Return an error reply from Edgewater, for a call that got no response from the function."""
     return json_reply(call_id, {"outcome": outcome, "error": why}, status, outcome)
 
 
-def too_late(call: Call) -> Reply | None:
+def reply_if_expired(call: Call) -> Reply | None:
     """On a device, return a 504 reply if the call's deadline has passed, otherwise None."""
     if device_clock_s() < call.deadline_s:
         return None
-    return failure(call.id, "too-late", 504, "its time was over before it could begin; it was not run")
+    return error_reply(call.id, "too-late", 504, "its time was over before it could begin; it was not run")
 
 
-def within_bounds(reply: Reply) -> Reply:
+def enforce_reply_limits(reply: Reply) -> Reply:
     """Return `reply`, or a 502 reply if its body or headers are too large."""
     if len(reply.body) <= BODY_BYTES_MAX and len(encode(reply.headers)) <= HEAD_BYTES_MAX:
         return reply
     message = f"it ran, and its answer exceeds {BODY_BYTES_MAX} bytes of body or {HEAD_BYTES_MAX} of headers"
-    return failure(reply.id, "done", 502, message)
+    return error_reply(reply.id, "done", 502, message)

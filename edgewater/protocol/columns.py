@@ -26,19 +26,19 @@ from typing import Any
 import msgspec
 
 from edgewater import limits
-from edgewater.errors import DecodeError, LimitError, RejectError, quoted
+from edgewater.errors import DecodeError, LimitError, RejectError, quote_value
 
 __all__ = [
     "TYPES",
     "Column",
-    "booleans",
-    "column_of",
-    "dictionary",
-    "floats",
-    "integers",
-    "strings",
-    "timestamps",
-    "validity_of",
+    "boolean_column",
+    "build_column",
+    "dictionary_column",
+    "float_column",
+    "integer_column",
+    "string_column",
+    "timestamp_column",
+    "validity_bitmap",
 ]
 
 TYPES = ("timestamp", "float64", "int64", "bool", "string", "dictionary")
@@ -61,7 +61,9 @@ class Column(msgspec.Struct, frozen=True, gc=False):
 def check_column(column: Column) -> Column:
     """Return `column` if its buffer sizes match its type and row count. Otherwise raise DecodeError."""
     if not 1 <= len(column.name) <= limits.COLUMN_NAME_CHARACTERS_MAX:
-        raise DecodeError(f"column name {quoted(column.name)}: use 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters")
+        raise DecodeError(
+            f"column name {quote_value(column.name)}: use 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters"
+        )
     width = _FIXED_WIDTH.get(column.type)
     if width and column.validity is None and len(column.buffers) == 1 and len(column.buffers[0]) == column.rows * width:
         return column
@@ -80,7 +82,7 @@ def check_column(column: Column) -> Column:
         if len(column.names) > limits.DICTIONARY_ENTRIES_MAX:
             raise DecodeError(f"column {column.name}: {len(column.names)} dictionary entries")
     else:
-        raise DecodeError(f"column {column.name} has type {quoted(column.type)}; known are {', '.join(TYPES)}")
+        raise DecodeError(f"column {column.name} has type {quote_value(column.type)}; known are {', '.join(TYPES)}")
     if not sizes_match:
         raise DecodeError(
             f"column {column.name} of type {column.type}: buffers of {sizes} bytes for {column.rows} rows"
@@ -95,7 +97,7 @@ def _little_endian(values: array[int] | array[float]) -> bytes:
     return values.tobytes()
 
 
-def validity_of(values: Sequence[object]) -> bytes | None:
+def validity_bitmap(values: Sequence[object]) -> bytes | None:
     """Return the validity bitmap of `values`, in which None is null. Return None if there are no nulls."""
     if None not in values:
         return None
@@ -116,7 +118,7 @@ def _bitmap(bits: Iterable[bool]) -> bytes:
     return bytes(out)
 
 
-def _integers(name: str, kind: str, values: Sequence[int | None] | array[int]) -> Column:
+def _int64_column(name: str, kind: str, values: Sequence[int | None] | array[int]) -> Column:
     if isinstance(values, array):
         if values.typecode != "q":
             raise RejectError(f"column {name}: array of type {values.typecode!r}; use array('q')")
@@ -126,40 +128,40 @@ def _integers(name: str, kind: str, values: Sequence[int | None] | array[int]) -
     except OverflowError:
         out_of_range = next(v for v in values if v is not None and not _INT64_MIN <= v <= _INT64_MAX)
         raise LimitError(f"column {name} value", out_of_range, _INT64_MAX, "send it as a string") from None
-    return Column(name, kind, len(values), validity_of(values), (_little_endian(data),))
+    return Column(name, kind, len(values), validity_bitmap(values), (_little_endian(data),))
 
 
-def timestamps(name: str, values: Sequence[int | None] | array[int]) -> Column:
+def timestamp_column(name: str, values: Sequence[int | None] | array[int]) -> Column:
     """Build a column of microseconds since 1970 UTC. An array('q') is used without conversion."""
-    return _integers(name, "timestamp", values)
+    return _int64_column(name, "timestamp", values)
 
 
-def integers(name: str, values: Sequence[int | None] | array[int]) -> Column:
+def integer_column(name: str, values: Sequence[int | None] | array[int]) -> Column:
     """Build a column of 64-bit signed integers. An array('q') is used without conversion."""
-    return _integers(name, "int64", values)
+    return _int64_column(name, "int64", values)
 
 
-def floats(name: str, values: Sequence[float | None] | array[float]) -> Column:
+def float_column(name: str, values: Sequence[float | None] | array[float]) -> Column:
     """Build a column of 64-bit floats. An array('d') is used without conversion."""
     if isinstance(values, array):
         if values.typecode != "d":
             raise RejectError(f"column {name}: array of type {values.typecode!r}; use array('d')")
         return Column(name, "float64", len(values), None, (_little_endian(values),))
     data = array("d", [0.0 if value is None else value for value in values])
-    return Column(name, "float64", len(values), validity_of(values), (_little_endian(data),))
+    return Column(name, "float64", len(values), validity_bitmap(values), (_little_endian(data),))
 
 
-def booleans(name: str, values: Sequence[bool | None]) -> Column:
+def boolean_column(name: str, values: Sequence[bool | None]) -> Column:
     """Build a column of booleans, one bit each."""
-    return Column(name, "bool", len(values), validity_of(values), (_bitmap(bool(value) for value in values),))
+    return Column(name, "bool", len(values), validity_bitmap(values), (_bitmap(bool(value) for value in values),))
 
 
-def strings(name: str, values: Sequence[str | None]) -> Column:
+def string_column(name: str, values: Sequence[str | None]) -> Column:
     """Build a column of strings. It is dictionary-encoded if the values repeat enough to make that smaller."""
     distinct = dict.fromkeys(value for value in values if value is not None)
     if len(distinct) * 2 <= len(values) or len(distinct) == 1:
         codes = {value: code for code, value in enumerate(distinct)}
-        return dictionary(name, [None if value is None else codes[value] for value in values], tuple(distinct))
+        return dictionary_column(name, [None if value is None else codes[value] for value in values], tuple(distinct))
     offsets = array("i", [0])
     encoded_values = []
     total = 0
@@ -172,17 +174,21 @@ def strings(name: str, values: Sequence[str | None]) -> Column:
         if total > limits.BODY_RAW_BYTES_MAX:
             raise LimitError(f"column {name} bytes", total, limits.BODY_RAW_BYTES_MAX, "return fewer rows")
         offsets.append(total)
-    return Column(name, "string", len(values), validity_of(values), (_little_endian(offsets), b"".join(encoded_values)))
+    return Column(
+        name, "string", len(values), validity_bitmap(values), (_little_endian(offsets), b"".join(encoded_values))
+    )
 
 
 def _utf8(name: str, value: str) -> bytes:
     try:
         return value.encode()
     except UnicodeEncodeError:
-        raise RejectError(f"column {name}: text {quoted(value)} has a lone surrogate, which is not UTF-8") from None
+        raise RejectError(
+            f"column {name}: text {quote_value(value)} has a lone surrogate, which is not UTF-8"
+        ) from None
 
 
-def dictionary(name: str, codes: Sequence[int | None] | array[int], names: tuple[str, ...]) -> Column:
+def dictionary_column(name: str, codes: Sequence[int | None] | array[int], names: tuple[str, ...]) -> Column:
     """Build a column in which row i is `names[codes[i]]`. An array of type 'B', 'h' or 'i' is used as it is."""
     if len(names) > limits.DICTIONARY_ENTRIES_MAX:
         raise LimitError(f"column {name} entries", len(names), limits.DICTIONARY_ENTRIES_MAX, "use plain text")
@@ -198,20 +204,20 @@ def dictionary(name: str, codes: Sequence[int | None] | array[int], names: tuple
     data = array(typecode, [0 if code is None else code for code in codes])
     # A dictionary of nothing but nulls still needs an entry for its codes to point at.
     entries = names or ("",)
-    validity = validity_of(codes)
+    validity = validity_bitmap(codes)
     return Column(name, "dictionary", len(codes), validity, (_little_endian(data),), entries, widths[typecode])
 
 
-_MAKERS: dict[str, Callable[[str, Sequence[Any]], Column]] = {
-    "timestamp": timestamps,
-    "float64": floats,
-    "int64": integers,
-    "bool": booleans,
-    "string": strings,
-    "dictionary": strings,
+_BUILDERS: dict[str, Callable[[str, Sequence[Any]], Column]] = {
+    "timestamp": timestamp_column,
+    "float64": float_column,
+    "int64": integer_column,
+    "bool": boolean_column,
+    "string": string_column,
+    "dictionary": string_column,
 }
 
 
-def column_of(name: str, type_name: str, values: Sequence[Any]) -> Column:
+def build_column(name: str, type_name: str, values: Sequence[Any]) -> Column:
     """Build a column of the named type. Strings are dictionary-encoded if that is smaller."""
-    return _MAKERS[type_name](name, values)
+    return _BUILDERS[type_name](name, values)

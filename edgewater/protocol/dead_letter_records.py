@@ -20,9 +20,9 @@ import zlib
 import msgspec
 
 from edgewater.errors import DecodeError
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-__all__ = ["RATE_MAX", "DeadLetter", "Rate", "decode_dead_letter", "encode_dead_letter", "partition_for"]
+__all__ = ["RATE_MAX", "DeadLetter", "TokenBucket", "decode_dead_letter", "encode_dead_letter", "partition_for"]
 
 _VERSION = 1
 PAYLOAD_BYTES_MAX = 512 * 1024
@@ -42,22 +42,22 @@ class DeadLetter(msgspec.Struct, array_like=True, frozen=True):
     payload_bytes: int
 
 
-class Rate:
+class TokenBucket:
     """A rate limiter that allows `per_s` events per second, in bursts of up to `at_once` (0: the same as `per_s`)."""
 
     def __init__(self, per_s: float = RATE_MAX, at_once: float = 0) -> None:
         self._per_s = per_s
-        self._at_once = self._room = at_once or per_s
-        self._at_s: float | None = None
+        self._capacity = self._tokens = at_once or per_s
+        self._refilled_at_s: float | None = None
 
-    def take(self, now_s: float) -> bool:
+    def try_acquire(self, now_s: float) -> bool:
         """Consume a token and return True if one is available at the monotonic time `now_s`."""
-        if self._at_s is not None:
-            self._room = min(self._at_once, self._room + (now_s - self._at_s) * self._per_s)
-        self._at_s = now_s
-        if self._room < 1:
+        if self._refilled_at_s is not None:
+            self._tokens = min(self._capacity, self._tokens + (now_s - self._refilled_at_s) * self._per_s)
+        self._refilled_at_s = now_s
+        if self._tokens < 1:
             return False
-        self._room -= 1
+        self._tokens -= 1
         return True
 
 
@@ -84,7 +84,7 @@ def decode_dead_letter(data: bytes) -> DeadLetter:
     """Decode the value of a log record. Raise DecodeError if it is not a dead letter of a supported version."""
     try:
         dead_letter = msgspec.msgpack.decode(data, type=DeadLetter)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise DecodeError(f"not a dead letter: {error}") from None
     if dead_letter.version != _VERSION:
         raise DecodeError(f"dead letter of version {dead_letter.version}, this program knows {_VERSION}; upgrade it")

@@ -13,25 +13,25 @@ import msgspec
 
 from edgewater.errors import StopError
 
-__all__ = ["UNREADABLE", "stop_at_newer"]
+__all__ = ["DECODE_ERRORS", "require_supported_version"]
 
-UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+DECODE_ERRORS = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """Catch these around msgspec's decoders. `json.loads` raises ValueError and RecursionError instead."""
 
 
-class _Head(msgspec.Struct, array_like=True):
+class _VersionPrefix(msgspec.Struct, array_like=True):
     version: int
 
 
-_head_decoder = msgspec.msgpack.Decoder(_Head)
+_version_decoder = msgspec.msgpack.Decoder(_VersionPrefix)
 
 
-def stop_at_newer(data: bytes, known: int, what: str) -> None:
+def require_supported_version(data: bytes, known: int, what: str) -> None:
     """Raise StopError if `data`, a stored msgpack array that starts with its version, is newer than version `known`.
 
     Skipping such a record would make this process continue with older state that another service has already replaced.
     """
-    with suppress(*UNREADABLE):
-        version = _head_decoder.decode(data).version
+    with suppress(*DECODE_ERRORS):
+        version = _version_decoder.decode(data).version
         if version > known:
             raise StopError(f"{what} of version {version}, this program knows {known}; upgrade this part of Edgewater")

@@ -43,17 +43,17 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError
-from edgewater.protocol.decode_errors import UNREADABLE, stop_at_newer
+from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_version
 
 from .names import epoch_created_s
 from .sharding import shard_of
-from .state_deltas import split
+from .state_deltas import unpack_chunks
 from .wire import Header, Kind, batch_body
 
 __all__ = ["EpochState", "Outcome", "PartitionDedup", "Verdict"]
 
 _VERSION = 2
-_CHANGED_LATER = 3
+_VERSION_WITH_DELTAS = 3
 """The version of a snapshot that deltas may follow. Readers that do not support deltas reject it and must be upgraded.
 """
 _FORGET_AFTER_MS = limits.EPOCH_FORGET_AFTER_S * 1000
@@ -98,7 +98,7 @@ class EpochState:
 
 
 @dataclass(slots=True)
-class _Device:
+class _DeviceState:
     epochs: dict[int, EpochState] = field(default_factory=dict)
     forgotten_s: int = -1
     """Latest creation time among the epochs forgotten, or -1."""
@@ -109,11 +109,11 @@ class _Device:
 
 
 @dataclass(slots=True)
-class _Shard:
+class _ShardState:
     owned: bool
     table_number: int
     out_offset: int = -1
-    devices: dict[str, _Device] = field(default_factory=dict)
+    devices: dict[str, _DeviceState] = field(default_factory=dict)
 
 
 _DeviceEntry = tuple[str, int, list[tuple[int, int, int]]]
@@ -131,10 +131,10 @@ class PartitionDedup:
         """`table[shard]` is the partition that owns the shard in table 1."""
         self.partition = partition
         self.next_offset = 0
-        self._heard: set[str] | None = None
+        self._changed_devices: set[str] | None = None
         """The devices that may have changed since `mark_saved()`, or None if any device may have."""
         self._shards = {
-            shard: _Shard(owned=owner == partition, table_number=1 if owner == partition else 0)
+            shard: _ShardState(owned=owner == partition, table_number=1 if owner == partition else 0)
             for shard, owner in enumerate(table)
         }
 
@@ -152,20 +152,20 @@ class PartitionDedup:
         if header is None:
             return Verdict(Outcome.MALFORMED)
         if header.kind in (Kind.OUT, Kind.IN):
-            self._heard = None
+            self._changed_devices = None
             return self._move(offset, header, body)
         shard = self._shards[shard_of(header.device)]
         if not shard.owned:
             return Verdict(Outcome.FENCED)
-        if self._heard is not None:
-            self._heard.add(header.device)
+        if self._changed_devices is not None:
+            self._changed_devices.add(header.device)
         return self._apply(shard, append_time_ms, header)
 
     @staticmethod
-    def _apply(shard: _Shard, append_time_ms: int, header: Header) -> Verdict:
+    def _apply(shard: _ShardState, append_time_ms: int, header: Header) -> Verdict:
         device = shard.devices.get(header.device)
         if device is None:
-            device = shard.devices[header.device] = _Device()
+            device = shard.devices[header.device] = _DeviceState()
         if append_time_ms >= device.due_ms:
             _forget(device, append_time_ms)
         state = device.epochs.get(header.epoch)
@@ -200,21 +200,21 @@ class PartitionDedup:
             return Verdict(Outcome.MOVED)
         try:
             devices = _shard_decoder.decode(batch_body(header, memoryview(body)))
-        except (DecodeError, *UNREADABLE):
+        except (DecodeError, *DECODE_ERRORS):
             return Verdict(Outcome.FENCED)
         came = _restored(True, header.table_number, -1, devices)
         _keep_higher(came, shard)
         self._shards[header.shard] = came
         return Verdict(Outcome.MOVED)
 
-    def read_again(self, table: Sequence[int], others: Iterable[PartitionDedup] = ()) -> None:
+    def rewind(self, table: Sequence[int], others: Iterable[PartitionDedup] = ()) -> None:
         """Prepare to reread the log from offset 0, after it was truncated or recreated.
 
         Shard ownership returns to shard table 1. Each acknowledged seq becomes the highest that this partition or any
         of `others` had, so that nothing is accepted twice. All epochs are reopened until their close records are read
         again, because a close that the log has lost counts for no other reader.
         """
-        self.next_offset, self._heard = 0, None
+        self.next_offset, self._changed_devices = 0, None
         for other in others:
             for shard, state in other._shards.items():  # noqa: SLF001 - an instance of this class
                 _keep_higher(self._shards[shard], state)
@@ -226,7 +226,7 @@ class PartitionDedup:
                 for epoch in device.epochs.values():
                     epoch.closed_at_ms = 0
 
-    def pass_hole(
+    def skip_deleted_records(
         self, later: PartitionDedup, start: int, headers: Iterable[Header], start_ms: int | None = None
     ) -> int:
         """Catch up over records that were deleted from the log, so that reading can resume at offset `start`.
@@ -251,7 +251,7 @@ class PartitionDedup:
                     first_markers.setdefault(header.shard, header.kind)
             elif header.kind is not Kind.CLOSE:
                 ranges.setdefault((header.device, header.epoch), []).append((header.seq_first, header.seq_last))
-        self._heard = None
+        self._changed_devices = None
         known_from_s = ((_NEVER_MS if start_ms is None else start_ms) - _FORGET_AFTER_MS) // 1000
         missed_seqs = 0
         for number, later_shard in later._shards.items():
@@ -267,12 +267,12 @@ class PartitionDedup:
                     later_shard.table_number,
                     later_shard.out_offset,
                 )
-            missed_seqs += _caught_up(shard, later_shard, ranges, known_from_s)
+            missed_seqs += _catch_up_shard(shard, later_shard, ranges, known_from_s)
         return missed_seqs
 
-    def keep_acknowledged(self, shard: int, other: PartitionDedup) -> None:
+    def merge_acknowledged(self, shard: int, other: PartitionDedup) -> None:
         """Raise the shard's acknowledged seqs to at least those in `other`."""
-        self._heard = None
+        self._changed_devices = None
         _keep_higher(self._shards[shard], other._shards[shard])
 
     def owns(self, device: str) -> bool:
@@ -301,7 +301,7 @@ class PartitionDedup:
         state = None if device_state is None else device_state.epochs.get(epoch)
         return 0 if state is None else state.acknowledged
 
-    def forgotten(self, device: str, epoch: int) -> bool:
+    def is_expired(self, device: str, epoch: int) -> bool:
         """Return True if new records of this epoch would be expired."""
         device_state = self._shards[shard_of(device)].devices.get(device)
         return (
@@ -330,29 +330,29 @@ class PartitionDedup:
             (number, shard.owned, shard.table_number, shard.out_offset, _entries(shard))
             for number, shard in sorted(self._shards.items())
         ]
-        version = _CHANGED_LATER if changed_later else _VERSION
-        return _sealed(msgspec.msgpack.encode((version, self.partition, self.next_offset, shards)))
+        version = _VERSION_WITH_DELTAS if changed_later else _VERSION
+        return _append_checksum(msgspec.msgpack.encode((version, self.partition, self.next_offset, shards)))
 
-    def changes(self) -> bytes | None:
+    def encode_delta(self) -> bytes | None:
         """Encode the changes since `mark_saved()`. Return None if a full snapshot is needed instead."""
-        if self._heard is None:
+        if self._changed_devices is None:
             return None
         shards: dict[int, list[msgspec.Raw]] = {}
-        for name in sorted(self._heard):
+        for name in sorted(self._changed_devices):
             number = shard_of(name)
             device = self._shards[number].devices[name]
             if device.epochs or device.forgotten_s >= 0:
-                shards.setdefault(number, []).append(device.encoded or _encoded(name, device))
-        return _sealed(msgspec.msgpack.encode((self.next_offset, sorted(shards.items()))))
+                shards.setdefault(number, []).append(device.encoded or _encode_device(name, device))
+        return _append_checksum(msgspec.msgpack.encode((self.next_offset, sorted(shards.items()))))
 
-    def kept(self) -> None:
+    def mark_saved(self) -> None:
         """Record that the current state has been saved. The next delta starts here."""
-        self._heard = set()
+        self._changed_devices = set()
 
-    def _change(self, data: bytes) -> None:
+    def _apply_delta(self, data: bytes) -> None:
         try:
-            self.next_offset, shards = _changes_decoder.decode(_opened(data))
-        except UNREADABLE as error:
+            self.next_offset, shards = _changes_decoder.decode(_verify_checksum(data))
+        except DECODE_ERRORS as error:
             raise DecodeError(f"not changes of a deduplication state: {error}") from None
         for number, entries in shards:
             self._shards[number].devices |= _restored(True, 0, 0, entries).devices
@@ -365,15 +365,15 @@ class PartitionDedup:
             DecodeError: The data is damaged.
             StopError: The data has a newer version.
         """
-        snapshot, *deltas = split(data)
-        content = _opened(snapshot)
-        stop_at_newer(content, _CHANGED_LATER, "deduplication state")
+        snapshot, *deltas = unpack_chunks(data)
+        content = _verify_checksum(snapshot)
+        require_supported_version(content, _VERSION_WITH_DELTAS, "deduplication state")
         try:
             version, partition, next_offset, raw = _state_decoder.decode(content)
-            if version not in (_VERSION, _CHANGED_LATER):
+            if version not in (_VERSION, _VERSION_WITH_DELTAS):
                 raise DecodeError(f"deduplication state of version {version}; this program reads 2 and 3")
             shards = _shards_decoder.decode(raw)
-        except UNREADABLE as error:
+        except DECODE_ERRORS as error:
             raise DecodeError(f"not a deduplication state: {error}") from None
         if [entry[0] for entry in shards] != list(range(limits.SHARDS)):
             raise RejectError(f"deduplication state has {len(shards)} shards, not {limits.SHARDS}")
@@ -381,21 +381,21 @@ class PartitionDedup:
         dedup.next_offset = next_offset
         dedup._shards = {number: _restored(owned, table, out, devices) for number, owned, table, out, devices in shards}
         for delta in deltas:
-            dedup._change(delta)
+            dedup._apply_delta(delta)
         return dedup
 
 
-def _sealed(data: bytes) -> bytes:
+def _append_checksum(data: bytes) -> bytes:
     return data + zlib.crc32(data).to_bytes(4, "little")
 
 
-def _opened(data: bytes) -> bytes:
+def _verify_checksum(data: bytes) -> bytes:
     if len(data) < 4 or zlib.crc32(data[:-4]).to_bytes(4, "little") != data[-4:]:
         raise DecodeError(f"deduplication state of {len(data)} bytes is damaged: its checksum does not match")
     return data[:-4]
 
 
-def _forget(device: _Device, append_time_ms: int) -> None:
+def _forget(device: _DeviceState, append_time_ms: int) -> None:
     """Forget the device's epochs whose timers have run out.
 
     This is done only just before one of the device's records is applied, so that every reader forgets at the same
@@ -415,8 +415,8 @@ def _forget(device: _Device, append_time_ms: int) -> None:
             device.due_ms = min(device.due_ms, due_ms)
 
 
-def _caught_up(
-    shard: _Shard, later: _Shard, ranges: dict[tuple[str, int], list[tuple[int, int]]], known_from_s: int
+def _catch_up_shard(
+    shard: _ShardState, later: _ShardState, ranges: dict[tuple[str, int], list[tuple[int, int]]], known_from_s: int
 ) -> int:
     """Advance each epoch to the lowest acknowledged seq from which the remaining records lead to the state `later`.
 
@@ -428,7 +428,7 @@ def _caught_up(
     """
     missed_seqs = 0
     for name, device in later.devices.items():
-        target = shard.devices.setdefault(name, _Device())
+        target = shard.devices.setdefault(name, _DeviceState())
         target.due_ms, target.encoded = 0, None
         forgotten_before_s = target.forgotten_s
         target.forgotten_s = max(target.forgotten_s, min(device.forgotten_s, known_from_s))
@@ -454,7 +454,7 @@ def _caught_up(
     return missed_seqs
 
 
-def _keep_higher(target: _Shard, source: _Shard) -> None:
+def _keep_higher(target: _ShardState, source: _ShardState) -> None:
     """Merge `source` into `target`, so that no acknowledged seq decreases and no forgotten epoch comes back.
 
     An IN marker has at least what this partition had, unless the log was truncated. If `source` is ahead in an epoch,
@@ -462,7 +462,7 @@ def _keep_higher(target: _Shard, source: _Shard) -> None:
     the log.
     """
     for name, device in source.devices.items():
-        target_device = target.devices.setdefault(name, _Device())
+        target_device = target.devices.setdefault(name, _DeviceState())
         target_device.due_ms, target_device.encoded = 0, None
         for epoch in [epoch_id for epoch_id in target_device.epochs if epoch_id not in device.epochs]:
             if epoch_created_s(epoch) <= device.forgotten_s:
@@ -475,24 +475,26 @@ def _keep_higher(target: _Shard, source: _Shard) -> None:
         target_device.forgotten_s = max(target_device.forgotten_s, device.forgotten_s)
 
 
-def _entries(shard: _Shard) -> list[msgspec.Raw]:
+def _entries(shard: _ShardState) -> list[msgspec.Raw]:
     """Return the encoded `_DeviceEntry` of each device that has any state, sorted by name."""
     return [
-        device.encoded or _encoded(name, device)
+        device.encoded or _encode_device(name, device)
         for name, device in sorted(shard.devices.items())
         if device.epochs or device.forgotten_s >= 0
     ]
 
 
-def _encoded(name: str, device: _Device) -> msgspec.Raw:
+def _encode_device(name: str, device: _DeviceState) -> msgspec.Raw:
     epochs = [(epoch, state.acknowledged, state.closed_at_ms) for epoch, state in sorted(device.epochs.items())]
     device.encoded = msgspec.Raw(msgspec.msgpack.encode((name, device.forgotten_s, epochs)))
     return device.encoded
 
 
-def _restored(owned: bool, table_number: int, out_offset: int, entries: list[_DeviceEntry]) -> _Shard:
+def _restored(owned: bool, table_number: int, out_offset: int, entries: list[_DeviceEntry]) -> _ShardState:
     devices = {
-        name: _Device({epoch: EpochState(acknowledged, closed) for epoch, acknowledged, closed in epochs}, forgotten_s)
+        name: _DeviceState(
+            {epoch: EpochState(acknowledged, closed) for epoch, acknowledged, closed in epochs}, forgotten_s
+        )
         for name, forgotten_s, epochs in entries
     }
-    return _Shard(owned, table_number, out_offset, devices)
+    return _ShardState(owned, table_number, out_offset, devices)

@@ -11,16 +11,16 @@ from __future__ import annotations
 import msgspec
 
 from edgewater.errors import DecodeError
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-__all__ = ["PROBLEM_CHARACTERS_MAX", "Report", "decode_report", "encode_report", "make_report"]
+__all__ = ["PROBLEM_CHARACTERS_MAX", "HealthReport", "decode_report", "encode_report", "make_report"]
 
 _VERSION = 1
 MESSAGE_BYTES_MAX = 4 * 1024
 PROBLEM_CHARACTERS_MAX = 300
 
 
-class Report(msgspec.Struct, array_like=True, frozen=True):
+class HealthReport(msgspec.Struct, array_like=True, frozen=True):
     """A device's health report.
 
     `backlog_*` describe the spooled batches that are not yet durable in the log. `rows_dropped` counts from the start.
@@ -38,24 +38,24 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
 def make_report(
     *, time_us: int, backlog_batches: int, backlog_bytes: int, rows_dropped: int, problem: str, ended: bool = False
-) -> Report:
+) -> HealthReport:
     """Return a report of the current version, truncating the problem if it is too long."""
     problem = problem[:PROBLEM_CHARACTERS_MAX]
-    return Report(_VERSION, time_us, backlog_batches, backlog_bytes, rows_dropped, problem, ended)
+    return HealthReport(_VERSION, time_us, backlog_batches, backlog_bytes, rows_dropped, problem, ended)
 
 
-def encode_report(report: Report) -> bytes:
+def encode_report(report: HealthReport) -> bytes:
     """Encode a report as an MQTT payload."""
     return msgspec.msgpack.encode(report)
 
 
-def decode_report(data: bytes) -> Report:
+def decode_report(data: bytes) -> HealthReport:
     """Decode an MQTT payload as a report. Raise DecodeError if it is invalid."""
     if len(data) > MESSAGE_BYTES_MAX:
         raise DecodeError(f"report of {len(data)} bytes; at most {MESSAGE_BYTES_MAX} are allowed")
     try:
-        report = msgspec.msgpack.decode(data, type=Report)
-    except UNREADABLE as error:
+        report = msgspec.msgpack.decode(data, type=HealthReport)
+    except DECODE_ERRORS as error:
         raise DecodeError(f"not a report: {error}") from None
     numbers = (report.time_us, report.backlog_batches, report.backlog_bytes, report.rows_dropped)
     if report.version != _VERSION or min(numbers) < 0 or len(report.problem) > PROBLEM_CHARACTERS_MAX:

@@ -21,7 +21,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Protocol
 
-from edgewater.errors import RejectError, SettingsError, quoted, redacted
+from edgewater.errors import RejectError, SettingsError, quote_value, redact_url
 
 __all__ = [
     "CALL_STRATEGIES",
@@ -30,9 +30,9 @@ __all__ = [
     "Endpoint",
     "RandomChoice",
     "RoundRobin",
-    "Weighted",
-    "balancer",
-    "chooser",
+    "WeightedRoundRobin",
+    "create_balancer",
+    "create_call_balancer",
     "parse_endpoints",
 ]
 
@@ -88,7 +88,7 @@ class RoundRobin:
                 return chosen
 
 
-class Weighted:
+class WeightedRoundRobin:
     """Smooth weighted round-robin. Whenever the set of candidates changes, the next pick is random by weight."""
 
     def __init__(self, endpoints: Sequence[Endpoint], generator: random.Random) -> None:
@@ -146,7 +146,7 @@ class ConsistentHash:
         return max(_candidates(self._endpoints, excluded), key=score)
 
 
-def chooser(
+def create_call_balancer(
     strategy: str, endpoints: Sequence[Endpoint], generator: random.Random, busy: Mapping[str, int]
 ) -> Balancer:
     """Create a balancer for one of CALL_STRATEGIES. The caller keeps `busy` up to date with the calls in flight per
@@ -158,18 +158,18 @@ def chooser(
         return ConsistentHash(endpoints)
     if strategy == "random":
         return RandomChoice(endpoints, generator)
-    return RoundRobin(endpoints, generator) if strategy == "round-robin" else Weighted(endpoints, generator)
+    return RoundRobin(endpoints, generator) if strategy == "round-robin" else WeightedRoundRobin(endpoints, generator)
 
 
-def balancer(strategy: str, endpoints: Sequence[Endpoint], generator: random.Random) -> Balancer:
+def create_balancer(strategy: str, endpoints: Sequence[Endpoint], generator: random.Random) -> Balancer:
     """Create a balancer for one of STRATEGIES. Raise SettingsError if the strategy or the endpoints are invalid."""
     if not 1 <= len(endpoints) <= _ENDPOINTS_MAX:
         raise SettingsError(f"{len(endpoints)} endpoints given; give 1 to {_ENDPOINTS_MAX}")
     if len({endpoint.url for endpoint in endpoints}) != len(endpoints):
         raise SettingsError("an endpoint is given twice; use weights to give one a larger share")
     if strategy in STRATEGIES:
-        return chooser(strategy, endpoints, generator, {})
-    raise SettingsError(f"balancing strategy {quoted(strategy)} is unknown; use one of {', '.join(STRATEGIES)}")
+        return create_call_balancer(strategy, endpoints, generator, {})
+    raise SettingsError(f"balancing strategy {quote_value(strategy)} is unknown; use one of {', '.join(STRATEGIES)}")
 
 
 def parse_endpoints(text: str) -> tuple[Endpoint, ...]:
@@ -188,7 +188,8 @@ def parse_endpoints(text: str) -> tuple[Endpoint, ...]:
                 # A user or password with a ; in it ends up here.
                 masked = f"***@{option.rpartition('@')[2]}" if "@" in option else option
                 raise RejectError(
-                    f"endpoint option {quoted(redacted(masked))} is unknown; write url;weight=N with N from 0 to 1000, "
+                    f"endpoint option {quote_value(redact_url(masked))} is unknown; "
+                    "write url;weight=N with N from 0 to 1000, "
                     "and %3B for a ; within a URL"
                 )
         endpoints.append(Endpoint(url.strip(), weight))

@@ -6,7 +6,7 @@ translated to reason codes. MQTT 3.1.1 has no other reason codes, so its brokers
 
 from __future__ import annotations
 
-__all__ = ["advice", "advice_on_connect", "closed_unanswered"]
+__all__ = ["advice_for_reason_code", "advice_on_connect", "explain_close_before_connack"]
 
 _ADVICE = {
     0x84: "the broker does not speak this MQTT version; set mqtt_version to the other one (3.1.1 or 5)",
@@ -27,17 +27,17 @@ _ADVICE = {
 }
 
 
-def advice(code: int) -> str:
+def advice_for_reason_code(code: int) -> str:
     """Return what to do about reason `code` (0 to 255)."""
     return _ADVICE.get(code, "see the broker's log")
 
 
 def advice_on_connect(code: int) -> str:
     """Return the advice for a refused connection, where "not authorized" is about credentials and not topics."""
-    return advice(0x86 if code == 0x87 else code)
+    return advice_for_reason_code(0x86 if code == 0x87 else code)
 
 
-def closed_unanswered(version: str) -> str:
+def explain_close_before_connack(version: str) -> str:
     """Return the likely cause when a broker closes the connection without answering CONNECT."""
     if version == "5":
         return "closed before it answered; if it speaks MQTT 3.1.1 only, set mqtt_version to 3.1.1"

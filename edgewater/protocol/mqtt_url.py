@@ -10,8 +10,8 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import quote, unquote, urlsplit
 
-from edgewater.errors import RejectError, SettingsError, quoted, redacted
-from edgewater.system.listen_addresses import host_port
+from edgewater.errors import RejectError, SettingsError, quote_value, redact_url
+from edgewater.system.listen_addresses import format_host_port
 
 from .load_balancing import Endpoint, parse_endpoints
 
@@ -21,7 +21,7 @@ __all__ = [
     "MQTT_PORT",
     "MQTT_URL_DEFAULT",
     "MqttAddress",
-    "broker_urls",
+    "parse_broker_urls",
     "parse_mqtt_endpoints",
     "parse_mqtt_url",
 ]
@@ -43,12 +43,12 @@ class MqttAddress:
     password: str | None = field(default=None, repr=False)
 
     def __str__(self) -> str:
-        return f"{self._scheme}://{self.place}"
+        return f"{self._scheme}://{self.host_and_port}"
 
     @property
-    def place(self) -> str:
+    def host_and_port(self) -> str:
         """The address as `host:port`."""
-        return host_port(self.host, self.port)
+        return format_host_port(self.host, self.port)
 
     @property
     def url(self) -> str:
@@ -56,7 +56,7 @@ class MqttAddress:
         if self.user is None:
             return str(self)
         password = "" if self.password is None else f":{quote(self.password, safe='')}"
-        return f"{self._scheme}://{quote(self.user, safe='')}{password}@{self.place}"
+        return f"{self._scheme}://{quote(self.user, safe='')}{password}@{self.host_and_port}"
 
     @property
     def _scheme(self) -> str:
@@ -68,12 +68,12 @@ def parse_mqtt_url(url: str) -> MqttAddress:
     scheme, _, rest = url.partition("://")
     credentials, at_sign, host_part = rest.rpartition("@")
     if re.search("[#/?]", credentials):
-        safe_url = quoted(redacted(f"{scheme}://***@{host_part}"))
+        safe_url = quote_value(redact_url(f"{scheme}://***@{host_part}"))
         raise SettingsError(
             f"the user or password in MQTT URL {safe_url} has an unencoded #, / or ?; "
             "write %23 for #, %2F for / and %3F for ?"
         )
-    message = f"MQTT URL {quoted(redacted(url))} is not mqtt://host:port or mqtts://host:port"
+    message = f"MQTT URL {quote_value(redact_url(url))} is not mqtt://host:port or mqtts://host:port"
     try:
         parts = urlsplit(f"//{host_part}")
         port = parts.port
@@ -105,7 +105,7 @@ def parse_mqtt_endpoints(text: str, name: str) -> tuple[Endpoint, ...]:
     return endpoints
 
 
-def broker_urls(text: str) -> list[str]:
+def parse_broker_urls(text: str) -> list[str]:
     """Return the comma-separated URLs of the `mqtt` setting. Weights, which only agents use, are ignored."""
     urls = [endpoint.url for endpoint in parse_mqtt_endpoints(text, "mqtt")]
     if not 1 <= len(urls) <= BROKERS_MAX or len(set(urls)) != len(urls):

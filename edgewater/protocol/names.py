@@ -8,9 +8,17 @@ from __future__ import annotations
 import re
 
 from edgewater import limits
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 
-__all__ = ["EPOCH_MAX", "check_device", "check_function", "check_stream", "device_name", "epoch_created_s", "new_epoch"]
+__all__ = [
+    "EPOCH_MAX",
+    "check_device",
+    "check_function",
+    "check_stream",
+    "epoch_created_s",
+    "new_epoch",
+    "sanitize_device_name",
+]
 
 _DEVICE = re.compile(rf"[A-Za-z0-9_.-]{{1,{limits.DEVICE_ID_CHARACTERS_MAX}}}\Z")
 _NOT_IN_A_DEVICE = re.compile(r"[^A-Za-z0-9_.-]")
@@ -32,13 +40,13 @@ def check_device(name: str) -> str:
     """Return `name` if it is a valid device name. Otherwise raise RejectError."""
     if _DEVICE.match(name) is None or name in (".", ".."):
         raise RejectError(
-            f"device name {quoted(name)} is not allowed; use 1 to {limits.DEVICE_ID_CHARACTERS_MAX} "
+            f"device name {quote_value(name)} is not allowed; use 1 to {limits.DEVICE_ID_CHARACTERS_MAX} "
             "letters, digits, '_', '.', '-'"
         )
     return name
 
 
-def device_name(text: str) -> str:
+def sanitize_device_name(text: str) -> str:
     """Convert `text`, such as a hostname, to a valid device name by replacing invalid characters with "-" and
     truncating.
 
@@ -55,7 +63,7 @@ def check_stream(name: str) -> str:
     """Return `name` if it is a valid stream name. Otherwise raise RejectError."""
     if _STREAM.match(name) is None:
         raise RejectError(
-            f"stream name {quoted(name)} is not allowed; use a letter, then at most "
+            f"stream name {quote_value(name)} is not allowed; use a letter, then at most "
             f"{limits.STREAM_NAME_CHARACTERS_MAX - 1} letters, digits, '_'"
         )
     return name
@@ -65,7 +73,7 @@ def check_function(name: str) -> str:
     """Return `name` if it is a valid function name. Otherwise raise RejectError."""
     if _FUNCTION.match(name) is None:
         raise RejectError(
-            f"function name {quoted(name)} is not allowed; use 1 to {limits.FUNCTION_NAME_CHARACTERS_MAX} "
+            f"function name {quote_value(name)} is not allowed; use 1 to {limits.FUNCTION_NAME_CHARACTERS_MAX} "
             "letters, digits, '_', '.', '-'"
         )
     return name

@@ -16,9 +16,9 @@ import re
 from typing import NamedTuple, SupportsFloat, SupportsIndex
 
 from edgewater import limits
-from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.errors import LimitError, RejectError, quote_value
 
-__all__ = ["NO_READING", "ReadingValue", "exact_float", "reading_value", "whole"]
+__all__ = ["NO_READING", "ReadingValue", "as_integer", "exact_float", "to_reading_value"]
 
 _EXACT_MAX = 1 << 53
 _WORDS = {"true": 1.0, "on": 1.0, "yes": 1.0, "false": 0.0, "off": 0.0, "no": 0.0}
@@ -39,31 +39,31 @@ class ReadingValue(NamedTuple):
 NO_READING = ReadingValue(None, None)
 
 
-def reading_value(value: object, *, numbers_in_text: bool = False) -> ReadingValue:
+def to_reading_value(value: object, *, numbers_in_text: bool = False) -> ReadingValue:
     """Convert `value` to a reading. Raise RejectError, whose message starts with the value, if it cannot be one.
 
-    >>> reading_value("On"), reading_value("71.5"), reading_value("71.5", numbers_in_text=True)
+    >>> to_reading_value("On"), to_reading_value("71.5"), to_reading_value("71.5", numbers_in_text=True)
     (ReadingValue(number=1.0, text=None), ReadingValue(number=None, text='71.5'), ReadingValue(number=71.5, text=None))
     """
     if isinstance(value, str):
-        return _of_text(value, numbers_in_text)
+        return _from_text(value, numbers_in_text)
     if value is None or type(value).__name__ in _ABSENT_TYPES:
         return NO_READING
-    number = int(value) if isinstance(value, bool) else whole(value)
+    number = int(value) if isinstance(value, bool) else as_integer(value)
     if number is not None:
-        return _of_integer(number)
+        return _from_integer(number)
     if not isinstance(value, SupportsFloat) or isinstance(value, complex):
-        raise RejectError(f"{quoted(value)} is {type(value).__name__}; a reading is a number or a text")
-    return _of_fraction(value)
+        raise RejectError(f"{quote_value(value)} is {type(value).__name__}; a reading is a number or a text")
+    return _from_float_like(value)
 
 
 def exact_float(value: int) -> float | None:
     """Return `value` as a float64, or None if it cannot be represented exactly."""
-    number = _nearest(value)
+    number = _nearest_float(value)
     return number if number is not None and int(number) == value else None
 
 
-def whole(value: object) -> int | None:
+def as_integer(value: object) -> int | None:
     """Return `value` as an int if it is a Python or numpy integer but not a boolean. Otherwise return None."""
     if type(value) is int:
         return value
@@ -75,43 +75,43 @@ def whole(value: object) -> int | None:
         return None
 
 
-def _of_integer(value: int) -> ReadingValue:
+def _from_integer(value: int) -> ReadingValue:
     exact = exact_float(value)
     if exact is not None:
         return ReadingValue(exact, None)
     try:
         digits = str(value)
     except ValueError:  # Python refuses to format an integer of more than 4300 digits.
-        raise RejectError(f"{quoted(value)} is too long for a reading") from None
-    return ReadingValue(_nearest(value), digits)
+        raise RejectError(f"{quote_value(value)} is too long for a reading") from None
+    return ReadingValue(_nearest_float(value), digits)
 
 
-def _nearest(value: int) -> float | None:
+def _nearest_float(value: int) -> float | None:
     try:
         return float(value)
     except OverflowError:
         return None
 
 
-def _of_fraction(value: SupportsFloat) -> ReadingValue:
+def _from_float_like(value: SupportsFloat) -> ReadingValue:
     """Convert a float, or a value that converts to one, such as a numpy float, a Decimal or a Fraction."""
     try:
         number = float(value)
     except OverflowError:
-        return ReadingValue(None, _checked(str(value)))
+        return ReadingValue(None, _check_text(str(value)))
     except Exception as error:  # noqa: BLE001 - a user's type may raise anything; it is reported
         if getattr(value, "is_snan", bool)():
             return NO_READING
-        raise RejectError(f"{quoted(value)} gives no number: {error}") from None
+        raise RejectError(f"{quote_value(value)} gives no number: {error}") from None
     if math.isnan(number):
         return NO_READING
     if type(value) is float or abs(number) <= _EXACT_MAX:
         return ReadingValue(number, None)
     if math.isinf(number):
-        return ReadingValue(number, None) if _is_infinite(value) else ReadingValue(None, _checked(str(value)))
+        return ReadingValue(number, None) if _is_infinite(value) else ReadingValue(None, _check_text(str(value)))
     # A Decimal or Fraction can hold an integer that float64 cannot represent exactly.
     numerator, denominator = getattr(value, "as_integer_ratio", number.as_integer_ratio)()
-    return _of_integer(numerator) if denominator == 1 else ReadingValue(number, None)
+    return _from_integer(numerator) if denominator == 1 else ReadingValue(number, None)
 
 
 def _is_infinite(value: object) -> bool:
@@ -119,7 +119,7 @@ def _is_infinite(value: object) -> bool:
     return bool(getattr(value, "is_infinite", lambda: True)())
 
 
-def _of_text(value: str, numbers_in_text: bool) -> ReadingValue:
+def _from_text(value: str, numbers_in_text: bool) -> ReadingValue:
     stripped = value.strip()
     if len(stripped) <= _WORD_CHARACTERS_MAX:
         lowered = stripped.lower()
@@ -127,7 +127,7 @@ def _of_text(value: str, numbers_in_text: bool) -> ReadingValue:
             return NO_READING
         if lowered in _WORDS:
             return ReadingValue(_WORDS[lowered], None)
-    text = _checked(value if type(value) is str else str.__str__(value))
+    text = _check_text(value if type(value) is str else str.__str__(value))
     if not numbers_in_text or _NUMBER.fullmatch(stripped) is None:
         return ReadingValue(None, text)
     number = float(stripped)
@@ -140,11 +140,11 @@ def _of_text(value: str, numbers_in_text: bool) -> ReadingValue:
     return ReadingValue(None, text) if overflowed else ReadingValue(number, None)
 
 
-def _checked(text: str) -> str:
+def _check_text(text: str) -> str:
     try:
         size = len(text) if text.isascii() else len(text.encode())
     except UnicodeEncodeError:
-        raise RejectError(f"{quoted(text)} has a lone surrogate, which is not UTF-8") from None
+        raise RejectError(f"{quote_value(text)} has a lone surrogate, which is not UTF-8") from None
     if size > limits.STRING_BYTES_MAX:
         raise LimitError("bytes of a reading's text", size, limits.STRING_BYTES_MAX, "shorten it")
     return text

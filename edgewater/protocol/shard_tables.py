@@ -17,20 +17,20 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError
-from edgewater.protocol.decode_errors import UNREADABLE, stop_at_newer
+from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_version
 
 from .sharding import shard_table
 
 __all__ = [
     "PARTITIONS_MAX",
-    "Table",
-    "counting",
+    "ShardTable",
     "decode_table",
+    "decode_valid_tables",
     "encode_table",
     "first_table",
-    "following",
     "newest_table",
-    "spread",
+    "next_shard_table",
+    "spread_to_new_partitions",
 ]
 
 _VERSION = 1
@@ -39,7 +39,7 @@ PARTITIONS_MAX = 1000
 _PARTITIONS_READ_MAX = 10_000
 
 
-class Table(msgspec.Struct, array_like=True, frozen=True):
+class ShardTable(msgspec.Struct, array_like=True, frozen=True):
     """`partitions[shard]` is the partition that owns the shard from table `number` on."""
 
     version: int
@@ -47,44 +47,44 @@ class Table(msgspec.Struct, array_like=True, frozen=True):
     partitions: tuple[int, ...]
 
 
-def first_table(partition_count: int) -> Table:
+def first_table(partition_count: int) -> ShardTable:
     """Return table 1 of a new deployment, which assigns shards by a hash ring of equally weighted partitions."""
-    return Table(_VERSION, 1, _by_ring(partition_count))
+    return ShardTable(_VERSION, 1, _assign_by_ring(partition_count))
 
 
-def _by_ring(partition_count: int) -> tuple[int, ...]:
+def _assign_by_ring(partition_count: int) -> tuple[int, ...]:
     owners = shard_table({f"partition-{partition}": 1.0 for partition in range(partition_count)})
     return tuple(int(owner.removeprefix("partition-")) for owner in owners)
 
 
-def following(current: Table, partitions: Sequence[int]) -> Table:
+def next_shard_table(current: ShardTable, partitions: Sequence[int]) -> ShardTable:
     """Return the table that follows `current`, with the given assignment."""
-    return Table(_VERSION, current.number + 1, tuple(partitions))
+    return ShardTable(_VERSION, current.number + 1, tuple(partitions))
 
 
-def spread(current: Table, partition_count: int, before: int) -> Table:
+def spread_to_new_partitions(current: ShardTable, partition_count: int, before: int) -> ShardTable:
     """Return the table that follows `current` after the log has grown from `before` to `partition_count` partitions.
 
     The shards that the ring assigns to the new partitions move there, which is about their fair share. No other shard
     moves.
     """
-    ring = _by_ring(partition_count)
-    return following(
+    ring = _assign_by_ring(partition_count)
+    return next_shard_table(
         current, [new if new >= before else old for old, new in zip(current.partitions, ring, strict=True)]
     )
 
 
-def encode_table(table: Table) -> bytes:
+def encode_table(table: ShardTable) -> bytes:
     """Return the value of the log record."""
     return msgspec.msgpack.encode(table)
 
 
-def decode_table(data: bytes) -> Table:
+def decode_table(data: bytes) -> ShardTable:
     """Decode the value of a log record. Raise DecodeError if it is invalid, and StopError if it has a newer version."""
-    stop_at_newer(data, _VERSION, "shard table")
+    require_supported_version(data, _VERSION, "shard table")
     try:
-        table = msgspec.msgpack.decode(data, type=Table)
-    except UNREADABLE as error:
+        table = msgspec.msgpack.decode(data, type=ShardTable)
+    except DECODE_ERRORS as error:
         raise DecodeError(f"not a shard table: {error}") from None
     if table.version != _VERSION:
         raise DecodeError(f"shard table of version {table.version}; versions are numbered from {_VERSION}")
@@ -93,18 +93,18 @@ def decode_table(data: bytes) -> Table:
     return table
 
 
-def newest_table(records: Iterable[bytes]) -> Table | None:
+def newest_table(records: Iterable[bytes]) -> ShardTable | None:
     """Return the current table, or None if there is none yet. Raise StopError if a record has a newer version."""
-    tables = counting(records)
+    tables = decode_valid_tables(records)
     return tables[-1] if tables else None
 
 
-def counting(records: Iterable[bytes]) -> list[Table]:
+def decode_valid_tables(records: Iterable[bytes]) -> list[ShardTable]:
     """Return the valid tables in order, so that table n is at index n - 1.
 
     Records that are undecodable or out of sequence are skipped. Raise StopError if a record has a newer version.
     """
-    tables: list[Table] = []
+    tables: list[ShardTable] = []
     for data in records:
         try:
             table = decode_table(data)

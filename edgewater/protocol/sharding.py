@@ -16,20 +16,20 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from edgewater import limits
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 
-__all__ = ["Ring", "shard_of", "shard_table"]
+__all__ = ["HashRing", "shard_of", "shard_table"]
 
 _VIRTUAL_NODES = 128
 _MEMBERS_MAX = 4096
-_DEVICES_REMEMBERED = 1 << 17
+_DEVICE_CACHE_SIZE = 1 << 17
 
 
-def _point(text: str) -> int:
+def _hash_to_point(text: str) -> int:
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
 
 
-_device_point = lru_cache(_DEVICES_REMEMBERED)(_point)
+_device_point = lru_cache(_DEVICE_CACHE_SIZE)(_hash_to_point)
 
 
 def shard_of(device: str) -> int:
@@ -37,7 +37,7 @@ def shard_of(device: str) -> int:
     return _device_point(device) % limits.SHARDS
 
 
-class Ring:
+class HashRing:
     """A consistent-hash ring over `members`, which maps each name to its relative weight."""
 
     def __init__(self, members: Mapping[str, float], virtual_nodes: int = _VIRTUAL_NODES) -> None:
@@ -46,8 +46,8 @@ class Ring:
         points: list[tuple[int, str]] = []
         for name, weight in members.items():
             if not 0 <= weight <= limits.RING_WEIGHT_MAX:
-                raise RejectError(f"weight {weight} of {quoted(name)} is outside 0 to {limits.RING_WEIGHT_MAX:g}")
-            points += [(_point(f"{name}#{index}"), name) for index in range(round(virtual_nodes * weight))]
+                raise RejectError(f"weight {weight} of {quote_value(name)} is outside 0 to {limits.RING_WEIGHT_MAX:g}")
+            points += [(_hash_to_point(f"{name}#{index}"), name) for index in range(round(virtual_nodes * weight))]
         if not points:
             raise RejectError("every member of the ring has weight 0; give at least one a weight above 0")
         points.sort()
@@ -56,11 +56,11 @@ class Ring:
 
     def owner(self, key: str) -> str:
         """Return the member that owns `key`."""
-        index = bisect.bisect_right(self._points, _point(key))
+        index = bisect.bisect_right(self._points, _hash_to_point(key))
         return self._owners[index % len(self._owners)]
 
 
 def shard_table(members: Mapping[str, float]) -> tuple[str, ...]:
     """Return the owner of each shard, indexed by shard."""
-    ring = Ring(members)
+    ring = HashRing(members)
     return tuple(ring.owner(f"shard-{shard}") for shard in range(limits.SHARDS))

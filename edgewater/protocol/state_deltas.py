@@ -10,21 +10,21 @@ from collections.abc import Sequence
 
 from edgewater.errors import DecodeError
 
-__all__ = ["joined", "split"]
+__all__ = ["pack_chunks", "unpack_chunks"]
 
 _MAGIC = b"\xedPIECES"
 _COUNT = struct.Struct("<I")
 _SIZE = struct.Struct("<Q")
 
 
-def joined(chunks: Sequence[bytes]) -> bytes:
+def pack_chunks(chunks: Sequence[bytes]) -> bytes:
     """Return the chunks as one value that records the size of each."""
     if len(chunks) == 1:
         return chunks[0]
     return b"".join((_MAGIC, _COUNT.pack(len(chunks)), *(_SIZE.pack(len(chunk)) for chunk in chunks), *chunks))
 
 
-def split(data: bytes) -> list[bytes]:
+def unpack_chunks(data: bytes) -> list[bytes]:
     """Return the chunks that `pack_chunks` packed. Raise DecodeError if the framing is invalid."""
     if not data.startswith(_MAGIC):
         return [data]

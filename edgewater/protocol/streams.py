@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 
 from .names import check_stream
 
@@ -31,10 +31,10 @@ __all__ = [
     "READINGS_TEXT",
     "READINGS_TEXT_COLUMNS",
     "REPLAYED",
-    "TABLES_TAKEN",
+    "RESERVED_TABLES",
     "TABLE_CHARACTERS_MAX",
     "UNSET_CLOCK",
-    "check_own_stream",
+    "check_user_stream",
 ]
 
 READINGS = "readings"
@@ -63,25 +63,27 @@ CLOCK_CORRECTION_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "clock": "stri
 IMPORTED, REPLAYED = "import", "replay"
 """The function names that batches from imported and replayed files carry."""
 
-TABLES_TAKEN = frozenset({"readings_1m", READINGS_TEXT, "skipped", DEAD_LETTERS, CLOCK_CORRECTIONS})
+RESERVED_TABLES = frozenset({"readings_1m", READINGS_TEXT, "skipped", DEAD_LETTERS, CLOCK_CORRECTIONS})
 """The tables that only Edgewater itself writes."""
 TABLE_CHARACTERS_MAX = 63
 PARTIALS_SUFFIX = "_partials"
 """In queries, `<table>_partials` gives the unmerged partial aggregates of a mergeable table."""
 
 
-def check_own_stream(name: str) -> str:
+def check_user_stream(name: str) -> str:
     """Return `name` if a function or mapping may write to a stream of that name. Otherwise raise RejectError."""
     table = check_stream(name).lower()
-    if table in TABLES_TAKEN:
+    if table in RESERVED_TABLES:
         raise RejectError(
-            f"stream {quoted(name)} is taken: the table {table} is Edgewater's own; use another, as my_{table}"
+            f"stream {quote_value(name)} is taken: the table {table} is Edgewater's own; use another, as my_{table}"
         )
     if table == READINGS and name != READINGS:
-        raise RejectError(f"stream {quoted(name)} would go to the table {READINGS}; write {READINGS}, or rename it")
+        raise RejectError(
+            f"stream {quote_value(name)} would go to the table {READINGS}; write {READINGS}, or rename it"
+        )
     if table.startswith("_") or table.endswith(PARTIALS_SUFFIX) or len(table) > TABLE_CHARACTERS_MAX:
         raise RejectError(
-            f"stream {quoted(name)} cannot be a table: begin with a letter, use at most {TABLE_CHARACTERS_MAX} "
+            f"stream {quote_value(name)} cannot be a table: begin with a letter, use at most {TABLE_CHARACTERS_MAX} "
             f"characters, do not end with {PARTIALS_SUFFIX}"
         )
     return name

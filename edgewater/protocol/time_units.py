@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import Literal
 
-from edgewater.errors import quoted
+from edgewater.errors import quote_value
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 
-__all__ = ["TIME_UNITS", "TimeUnit", "microseconds_since_1970", "time_unit"]
+__all__ = ["TIME_UNITS", "TimeUnit", "guess_time_unit", "microseconds_since_1970"]
 
 TimeUnit = Literal["s", "ms", "us", "ns"]
 TIME_UNITS: dict[TimeUnit, str] = {"s": "seconds", "ms": "milliseconds", "us": "microseconds", "ns": "nanoseconds"}
@@ -21,7 +21,7 @@ _NUMBER_MAX = 1 << 100
 """Larger than any valid time in nanoseconds, and exactly representable as a float. NaN also fails the comparison."""
 
 
-def time_unit(number: float) -> TimeUnit:
+def guess_time_unit(number: float) -> TimeUnit:
     """Return the unit of a numeric timestamp, judged by its magnitude."""
     size = abs(number)
     return "s" if size < 1e11 else "ms" if size < 1e14 else "us" if size < 1e17 else "ns"
@@ -34,8 +34,8 @@ def microseconds_since_1970(number: float, unit: TimeUnit | None = None) -> int:
     (1700000000000000, 1700000000000000)
     """
     if abs(number) < _NUMBER_MAX:
-        unit = unit or time_unit(number)
+        unit = unit or guess_time_unit(number)
         us = int(number // 1000) if unit == "ns" else round(number * _FACTORS[unit])
         if TIME_US_MIN <= us <= TIME_US_MAX:
             return us
-    raise ValueError(f"time {quoted(number)} is not finite, or outside the years 1 to 9999")
+    raise ValueError(f"time {quote_value(number)} is not finite, or outside the years 1 to 9999")

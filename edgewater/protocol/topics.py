@@ -13,7 +13,7 @@ Limits: a topic has at most 160 characters.
 
 from __future__ import annotations
 
-from edgewater.errors import DecodeError, RejectError, quoted
+from edgewater.errors import DecodeError, RejectError, quote_value
 
 from .names import check_device
 from .sharding import shard_of
@@ -25,10 +25,10 @@ __all__ = [
     "LOG_TABLES",
     "ack_topic",
     "batch_topic",
-    "device_of",
     "hello_topic",
     "report_topic",
     "shard_filters",
+    "split_device_topic",
 ]
 
 LOG_BATCHES = "edgewater.batches"
@@ -74,17 +74,17 @@ def shard_filters(shards: range | None = None) -> list[str]:
     return [f"{_ROOT}/{kind}/{shard}/+" for kind in _KINDS for shard in shards]
 
 
-def device_of(topic: str) -> tuple[str, str]:
+def split_device_topic(topic: str) -> tuple[str, str]:
     """Return the kind (`batch`, `hello` or `report`) and the device of a topic. Raise DecodeError for other topics."""
     parts = topic[: _TOPIC_CHARACTERS_MAX + 1].split("/")
     if len(parts) != 4 or parts[0] != _ROOT or parts[1] not in _KINDS:
-        raise DecodeError(f"MQTT topic {quoted(topic)} is not {_ROOT}/{'|'.join(_KINDS)}/<shard>/<device>")
+        raise DecodeError(f"MQTT topic {quote_value(topic)} is not {_ROOT}/{'|'.join(_KINDS)}/<shard>/<device>")
     try:
         device = check_device(parts[3])
     except RejectError as error:
-        raise DecodeError(f"MQTT topic {quoted(topic)}: {error}") from None
+        raise DecodeError(f"MQTT topic {quote_value(topic)}: {error}") from None
     if parts[2] != str(shard_of(device)):
         raise DecodeError(
-            f"MQTT topic {quoted(topic)} names shard {quoted(parts[2])}; {device} is in {shard_of(device)}"
+            f"MQTT topic {quote_value(topic)} names shard {quote_value(parts[2])}; {device} is in {shard_of(device)}"
         )
     return parts[1], device

@@ -43,18 +43,18 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 from .columns import TYPES, Column, check_column
 from .names import EPOCH_MAX, check_device, check_function, check_stream
 
 __all__ = [
-    "SHARED",
+    "MULTI_DEVICE_VERSION",
     "Coding",
+    "GapReason",
     "Header",
     "Kind",
-    "Reason",
-    "Skipped",
+    "SkippedBatch",
     "batch_body",
     "declared_body_bytes",
     "decode_body",
@@ -66,15 +66,15 @@ __all__ = [
     "encode_columns",
     "encode_marker",
     "encode_skip",
-    "message_header",
-    "of_epoch",
+    "parse_message_header",
+    "replace_epoch",
 ]
 
 _MAGIC = b"\xedG"
 _FIXED = struct.Struct("<2sHBBBBQQQIIII8sBBBB")
 _CRC = struct.Struct("<I")
 _BODY_VERSION = 1
-SHARED = 2
+MULTI_DEVICE_VERSION = 2
 """The body version of a batch with rows of several devices, which its `device` column names.
 
 The device in its header is the producer that collected the rows. Such batches occur only in the log, because a device
@@ -83,7 +83,7 @@ may send only its own rows.
 _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _SEQ_MAX = 1 << 62
 _COMPRESS_FROM_BYTES = 512
-_NAMES_REMEMBERED = 1 << 17
+_NAME_CACHE_SIZE = 1 << 17
 assert _FIXED.size == 60
 
 
@@ -105,7 +105,7 @@ class Coding(IntEnum):
     ZSTD = 2
 
 
-class Reason(IntEnum):
+class GapReason(IntEnum):
     """The reason why the batches in a gap record will never arrive."""
 
     NONE = 0
@@ -131,7 +131,7 @@ class Header(msgspec.Struct, frozen=True, gc=False):
     function: str
     function_version: bytes
     trace: bytes
-    reason: Reason
+    reason: GapReason
     body_version: int
     coding: int
     body_bytes: int
@@ -160,7 +160,7 @@ class Header(msgspec.Struct, frozen=True, gc=False):
         return self.rows
 
 
-class Skipped(msgspec.Struct, frozen=True):
+class SkippedBatch(msgspec.Struct, frozen=True):
     """One batch that a gap record lists."""
 
     seq: int
@@ -168,7 +168,7 @@ class Skipped(msgspec.Struct, frozen=True):
     rows: int
 
 
-def _message(
+def _encode_message(
     kind: Kind,
     body: bytes,
     *,
@@ -181,7 +181,7 @@ def _message(
     function: str = "",
     function_version: bytes = _NO_VERSION,
     trace: bytes = b"",
-    reason: Reason = Reason.NONE,
+    reason: GapReason = GapReason.NONE,
     body_version: int = _BODY_VERSION,
     compress: bool = False,
     bytes_max: int = limits.BATCH_BYTES_MAX,
@@ -257,7 +257,7 @@ def encode_batch(
     compress: bool = True,
 ) -> bytes:
     """Encode a batch around a `body` from `encode_columns`. Set `shared` if its rows are from several devices."""
-    return _message(
+    return _encode_message(
         Kind.BATCH,
         body,
         device=check_device(device),
@@ -269,13 +269,13 @@ def encode_batch(
         function=check_function(function) if function else "",
         function_version=function_version,
         trace=trace,
-        body_version=SHARED if shared else _BODY_VERSION,
+        body_version=MULTI_DEVICE_VERSION if shared else _BODY_VERSION,
         compress=compress,
     )
 
 
 def encode_skip(
-    *, device: str, epoch: int, seq_first: int, seq_last: int, reason: Reason, skipped: Sequence[Skipped] = ()
+    *, device: str, epoch: int, seq_first: int, seq_last: int, reason: GapReason, skipped: Sequence[SkippedBatch] = ()
 ) -> bytes:
     """Encode a gap record for `seq_first` to `seq_last`. `skipped` lists each batch, or is empty if unknown."""
     body = b""
@@ -291,7 +291,7 @@ def encode_skip(
         codes = bytes(streams.index(item.stream) for item in skipped)
         rows = struct.pack(f"<{len(skipped)}I", *(item.rows for item in skipped))
         body = msgspec.msgpack.encode([streams, codes, rows])
-    return _message(
+    return _encode_message(
         Kind.SKIP,
         body,
         device=check_device(device),
@@ -306,7 +306,9 @@ def encode_skip(
 
 def encode_close(*, device: str, epoch: int, seq_last: int) -> bytes:
     """Encode a close record: a hint that the epoch's creator will send no seq above `seq_last`."""
-    return _message(Kind.CLOSE, b"", device=check_device(device), epoch=epoch, seq_first=seq_last, seq_last=seq_last)
+    return _encode_message(
+        Kind.CLOSE, b"", device=check_device(device), epoch=epoch, seq_first=seq_last, seq_last=seq_last
+    )
 
 
 def encode_marker(
@@ -317,7 +319,7 @@ def encode_marker(
     Raises:
         LimitError: The marker does not fit in a log record. Markers occur only in the log.
     """
-    return _message(
+    return _encode_message(
         kind,
         state,
         epoch=table_number,
@@ -329,7 +331,7 @@ def encode_marker(
     )
 
 
-def message_header(data: bytes | memoryview) -> Header:
+def parse_message_header(data: bytes | memoryview) -> Header:
     """Parse the header at the start of `data`. Raise DecodeError if it is invalid."""
     if len(data) < _FIXED.size + _CRC.size:
         raise DecodeError(f"message of {len(data)} bytes; a header alone has at least {_FIXED.size + _CRC.size}")
@@ -364,7 +366,7 @@ def message_header(data: bytes | memoryview) -> Header:
         raise DecodeError("header checksum does not match; the message was damaged on the way")
     trace_start = names_end - trace_bytes
     try:
-        device, stream, function = _names(
+        device, stream, function = _parse_names(
             bytes(data[_FIXED.size : trace_start]), device_bytes, stream_bytes, kind == Kind.BATCH
         )
         header = Header(
@@ -378,7 +380,7 @@ def message_header(data: bytes | memoryview) -> Header:
             function,
             function_version,
             bytes(data[trace_start:names_end]),
-            Reason(reason) if reason else Reason.NONE,
+            GapReason(reason) if reason else GapReason.NONE,
             body_version,
             coding,
             body_bytes,
@@ -386,13 +388,13 @@ def message_header(data: bytes | memoryview) -> Header:
             body_crc32,
             size,
         )
-        return _checked_header(header)
+        return _check_header(header)
     except (ValueError, RejectError) as error:
         raise DecodeError(f"header: {error}") from None
 
 
-@lru_cache(_NAMES_REMEMBERED)
-def _names(names: bytes, device_bytes: int, stream_bytes: int, has_stream: bool) -> tuple[str, str, str]:
+@lru_cache(_NAME_CACHE_SIZE)
+def _parse_names(names: bytes, device_bytes: int, stream_bytes: int, has_stream: bool) -> tuple[str, str, str]:
     """Return the device, stream and function of a header. Raise ValueError or RejectError for an invalid name."""
     text = names.decode("ascii")
     device, stream = text[:device_bytes], text[device_bytes : device_bytes + stream_bytes]
@@ -406,7 +408,7 @@ def _names(names: bytes, device_bytes: int, stream_bytes: int, has_stream: bool)
     return device, stream, function
 
 
-def _checked_header(header: Header) -> Header:
+def _check_header(header: Header) -> Header:
     if header.trace and len(header.trace) != limits.TRACE_BYTES:
         raise DecodeError(f"trace of {len(header.trace)} bytes; it has {limits.TRACE_BYTES} or none")
     if header.kind in (Kind.OUT, Kind.IN):
@@ -437,19 +439,19 @@ def decode_header(data: bytes | memoryview) -> tuple[Header, memoryview]:
 
     The body is not checked, because bridges forward it without decoding it.
     """
-    header = message_header(data)
+    header = parse_message_header(data)
     return header, memoryview(data)[header.header_bytes :]
 
 
-def of_epoch(message: bytes, epoch: int) -> bytes:
+def replace_epoch(message: bytes, epoch: int) -> bytes:
     """Return the message with another epoch in its header. This is safe only if the message has never been sent."""
-    size = message_header(message).header_bytes
+    size = parse_message_header(message).header_bytes
     head = b"".join((message[:8], struct.pack("<Q", epoch), message[16 : size - _CRC.size]))
     return b"".join((head, _CRC.pack(zlib.crc32(head)), message[size:]))
 
 
-def _raw_body(header: Header, body: memoryview) -> bytes:
-    if header.body_version not in (_BODY_VERSION, SHARED):
+def _decompress_body(header: Header, body: memoryview) -> bytes:
+    if header.body_version not in (_BODY_VERSION, MULTI_DEVICE_VERSION):
         raise DecodeError(f"body of version {header.body_version}; this program knows 1 and 2: upgrade it, then replay")
     if len(body) != header.body_bytes:
         raise DecodeError(f"body of {len(body)} bytes; its header says {header.body_bytes}")
@@ -481,19 +483,19 @@ _skipped_decoder = msgspec.msgpack.Decoder(tuple[list[str], bytes, bytes])
 
 def batch_body(header: Header, body: memoryview) -> bytes:
     """Verify and decompress the body of a batch or an IN marker. Raise DecodeError if it does not match the header."""
-    return _raw_body(header, body)
+    return _decompress_body(header, body)
 
 
 def decode_columns(header: Header, body: memoryview) -> list[Column]:
     """Decode the columns of a batch, checking buffer sizes but not values. Raise DecodeError if they are invalid."""
-    return decode_body(_raw_body(header, body), header.rows)
+    return decode_body(_decompress_body(header, body), header.rows)
 
 
 def decode_body(raw: bytes, rows: int) -> list[Column]:
     """Decode the columns of an uncompressed body with `rows` rows. Raise DecodeError if they are invalid."""
     try:
         raw_columns = _columns_decoder.decode(raw)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise DecodeError(f"body is not columns: {error}") from None
     if not 1 <= len(raw_columns) <= limits.BATCH_COLUMNS_MAX or not 1 <= rows <= limits.BATCH_ROWS_MAX:
         raise DecodeError(f"{len(raw_columns)} columns of {rows} rows; see limits BATCH_COLUMNS_MAX and BATCH_ROWS_MAX")
@@ -507,14 +509,14 @@ def decode_body(raw: bytes, rows: int) -> list[Column]:
     return columns
 
 
-def decode_skipped(header: Header, body: memoryview) -> list[Skipped]:
+def decode_skipped(header: Header, body: memoryview) -> list[SkippedBatch]:
     """Return the batches that a gap record lists (none if they were unknown). Raise DecodeError if it is damaged."""
-    raw = _raw_body(header, body)
+    raw = _decompress_body(header, body)
     if not raw:
         return []
     try:
         streams, codes, row_bytes = _skipped_decoder.decode(raw)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise DecodeError(f"body is not a skip list: {error}") from None
     span = header.seq_last - header.seq_first + 1
     if span > limits.SKIP_SPAN_MAX or len(codes) != span or len(row_bytes) != 4 * span:
@@ -522,4 +524,4 @@ def decode_skipped(header: Header, body: memoryview) -> list[Skipped]:
     if codes and max(codes) >= len(streams):
         raise DecodeError(f"skip list names stream {max(codes)} of {len(streams)}")
     rows = struct.unpack(f"<{span}I", row_bytes)
-    return [Skipped(header.seq_first + i, streams[codes[i]], rows[i]) for i in range(span)]
+    return [SkippedBatch(header.seq_first + i, streams[codes[i]], rows[i]) for i in range(span)]

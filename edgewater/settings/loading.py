@@ -31,22 +31,22 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 
-from .sections import nearest, unknown_section
+from .sections import hint_for_unknown_section, suggest_name
 from .toml_file import TomlFile
-from .values import checked, convert, with_unit
+from .values import check_value, convert_setting, format_with_unit
 
 __all__ = [
     "add_options",
-    "declared",
     "flags_from",
-    "load",
-    "names_read",
-    "sample",
+    "format_default",
+    "get_accepted_names",
+    "get_declared_fields",
+    "get_metavar",
+    "load_settings",
+    "render_sample_section",
     "setting",
-    "shown_default",
-    "value_name",
 ]
 
 T = TypeVar("T")
@@ -70,18 +70,18 @@ def setting(
     return dataclasses.field(default=default, metadata=metadata)
 
 
-def declared(cls: type[Any]) -> dict[str, tuple[type[Any], dataclasses.Field[Any]]]:
+def get_declared_fields(cls: type[Any]) -> dict[str, tuple[type[Any], dataclasses.Field[Any]]]:
     """Return the type and the dataclass field of each setting by name, in order of declaration."""
     hints = typing.get_type_hints(cls)
     return {field.name: (hints[field.name], field) for field in dataclasses.fields(cls)}
 
 
-def names_read(cls: type[Any]) -> dict[str, str]:
+def get_accepted_names(cls: type[Any]) -> dict[str, str]:
     """Map every accepted name, current or former, to the setting's current name."""
     return {name: field.name for field in dataclasses.fields(cls) for name in (field.name, *field.metadata["was"])}
 
 
-def load(
+def load_settings(
     cls: type[T],
     section: str,
     *,
@@ -96,13 +96,13 @@ def load(
     Raises:
         SettingsError: A setting is invalid. The message gives the file and line, the variable or the option.
     """
-    fields, names = declared(cls), names_read(cls)
+    fields, names = get_declared_fields(cls), get_accepted_names(cls)
     values: dict[str, Any] = {}
 
     def set_value(name: str, raw: object, where: str, locations: dict[str, str]) -> None:
         """Convert and store one value. `locations` records where the current source has already set each setting."""
         kind, field = fields[names[name]]
-        value = checked(convert(kind, name, raw, where), field, where)
+        value = check_value(convert_setting(kind, name, raw, where), field, where)
         first_location = locations.setdefault(field.name, where)
         if first_location != where and values[field.name] != value:
             raise SettingsError(
@@ -113,16 +113,16 @@ def load(
     if file is not None:
         document = TomlFile.read(file)
         source_locations: dict[str, str] = {}
-        for name, raw in _section(document, section, names).items():
+        for name, raw in _read_section(document, section, names).items():
             if name not in names:
-                raise _unknown(name, fields, f"{document.place(section, name)} [{section}]")
+                raise _unknown_setting_error(name, fields, f"{document.location(section, name)} [{section}]")
             try:
                 set_value(name, raw, f"[{section}] {name}", source_locations)
             except SettingsError as error:
-                raise SettingsError(f"{document.place(section, name)} {error}") from None
+                raise SettingsError(f"{document.location(section, name)} {error}") from None
     source_locations = {}
     for variable, raw_text in (os.environ if environment is None else environment).items():
-        setting_name = _variable_field(variable, raw_text, section, names)
+        setting_name = _setting_for_variable(variable, raw_text, section, names)
         if setting_name is not None:
             set_value(setting_name, raw_text, f"environment variable {variable}", source_locations)
     source_locations = {}
@@ -132,26 +132,28 @@ def load(
     return cls(**values)
 
 
-def _unknown(name: str, fields: Iterable[str], where: str) -> SettingsError:
-    return SettingsError(f"{where}: there is no setting {quoted(name)}; {nearest(name, fields)}")
+def _unknown_setting_error(name: str, fields: Iterable[str], where: str) -> SettingsError:
+    return SettingsError(f"{where}: there is no setting {quote_value(name)}; {suggest_name(name, fields)}")
 
 
-def _section(document: TomlFile, section: str, names: Mapping[str, str]) -> dict[str, Any]:
+def _read_section(document: TomlFile, section: str, names: Mapping[str, str]) -> dict[str, Any]:
     """Return the table of `section`, or an empty one. Raise SettingsError if the file has an unknown section."""
     for name, value in document.tables.items():
-        hint = unknown_section(name, section)
+        hint = hint_for_unknown_section(name, section)
         if hint is not None:
             what = "section" if isinstance(value, (dict, list)) else "setting outside of sections"
             if name in names:
                 hint = f"write it below [{section}]"
-            raise SettingsError(f"{document.place(name)}: there is no {what} {quoted(name)}; {hint}")
+            raise SettingsError(f"{document.location(name)}: there is no {what} {quote_value(name)}; {hint}")
     table = document.tables.get(section, {})
     if not isinstance(table, dict):
-        raise SettingsError(f"{document.place(section)}: {section} is {quoted(table)}; write a table [{section}]")
+        raise SettingsError(
+            f"{document.location(section)}: {section} is {quote_value(table)}; write a table [{section}]"
+        )
     return table
 
 
-def _variable_field(variable: str, value: str, section: str, names: Mapping[str, str]) -> str | None:
+def _setting_for_variable(variable: str, value: str, section: str, names: Mapping[str, str]) -> str | None:
     """Return the name of the setting that an environment variable sets, or None if it is not for this section."""
     where = f"environment variable {variable}"
     match = _VARIABLE.fullmatch(variable)
@@ -163,30 +165,30 @@ def _variable_field(variable: str, value: str, section: str, names: Mapping[str,
             raise SettingsError(f"{where} sets nothing; did you mean {prefix}_{name.upper()}?")
         return None
     variable_section, name = match.group(1).lower(), match.group(2).lower()
-    hint = unknown_section(variable_section, section)
+    hint = hint_for_unknown_section(variable_section, section)
     if hint is not None:
-        raise SettingsError(f"{where}: there is no section {quoted(variable_section)}; {hint}")
+        raise SettingsError(f"{where}: there is no section {quote_value(variable_section)}; {hint}")
     if variable_section != section:
         return None
     if name not in names:
-        raise _unknown(name, dict.fromkeys(names.values()), where)
+        raise _unknown_setting_error(name, dict.fromkeys(names.values()), where)
     return name
 
 
 def add_options(parser: argparse.ArgumentParser, cls: type[Any]) -> None:
     """Add a `--field-name` option for each declared setting. Options that are not given are None."""
-    for name, (kind, field) in declared(cls).items():
+    for name, (kind, field) in get_declared_fields(cls).items():
         parser.add_argument(
             f"--{name.replace('_', '-')}",
             default=None,
-            metavar=value_name(name, kind, field),
-            help=f"{field.metadata['help']} (default: {shown_default(name, field.default)})".replace("%", "%%"),
+            metavar=get_metavar(name, kind, field),
+            help=f"{field.metadata['help']} (default: {format_default(name, field.default)})".replace("%", "%%"),
         )
         for old in field.metadata["was"]:
             parser.add_argument(f"--{old.replace('_', '-')}", default=None, help=argparse.SUPPRESS)
 
 
-def value_name(name: str, kind: Any, field: dataclasses.Field[Any]) -> str:
+def get_metavar(name: str, kind: Any, field: dataclasses.Field[Any]) -> str:
     """Return the placeholder for the setting's value in `--help`. Shell completion relies on it too."""
     if field.metadata["choices"]:
         return "{" + ",".join(field.metadata["choices"]) + "}"
@@ -197,24 +199,24 @@ def value_name(name: str, kind: Any, field: dataclasses.Field[Any]) -> str:
     return {int: "N", float: "N", Path: "PATH"}.get(kind, "TEXT")
 
 
-def shown_default(name: str, default: Any) -> str:
+def format_default(name: str, default: Any) -> str:
     """Format a default value as a user would write it."""
     if isinstance(default, bool):
         return str(default).lower()
-    return "empty" if default == "" else with_unit(name, default)
+    return "empty" if default == "" else format_with_unit(name, default)
 
 
 def flags_from(arguments: argparse.Namespace, cls: type[Any]) -> dict[str, object]:
     """Return the values of the options that `add_options` added, for `load_settings(flags=...)`."""
-    return {name: getattr(arguments, name) for name in names_read(cls)}
+    return {name: getattr(arguments, name) for name in get_accepted_names(cls)}
 
 
-def sample(cls: type[Any], section: str) -> str:
+def render_sample_section(cls: type[Any], section: str) -> str:
     """Return a TOML section in which every setting is commented out at its default."""
     lines = [f"[{section}]"]
-    for name, (_, field) in declared(cls).items():
+    for name, (_, field) in get_declared_fields(cls).items():
         default = field.default
-        text = with_unit(name, default)
+        text = format_with_unit(name, default)
         if isinstance(default, bool):
             text = text.lower()
         elif isinstance(default, (str, Path)) or not text.replace(".", "").isdecimal():

@@ -10,7 +10,7 @@ import importlib
 from collections.abc import Iterable
 from typing import Any
 
-__all__ = ["SECTIONS", "declaration", "nearest", "unknown_section"]
+__all__ = ["SECTIONS", "hint_for_unknown_section", "import_settings_class", "suggest_name"]
 
 SECTIONS = {
     "agent": "edge_agent.settings:AgentSettings",
@@ -30,22 +30,22 @@ TABLES = ("alarm", "alarms", "calls", "home_assistant", "jobs", "mail", "mapping
 """The other tables of a settings file, which their services parse themselves."""
 
 
-def declaration(section: str) -> type[Any]:
+def import_settings_class(section: str) -> type[Any]:
     """Import and return the class that declares the settings of `section`."""
     module, _, name = SECTIONS[section].partition(":")
     settings_class: type[Any] = getattr(importlib.import_module(module), name)
     return settings_class
 
 
-def nearest(name: str, candidates: Iterable[str], otherwise: str = "valid names are") -> str:
+def suggest_name(name: str, candidates: Iterable[str], otherwise: str = "valid names are") -> str:
     """Return "did you mean x?", or a list of all candidates if none is similar to `name`."""
     names = list(candidates)
     matches = difflib.get_close_matches(name.lower(), names, n=1)
     return f"did you mean {matches[0]}?" if matches else f"{otherwise} {', '.join(names)}"
 
 
-def unknown_section(name: str, loaded: str) -> str | None:
+def hint_for_unknown_section(name: str, loaded: str) -> str | None:
     """Return a hint if section `name` is unknown, or None if it exists or is the section being loaded."""
     if name in SECTIONS or name in TABLES or name == loaded:
         return None
-    return nearest(name, sorted({*SECTIONS, *TABLES, loaded}), "sections are")
+    return suggest_name(name, sorted({*SECTIONS, *TABLES, loaded}), "sections are")

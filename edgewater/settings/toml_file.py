@@ -20,7 +20,7 @@ from typing import Any
 
 from edgewater.errors import SettingsError
 from edgewater.system.last_good_files import locate
-from edgewater.text.editor_encodings import decoded
+from edgewater.text.editor_encodings import decode_edited_file
 
 __all__ = ["TomlFile"]
 
@@ -41,23 +41,23 @@ class TomlFile:
     @classmethod
     def read(cls, path: Path) -> TomlFile:
         """Read and parse the file. Raise SettingsError with the file, the line if known, and the next step."""
-        text = decoded(path, _read(path))
+        text = decode_edited_file(path, _read_bytes(path))
         try:
             return cls(path, text, tomllib.loads(text))
         # ValueError covers TOMLDecodeError and integers with too many digits.
         except (ValueError, RecursionError) as error:
-            raise SettingsError(_not_toml(path, text, error)) from None
+            raise SettingsError(_syntax_error_message(path, text, error)) from None
 
-    def place(self, *keys: str | int) -> str:
+    def location(self, *keys: str | int) -> str:
         """Return `file:line` for the key at this path, or only the file if the line is unknown.
 
         An integer in `keys` is an index into an array of tables.
         """
-        line = _line(self.text, keys)
+        line = _find_line(self.text, keys)
         return str(self.path) if line is None else f"{self.path}:{line}"
 
 
-def _read(path: Path) -> bytes:
+def _read_bytes(path: Path) -> bytes:
     source = locate(path)
     try:
         size = source.stat().st_size
@@ -75,7 +75,7 @@ def _read(path: Path) -> bytes:
         raise SettingsError(f"settings file {path} cannot be read: {reason}; check its owner and rights") from None
 
 
-def _not_toml(path: Path, text: str, error: Exception) -> str:
+def _syntax_error_message(path: Path, text: str, error: Exception) -> str:
     if isinstance(error, RecursionError):
         return f"{path}: this is nested too deeply; is it the right file?"
     position = _AT_LINE.search(str(error))
@@ -88,7 +88,7 @@ def _not_toml(path: Path, text: str, error: Exception) -> str:
     return f"{path}:{number}: this is not TOML: {problem}; {hint}"
 
 
-def _line(text: str, keys: tuple[str | int, ...]) -> int | None:
+def _find_line(text: str, keys: tuple[str | int, ...]) -> int | None:
     names = [key for key in keys if isinstance(key, str)]
     if not names:
         return None
@@ -99,12 +99,12 @@ def _line(text: str, keys: tuple[str | int, ...]) -> int | None:
     for number, line in enumerate(lines, 1):
         if attempts < _CANDIDATES_MAX and pattern.search(line):
             attempts += 1
-            if _holds(_up_to_a_whole_value(lines, number), keys):
+            if _has_key(_parse_prefix(lines, number), keys):
                 return number
     return None
 
 
-def _up_to_a_whole_value(lines: list[str], number: int) -> dict[str, Any]:
+def _parse_prefix(lines: list[str], number: int) -> dict[str, Any]:
     """Parse the shortest valid prefix of the file that includes line `number`. A value may span several lines."""
     for end in range(number, min(len(lines), number + _VALUE_LINES_MAX) + 1):
         try:
@@ -114,7 +114,7 @@ def _up_to_a_whole_value(lines: list[str], number: int) -> dict[str, Any]:
     return {}
 
 
-def _holds(tables: dict[str, Any], keys: tuple[str | int, ...]) -> bool:
+def _has_key(tables: dict[str, Any], keys: tuple[str | int, ...]) -> bool:
     value: Any = tables
     for key in keys:
         try:

@@ -6,9 +6,9 @@ import contextlib
 from collections.abc import Collection, Iterator
 from typing import Any, NoReturn
 
-from edgewater.errors import EdgewaterError, SettingsError, quoted
+from edgewater.errors import EdgewaterError, SettingsError, quote_value
 
-from .sections import nearest
+from .sections import suggest_name
 from .toml_file import TomlFile
 
 __all__ = ["TomlTable"]
@@ -24,26 +24,26 @@ class TomlTable:
         self._document = document
         self._place = place
         if not isinstance(values, dict):
-            self.wrong(f"{quoted(values)} is no table")
+            self.fail(f"{quote_value(values)} is no table")
         self.values: dict[str, Any] = values
         for key in values:
             if keys is not None and key not in keys:
-                self.wrong(f"there is no key {key}; {nearest(key, keys, 'there are')}", key)
+                self.fail(f"there is no key {key}; {suggest_name(key, keys, 'there are')}", key)
 
     def __contains__(self, key: str) -> bool:
         return key in self.values
 
-    def wrong(self, text: str, *key: str) -> NoReturn:
+    def fail(self, text: str, *key: str) -> NoReturn:
         """Raise SettingsError with the location of the table, or of its `key`."""
-        raise SettingsError(f"{self._document.place(*self._place, *key)}: {text}") from None
+        raise SettingsError(f"{self._document.location(*self._place, *key)}: {text}") from None
 
     @contextlib.contextmanager
-    def reading(self, key: str) -> Iterator[None]:
+    def errors_at(self, key: str) -> Iterator[None]:
         """Re-raise any EdgewaterError from the block as a SettingsError at the location of `key`."""
         try:
             yield
         except EdgewaterError as error:
-            self.wrong(f"{key}: {error}", key)
+            self.fail(f"{key}: {error}", key)
 
     def table(self, key: str, keys: Collection[str] | None = None) -> TomlTable:
         """Return the nested table `key`, which is empty if the key is absent."""
@@ -53,7 +53,7 @@ class TomlTable:
         """Return the tables of the array `[[key]]`."""
         entries = self.values.get(key, [])
         if not isinstance(entries, list):
-            self.wrong(f"write [[{key}]], with two brackets", key)
+            self.fail(f"write [[{key}]], with two brackets", key)
         return [
             TomlTable(self._document, entry, keys, *self._place, key, number) for number, entry in enumerate(entries)
         ]
@@ -63,7 +63,7 @@ class TomlTable:
         value = self.values.get(key, choices[0] if choices else "")
         if not isinstance(value, str) or (choices and value not in choices):
             advice = f"use one of {', '.join(choices)}" if choices else "write a text"
-            self.wrong(f"{key} is {quoted(value)}; {advice}", key)
+            self.fail(f"{key} is {quote_value(value)}; {advice}", key)
         return value
 
     def texts(self, key: str) -> tuple[str, ...]:
@@ -71,19 +71,19 @@ class TomlTable:
         value = self.values.get(key, [])
         texts = [value] if isinstance(value, str) else value
         if not isinstance(texts, list) or not all(isinstance(text, str) and text for text in texts):
-            self.wrong(f"{key} is {quoted(value)}; write a text or a list of texts", key)
+            self.fail(f"{key} is {quote_value(value)}; write a text or a list of texts", key)
         return tuple(texts)
 
     def number(self, key: str) -> float | None:
         """Return a number, or None if the key is absent."""
         value = self.values.get(key)
         if value is not None and (isinstance(value, bool) or not isinstance(value, (int, float))):
-            self.wrong(f"{key} is {quoted(value)}; write a number", key)
+            self.fail(f"{key} is {quote_value(value)}; write a number", key)
         return None if value is None else float(value)
 
     def flag(self, key: str) -> bool:
         """Return a boolean, or False if the key is absent."""
         value = self.values.get(key, False)
         if not isinstance(value, bool):
-            self.wrong(f"{key} is {quoted(value)}; write true or false", key)
+            self.fail(f"{key} is {quote_value(value)}; write true or false", key)
         return value

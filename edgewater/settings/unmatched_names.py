@@ -10,7 +10,7 @@ import difflib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from edgewater.errors import quoted
+from edgewater.errors import quote_value
 
 __all__ = ["DOES_NOT_EXIST", "RETENTION_SETTING", "WARNINGS_MAX", "UnmatchedName", "find_nearest", "list_examples"]
 
@@ -43,9 +43,9 @@ class UnmatchedName:
         return self.reason == DOES_NOT_EXIST
 
     def __str__(self) -> str:
-        text = f"{self.setting} names the {self.kind} {quoted(self.name)}, which {self.reason}"
+        text = f"{self.setting} names the {self.kind} {quote_value(self.name)}, which {self.reason}"
         if self.nearest:
-            return f"{text}; did you mean {quoted(self.nearest)}?"
+            return f"{text}; did you mean {quote_value(self.nearest)}?"
         return f"{text}; existing {self.kind}s: {self.examples}" if self.examples else text
 
 

@@ -17,9 +17,9 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 
-__all__ = ["checked", "convert", "units_of", "with_unit"]
+__all__ = ["check_value", "convert_setting", "format_with_unit", "get_units"]
 
 _BYTES = {"B": 1} | {f"{letter}iB": 1024**power for power, letter in enumerate("KMGT", 1)}
 _BYTES |= {f"{letter}B": 1000**power for power, letter in enumerate("kMGT", 1)}
@@ -29,7 +29,7 @@ _DIGITS_MAX = 40
 _NUMBER_MAX = 10**_DIGITS_MAX
 
 
-def units_of(name: str) -> dict[str, Fraction]:
+def get_units(name: str) -> dict[str, Fraction]:
     """Return the units that setting `name` accepts, each with its factor to the setting's own unit."""
     if name.endswith("_s"):
         return _SECONDS
@@ -38,56 +38,56 @@ def units_of(name: str) -> dict[str, Fraction]:
     return {unit: Fraction(factor) for unit, factor in _BYTES.items()} if "bytes" in name.split("_") else {}
 
 
-def with_unit(name: str, value: Any) -> str:
+def format_with_unit(name: str, value: Any) -> str:
     """Format a setting's value. A size gets the largest binary unit that divides it exactly."""
-    if isinstance(value, int) and not isinstance(value, bool) and value >= 1024 and "KiB" in units_of(name):
+    if isinstance(value, int) and not isinstance(value, bool) and value >= 1024 and "KiB" in get_units(name):
         for unit in ("TiB", "GiB", "MiB", "KiB"):
             if value % _BYTES[unit] == 0:
                 return f"{value // _BYTES[unit]}{unit}"
     return str(value)
 
 
-def convert(kind: Any, name: str, raw: object, where: str) -> Any:
+def convert_setting(kind: Any, name: str, raw: object, where: str) -> Any:
     """Convert `raw` to the type `kind`. Raise SettingsError, prefixed with `where`, if it is invalid."""
     if kind is bool:
-        return _boolean(raw, where)
+        return _parse_boolean(raw, where)
     if kind in (int, float):
-        return _number(kind, name, raw, where)
+        return _parse_number(kind, name, raw, where)
     if not isinstance(raw, (str, Path)):
-        raise SettingsError(f"{where} is {quoted(raw)}; use text in quotes")
+        raise SettingsError(f"{where} is {quote_value(raw)}; use text in quotes")
     if "\0" in str(raw):
-        raise SettingsError(f"{where} is {quoted(str(raw))}; a zero byte cannot be in it")
+        raise SettingsError(f"{where} is {quote_value(str(raw))}; a zero byte cannot be in it")
     if kind is Path:
         return Path(str(raw)).expanduser()
     return str(raw)
 
 
-def _boolean(raw: object, where: str) -> bool:
+def _parse_boolean(raw: object, where: str) -> bool:
     lowered = str(raw).lower()
     if isinstance(raw, bool) or lowered in ("true", "1", "yes", "on"):
         return bool(raw)
     if lowered in ("false", "0", "no", "off"):
         return False
-    raise SettingsError(f"{where} is {quoted(raw)}; use true or false")
+    raise SettingsError(f"{where} is {quote_value(raw)}; use true or false")
 
 
-def _number(kind: type[int | float], name: str, raw: object, where: str) -> int | float:
+def _parse_number(kind: type[int | float], name: str, raw: object, where: str) -> int | float:
     if isinstance(raw, bool) or not isinstance(raw, (int, float, str)):
-        raise SettingsError(f"{where} is {quoted(raw)}; use a number")
-    units = units_of(name)
-    exact = _fraction(raw, units)
+        raise SettingsError(f"{where} is {quote_value(raw)}; use a number")
+    units = get_units(name)
+    exact = _parse_exact(raw, units)
     expected = "a whole number" if kind is int else "a number"
     if exact is None:
         example = ", or one with a unit (" + ", ".join(units) + ")" if units else ""
-        raise SettingsError(f"{where} is {quoted(raw)}; use {expected}{example}")
+        raise SettingsError(f"{where} is {quote_value(raw)}; use {expected}{example}")
     if kind is float:
         return float(exact)
     if exact.denominator != 1:
-        raise SettingsError(f"{where} is {quoted(raw)}; use {expected}")
+        raise SettingsError(f"{where} is {quote_value(raw)}; use {expected}")
     return int(exact)
 
 
-def _fraction(raw: float | str, units: dict[str, Fraction]) -> Fraction | None:
+def _parse_exact(raw: float | str, units: dict[str, Fraction]) -> Fraction | None:
     """Return the exact number in the setting's own unit, or None if `raw` is not a valid number."""
     if not isinstance(raw, str):
         return Fraction(raw) if abs(raw) < _NUMBER_MAX else None  # The comparison is also false for NaN and infinity.
@@ -102,7 +102,7 @@ def _fraction(raw: float | str, units: dict[str, Fraction]) -> Fraction | None:
     return number if abs(number) < _NUMBER_MAX else None
 
 
-def checked(value: Any, field: dataclasses.Field[Any], where: str) -> Any:
+def check_value(value: Any, field: dataclasses.Field[Any], where: str) -> Any:
     """Return `value` if its declaration allows it. Otherwise raise SettingsError with the allowed values."""
     minimum, maximum, choices = (field.metadata.get(key) for key in ("minimum", "maximum", "choices"))
     if minimum is not None and value < minimum:
@@ -110,5 +110,5 @@ def checked(value: Any, field: dataclasses.Field[Any], where: str) -> Any:
     if maximum is not None and value > maximum:
         raise SettingsError(f"{where} is {value}; the most allowed is {maximum}")
     if choices and value not in choices:
-        raise SettingsError(f"{where} is {quoted(value)}; use one of {', '.join(choices)}")
+        raise SettingsError(f"{where} is {quote_value(value)}; use one of {', '.join(choices)}")
     return value

@@ -6,10 +6,10 @@ import time
 from datetime import UTC, datetime
 from typing import Protocol
 
-__all__ = ["Clock", "ManualClock", "SystemClock", "moment"]
+__all__ = ["Clock", "ManualClock", "SystemClock", "format_utc_minute"]
 
 
-def moment(seconds: float) -> str:
+def format_utc_minute(seconds: float) -> str:
     """Format Unix seconds as `2026-12-17 18:00 UTC`."""
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"
 

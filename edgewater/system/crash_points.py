@@ -15,22 +15,22 @@ import os
 import signal
 from pathlib import Path
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 
 __all__ = ["crash_point"]
 
 
-def _armed(text: str) -> tuple[str, int]:
+def _parse_spec(text: str) -> tuple[str, int]:
     name, _, count = text.partition(":")
     if text and not (name and (count or "1").isdecimal() and int(count or "1") > 0):
-        raise SettingsError(f"EDGEWATER_CRASH_POINT is {quoted(text)}; write name or name:n with n from 1")
+        raise SettingsError(f"EDGEWATER_CRASH_POINT is {quote_value(text)}; write name or name:n with n from 1")
     return name, int(count or "1")
 
 
 _VARIABLE = os.environ.get("EDGEWATER_CRASH_POINT", "")
 _FILE = Path(_VARIABLE[1:]) if _VARIABLE.startswith("@") else None
-_said = "" if _FILE else _VARIABLE
-_name, _passes_left = _armed(_said)
+_spec = "" if _FILE else _VARIABLE
+_name, _passes_left = _parse_spec(_spec)
 
 
 def crash_point(name: str) -> None:
@@ -39,7 +39,7 @@ def crash_point(name: str) -> None:
     if not _VARIABLE:
         return
     if _FILE is not None:
-        _read(_FILE)
+        _rearm_from_file(_FILE)
     if name != _name:
         return
     _passes_left -= 1
@@ -47,13 +47,13 @@ def crash_point(name: str) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-def _read(file: Path) -> None:
+def _rearm_from_file(file: Path) -> None:
     """Arm the point that the file names, if its content has changed. A missing file counts as empty."""
-    global _said, _name, _passes_left  # noqa: PLW0603 - as above
+    global _spec, _name, _passes_left  # noqa: PLW0603 - as above
     try:
         text = file.read_text("utf-8").strip()
     except FileNotFoundError:
         text = ""
-    if text != _said:
-        _said = text
-        _name, _passes_left = _armed(text)
+    if text != _spec:
+        _spec = text
+        _name, _passes_left = _parse_spec(text)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import gc
 
-__all__ = ["collect_seldom"]
+__all__ = ["tune_garbage_collector"]
 
 _YOUNG_OBJECTS = 50_000
 
 
-def collect_seldom() -> None:
+def tune_garbage_collector() -> None:
     """Make garbage collection less frequent. Call this once the process has finished its imports and setup.
 
     By default the collector runs after every 700 new objects. It repeatedly finds the in-flight records alive, and

@@ -12,13 +12,13 @@ import socket
 
 from edgewater.errors import StopError
 
-__all__ = ["cannot_listen", "client_host", "find_dead_peers", "host_port", "is_loopback"]
+__all__ = ["client_host", "enable_tcp_keepalive", "format_host_port", "is_loopback", "listen_error"]
 
 KEEPALIVE_AFTER_S = 60
 KEEPALIVE_EVERY_S = 10
 KEEPALIVE_TRIES = 6
 
-_STEPS = {
+_ADVICE_BY_ERRNO = {
     errno.EADDRINUSE: "another process listens there; end that one, or give another --port (0: any free one)",
     errno.EADDRNOTAVAIL: "this machine has no such address; give another --host",
     errno.EACCES: "ports below 1024 need rights; give another --port (0: any free one)",
@@ -33,12 +33,12 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def host_port(host: str, port: int) -> str:
+def format_host_port(host: str, port: int) -> str:
     """Return `host:port`, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def cannot_listen(host: str, port: int, error: BaseException) -> StopError:
+def listen_error(host: str, port: int, error: BaseException) -> StopError:
     """Return the StopError for a failure to listen on `host:port`, with the system's reason and the option to change.
 
     Libraries wrap the OSError in their own exceptions, so the chain of causes is searched for it.
@@ -49,11 +49,11 @@ def cannot_listen(host: str, port: int, error: BaseException) -> StopError:
     number = cause.errno if isinstance(cause, OSError) and cause.errno is not None else 0
     # Name resolution errors have their own negative numbers, which os.strerror does not know.
     reason = os.strerror(number) if number > 0 else str(cause or error)
-    step = _STEPS.get(number, "give another --host or --port")
-    return StopError(f"cannot listen on {host_port(host, port)}: {reason}; {step}")
+    step = _ADVICE_BY_ERRNO.get(number, "give another --host or --port")
+    return StopError(f"cannot listen on {format_host_port(host, port)}: {reason}; {step}")
 
 
-def find_dead_peers(connection: socket.socket | None) -> None:
+def enable_tcp_keepalive(connection: socket.socket | None) -> None:
     """Enable TCP keepalive, so that half-open connections are detected and closed."""
     if connection is not None:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

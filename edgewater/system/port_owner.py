@@ -6,36 +6,36 @@ import contextlib
 import os
 from pathlib import Path
 
-__all__ = ["port_holder"]
+__all__ = ["describe_port_owner"]
 
 _PROC = Path("/proc")
-_LISTENS = "0A"
-_OURS = "edgewater.cli.main"
+_TCP_LISTEN_STATE = "0A"
+_EDGEWATER_MODULE = "edgewater.cli.main"
 
 
-def port_holder(port: int) -> str:
+def describe_port_owner(port: int) -> str:
     """Return a text such as "mosquitto, process 712", or "" if the port is free or another user's process has it."""
-    sockets = {f"socket:[{inode}]" for inode in _listening(port)}
+    sockets = {f"socket:[{inode}]" for inode in _listening_inodes(port)}
     if sockets:
         for folder in _PROC.iterdir():
-            if folder.name.isdecimal() and _holds(folder, sockets):
-                return f"{_name(folder)}, process {folder.name}"
+            if folder.name.isdecimal() and _has_socket(folder, sockets):
+                return f"{_process_name(folder)}, process {folder.name}"
     return ""
 
 
-def _listening(port: int) -> set[str]:
+def _listening_inodes(port: int) -> set[str]:
     """Return the inodes of the sockets that listen on the port."""
     inodes = set()
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for line in (_PROC / "net" / table).read_text().splitlines()[1:]:
                 fields = line.split()
-                if fields[3] == _LISTENS and int(fields[1].rpartition(":")[2], 16) == port:
+                if fields[3] == _TCP_LISTEN_STATE and int(fields[1].rpartition(":")[2], 16) == port:
                     inodes.add(fields[9])
     return inodes
 
 
-def _holds(folder: Path, sockets: set[str]) -> bool:
+def _has_socket(folder: Path, sockets: set[str]) -> bool:
     with contextlib.suppress(OSError):
         for descriptor in os.listdir(folder / "fd"):
             with contextlib.suppress(OSError):
@@ -44,12 +44,12 @@ def _holds(folder: Path, sockets: set[str]) -> bool:
     return False
 
 
-def _name(folder: Path) -> str:
+def _process_name(folder: Path) -> str:
     """Return the program's name or, for an Edgewater process, its command, such as `edgewater mqtt`."""
     with contextlib.suppress(OSError, ValueError):
         words = (folder / "cmdline").read_bytes().decode("utf-8", "replace").split("\0")
-        if _OURS in words:
-            return f"edgewater {words[words.index(_OURS) + 1]}"
+        if _EDGEWATER_MODULE in words:
+            return f"edgewater {words[words.index(_EDGEWATER_MODULE) + 1]}"
     with contextlib.suppress(OSError):
         return (folder / "comm").read_text("utf-8", "replace").strip()
     return "a program"

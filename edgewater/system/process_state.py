@@ -29,14 +29,14 @@ def is_alive(pid: int, wrote_at_s: float) -> bool:
         pass
     except (OverflowError, ValueError):
         return False
-    stat = _stat(pid)
+    stat = _read_stat(pid)
     if stat is None:
         return True
     state, started_at_s = stat
     return state not in ("Z", "X") and started_at_s <= wrote_at_s + _TOLERANCE_S
 
 
-def _stat(pid: int) -> tuple[str, float] | None:
+def _read_stat(pid: int) -> tuple[str, float] | None:
     """Return the state of a process and its start time in Unix seconds, or None if they are unavailable."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         # The process name in parentheses may contain any character, so split after the last parenthesis.

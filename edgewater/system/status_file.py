@@ -34,9 +34,9 @@ __all__ = ["StatusFile", "read_status", "remove_status"]
 _log = logging.getLogger("edgewater.system.status_file")
 
 STATUS_BYTES_MAX = 256 * 1024
-FORGOTTEN_S = 7 * 86_400.0
-_MEMORY = Path("/dev/shm")  # noqa: S108 - a per-user folder with unguessable file names is used
-_KEPT = ".kept"
+STALE_AFTER_S = 7 * 86_400.0
+_SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - a per-user folder with unguessable file names is used
+_DISK_COPY_SUFFIX = ".kept"
 
 
 class StatusFile:
@@ -51,11 +51,11 @@ class StatusFile:
         self._bytes_max = bytes_max
         self._started_at = time.time()
         self._failing = False
-        self._kept_every_s = kept_every_s
-        self._kept_at_s = time.monotonic()
+        self._save_interval_s = kept_every_s
+        self._saved_at_s = time.monotonic()
         if self.path is not None:
             self.path.parent.mkdir(parents=True, exist_ok=True)
-            self._file = _in_memory(self.path)
+            self._file = _link_to_shared_memory(self.path)
 
     def write(self, **fields: Any) -> None:
         """Write the name, pid, start time, current time and `fields` as JSON. Do nothing without a run directory."""
@@ -67,9 +67,9 @@ class StatusFile:
             raise LimitError("status_bytes", len(data), self._bytes_max, "report fewer fields")
         try:
             _replace(self._file, data)
-            if self._kept_every_s and time.monotonic() >= self._kept_at_s + self._kept_every_s:
-                self._kept_at_s = time.monotonic()
-                _replace(self.path.with_suffix(_KEPT), data)
+            if self._save_interval_s and time.monotonic() >= self._saved_at_s + self._save_interval_s:
+                self._saved_at_s = time.monotonic()
+                _replace(self.path.with_suffix(_DISK_COPY_SUFFIX), data)
         except OSError as error:
             if not self._failing:
                 _log.warning("cannot write the status file %s: %s", self.path, error.strerror)
@@ -84,11 +84,11 @@ def _replace(path: Path, data: bytes) -> None:
     os.replace(temporary, path)
 
 
-def _in_memory(path: Path) -> Path:
+def _link_to_shared_memory(path: Path) -> Path:
     """Make `path` a link to a file in /dev/shm and return that file. Return `path` itself if that is not possible."""
-    folder = _MEMORY / f"edgewater-{os.getuid()}"
+    folder = _SHARED_MEMORY / f"edgewater-{os.getuid()}"
     try:
-        if not (_on_a_disk(path.parent) and _on_a_disk(Path("/"))):
+        if not (_is_on_disk(path.parent) and _is_on_disk(Path("/"))):
             return path
         # The folder cannot be listed by others, so only users who can read the link learn the file's name.
         folder.mkdir(0o711, exist_ok=True)
@@ -97,7 +97,7 @@ def _in_memory(path: Path) -> Path:
             return path
         if path.is_symlink() and (existing_target := path.readlink()).parent == folder:
             return existing_target
-        _forget_old(folder)
+        _delete_stale_files(folder)
         file = folder / f"{secrets.token_hex(16)}.json"
         temporary = path.with_suffix(f".{os.getpid()}.tmp")
         temporary.symlink_to(file)
@@ -107,15 +107,15 @@ def _in_memory(path: Path) -> Path:
     return file
 
 
-def _on_a_disk(path: Path) -> bool:
+def _is_on_disk(path: Path) -> bool:
     """Return True if a block device backs `path`, which is not the case for tmpfs or a container's overlay."""
     return os.major(path.stat().st_dev) != 0
 
 
-def _forget_old(folder: Path) -> None:
+def _delete_stale_files(folder: Path) -> None:
     for file in folder.iterdir():
         with contextlib.suppress(FileNotFoundError):
-            if file.stat().st_mtime < time.time() - FORGOTTEN_S:
+            if file.stat().st_mtime < time.time() - STALE_AFTER_S:
                 file.unlink()
 
 
@@ -125,7 +125,7 @@ def read_status(run_dir: Path | str, name: str, bytes_max: int = STATUS_BYTES_MA
     After a reboot this is the copy that was saved to disk.
     """
     path = Path(run_dir) / f"{name}.json"
-    return _read(path, bytes_max) or _read(path.with_suffix(_KEPT), bytes_max)
+    return _read(path, bytes_max) or _read(path.with_suffix(_DISK_COPY_SUFFIX), bytes_max)
 
 
 def _read(path: Path, bytes_max: int) -> dict[str, Any] | None:

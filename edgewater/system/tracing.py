@@ -31,14 +31,14 @@ _TIMEOUT_S = 2.0
 log = logging.getLogger("edgewater.system.tracing")
 
 
-def _says(*names: str) -> str:
+def _get_otel_variable(*names: str) -> str:
     return next((value for name in names if (value := os.environ.get(f"OTEL_{name}"))), "")
 
 
 ON = (
-    bool(_says("EXPORTER_OTLP_TRACES_ENDPOINT", "EXPORTER_OTLP_ENDPOINT"))
-    and _says("SDK_DISABLED").lower() != "true"
-    and _says("TRACES_EXPORTER") != "none"
+    bool(_get_otel_variable("EXPORTER_OTLP_TRACES_ENDPOINT", "EXPORTER_OTLP_ENDPOINT"))
+    and _get_otel_variable("SDK_DISABLED").lower() != "true"
+    and _get_otel_variable("TRACES_EXPORTER") != "none"
 )
 
 
@@ -59,9 +59,9 @@ def record(part: str, name: str, began_ns: int, batch: tuple[str, int, int], **e
     """Record the span `name` of service `part`, from `began_ns` until now, for the batch (device, epoch, seq)."""
     if not began_ns:
         return
-    tracer = _tracer(part)
+    tracer = _get_tracer(part)
     if tracer is not None:
-        _now.trace_id = int(trace_id(*batch), 16)
+        _current.trace_id = int(trace_id(*batch), 16)
         fields: dict[str, str | int] = {**dict(zip(("device", "epoch", "seq"), batch, strict=True)), **extra_attributes}
         attributes = {f"edgewater.{key}": value for key, value in fields.items()}
         tracer.start_span(name, start_time=began_ns, attributes=attributes).end()
@@ -69,19 +69,19 @@ def record(part: str, name: str, began_ns: int, batch: tuple[str, int, int], **e
 
 def close() -> None:
     """Send the queued spans. Only a process that skips Python's normal shutdown needs to call this."""
-    for provider in _open:
+    for provider in _providers:
         provider.shutdown()
 
 
-_now = threading.local()
-_open: list[TracerProvider] = []
+_current = threading.local()
+_providers: list[TracerProvider] = []
 
 
 @functools.cache
-def _tracer(part: str) -> Tracer | None:
+def _get_tracer(part: str) -> Tracer | None:
     """Return the service's tracer. If it cannot be created, log a warning and return None, so that data still flows."""
     try:
-        return _made(part)
+        return _create_tracer(part)
     except ModuleNotFoundError as error:
         log.warning("no traces: %s is missing; pip install 'edgewater[telemetry]'", error.name)
     except Exception as error:  # noqa: BLE001 - the SDK raises various errors for invalid variables
@@ -89,7 +89,7 @@ def _tracer(part: str) -> Tracer | None:
     return None
 
 
-def _made(part: str) -> Tracer:
+def _create_tracer(part: str) -> Tracer:
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.resources import Resource
     from opentelemetry.sdk.trace import TracerProvider
@@ -98,11 +98,11 @@ def _made(part: str) -> Tracer:
 
     class Ids(RandomIdGenerator):
         def generate_trace_id(self) -> int:
-            return int(_now.trace_id)
+            return int(_current.trace_id)
 
-    timeout_s = None if _says("EXPORTER_OTLP_TRACES_TIMEOUT", "EXPORTER_OTLP_TIMEOUT") else _TIMEOUT_S
-    service = {} if _says("SERVICE_NAME") else {"service.name": f"edgewater-{part}"}
+    timeout_s = None if _get_otel_variable("EXPORTER_OTLP_TRACES_TIMEOUT", "EXPORTER_OTLP_TIMEOUT") else _TIMEOUT_S
+    service = {} if _get_otel_variable("SERVICE_NAME") else {"service.name": f"edgewater-{part}"}
     provider = TracerProvider(resource=Resource.create(service), id_generator=Ids())
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(timeout=timeout_s)))
-    _open.append(provider)
+    _providers.append(provider)
     return provider.get_tracer("edgewater")

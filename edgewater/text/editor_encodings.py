@@ -8,10 +8,10 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError
 
-__all__ = ["decoded"]
+__all__ = ["decode_edited_file"]
 
 
-def decoded(path: Path, raw: bytes) -> str:
+def decode_edited_file(path: Path, raw: bytes) -> str:
     """Decode UTF-8, or the UTF-16 or cp1252 that Windows editors write. Raise SettingsError for anything else."""
     try:
         if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import logging
 
-__all__ = ["escaped", "escaped_lines", "log_to_stderr"]
+__all__ = ["escape_lines", "escape_text", "log_to_stderr"]
 
 
-def escaped(text: str) -> str:
+def escape_text(text: str) -> str:
     r"""Return `text` on one line, with unprintable characters (including C1 and bidirectional controls) as escapes like
     \x1b.
     """
@@ -24,16 +24,16 @@ def escaped(text: str) -> str:
     )
 
 
-def escaped_lines(text: str) -> str:
+def escape_lines(text: str) -> str:
     """Escape each line but keep the newlines. Use this for Edgewater's own multi-line text."""
-    return text if text.isprintable() else "\n".join(map(escaped, text.split("\n")))
+    return text if text.isprintable() else "\n".join(map(escape_text, text.split("\n")))
 
 
 class _LogFormatter(logging.Formatter):
     """A formatter that escapes messages and indents continuation lines, so that no text can forge a log entry."""
 
     def format(self, record: logging.LogRecord) -> str:
-        return escaped_lines(super().format(record)).replace("\n", "\n    ")
+        return escape_lines(super().format(record)).replace("\n", "\n    ")
 
 
 def log_to_stderr(level: int, format: str, datefmt: str | None = None) -> None:

@@ -13,16 +13,25 @@ import unicodedata
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from edgewater.text.escaping import escaped
+from edgewater.text.escaping import escape_text
 
-__all__ = ["CELL_WIDTH_MIN", "TableText", "aligned", "cut", "escaped", "padded", "table_lines", "width_of"]
+__all__ = [
+    "CELL_WIDTH_MIN",
+    "TableText",
+    "align_columns",
+    "display_width",
+    "escape_text",
+    "format_table",
+    "pad_to_width",
+    "truncate_to_width",
+]
 
 CELL_WIDTH_MIN = 8
 _GAP = "  "
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
 
-def width_of(text: str) -> int:
+def display_width(text: str) -> int:
     """Return the number of terminal columns that `text` takes. Colour codes take none."""
     if "\x1b" in text:
         text = _COLOUR.sub("", text)
@@ -34,30 +43,30 @@ def width_of(text: str) -> int:
     )
 
 
-def cut(text: str, width: int, ellipsis: str = "…") -> str:
+def truncate_to_width(text: str, width: int, ellipsis: str = "…") -> str:
     """Truncate `text` to at most `width` columns, marking the cut with `ellipsis`."""
-    if width_of(text) <= width:
+    if display_width(text) <= width:
         return text
     prefix = text[: max(0, width - len(ellipsis))]
-    while prefix and width_of(prefix) > width - len(ellipsis):
+    while prefix and display_width(prefix) > width - len(ellipsis):
         prefix = prefix[:-1]
     return (prefix + ellipsis)[:width]
 
 
-def padded(text: str, width: int, right: bool = False) -> str:
+def pad_to_width(text: str, width: int, right: bool = False) -> str:
     """Pad `text` with spaces to `width` columns. If `right` is true, align it to the right."""
-    spaces = " " * max(0, width - width_of(text))
+    spaces = " " * max(0, width - display_width(text))
     return spaces + text if right else text + spaces
 
 
-def aligned(rows: Sequence[Sequence[str]], right: Sequence[bool] = ()) -> list[str]:
+def align_columns(rows: Sequence[Sequence[str]], right: Sequence[bool] = ()) -> list[str]:
     """Return `rows` as lines with aligned columns. `right` says which columns are right-aligned."""
-    return _lines(rows, [max(map(width_of, column)) for column in zip(*rows, strict=True)], right)
+    return _format_rows(rows, [max(map(display_width, column)) for column in zip(*rows, strict=True)], right)
 
 
-def _lines(rows: Sequence[Sequence[str]], widths: Sequence[int], right: Sequence[bool]) -> list[str]:
+def _format_rows(rows: Sequence[Sequence[str]], widths: Sequence[int], right: Sequence[bool]) -> list[str]:
     right_aligned = [*right, *[False] * len(widths)]
-    return [_GAP.join(map(padded, row, widths, right_aligned)).rstrip() for row in rows]
+    return [_GAP.join(map(pad_to_width, row, widths, right_aligned)).rstrip() for row in rows]
 
 
 class TableText(NamedTuple):
@@ -68,7 +77,7 @@ class TableText(NamedTuple):
     cells_cut: bool
 
 
-def table_lines(
+def format_table(
     rows: Sequence[Sequence[str]],
     right: Sequence[bool],
     *,
@@ -82,7 +91,7 @@ def table_lines(
     `right` says which columns are right-aligned. `whole` says which must not be truncated to fit, because a truncated
     number would read as a different number.
     """
-    full_widths = [max(map(width_of, column)) for column in zip(*rows, strict=True)]
+    full_widths = [max(map(display_width, column)) for column in zip(*rows, strict=True)]
     max_widths = [min(column_width, cell_width_max) for column_width in full_widths]
     widths = max_widths
     if width is not None:
@@ -90,11 +99,14 @@ def table_lines(
             column_width if uncut else min(column_width, CELL_WIDTH_MIN)
             for column_width, uncut in zip(max_widths, whole or [False] * len(max_widths), strict=True)
         ]
-        column_count = _fitting(min_widths, width)
-        widths = _widths(min_widths[:column_count], max_widths[:column_count], width)
+        column_count = _count_fitting_columns(min_widths, width)
+        widths = _distribute_width(min_widths[:column_count], max_widths[:column_count], width)
     # Zipping with `widths` drops the columns that do not fit.
-    lines = _lines(
-        [[cut(cell, column_width, ellipsis) for cell, column_width in zip(row, widths, strict=False)] for row in rows],
+    lines = _format_rows(
+        [
+            [truncate_to_width(cell, column_width, ellipsis) for cell, column_width in zip(row, widths, strict=False)]
+            for row in rows
+        ],
         widths,
         right,
     )
@@ -103,7 +115,7 @@ def table_lines(
     return TableText(lines, len(full_widths) - len(widths), cells_cut)
 
 
-def _fitting(min_widths: Sequence[int], width: int) -> int:
+def _count_fitting_columns(min_widths: Sequence[int], width: int) -> int:
     """Return how many columns fit in `width` at their minimum widths, but at least one."""
     total = 0
     for index, column_width in enumerate(min_widths):
@@ -113,7 +125,7 @@ def _fitting(min_widths: Sequence[int], width: int) -> int:
     return len(min_widths)
 
 
-def _widths(min_widths: Sequence[int], max_widths: Sequence[int], width: int) -> list[int]:
+def _distribute_width(min_widths: Sequence[int], max_widths: Sequence[int], width: int) -> list[int]:
     """Return column widths between their minimum and maximum that fit in `width`, widening the narrowest first."""
     widths = [min(column_width, max(1, width)) for column_width in min_widths]
     free = width - sum(widths) - len(_GAP) * (len(widths) - 1)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-__all__ = ["age", "size"]
+__all__ = ["format_age", "format_size"]
 
 
-def age(seconds: float | None) -> str:
+def format_age(seconds: float | None) -> str:
     """Format a duration as `0.4 s`, `12 s`, `5 min`, `2 h 5 min` or `3 d 4 h`."""
     if seconds is None:
         return "-"
@@ -22,7 +22,7 @@ def age(seconds: float | None) -> str:
     return f"{hours} h {minutes} min" if hours < 48 else f"{hours // 24} d {hours % 24} h"
 
 
-def size(count: float | None) -> str:
+def format_size(count: float | None) -> str:
     """Format a number of bytes as `812 B` or `38 MB`."""
     if count is None:
         return "-"

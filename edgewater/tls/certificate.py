@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 
 from edgewater.errors import DecodeError
 
-__all__ = ["Holder", "read_holder"]
+__all__ = ["CertificateInfo", "parse_certificate_info"]
 
 _SEQUENCE, _SET, _VERSION = 0x30, 0x31, 0xA0
 _UTC_TIME, _GENERALIZED_TIME = 0x17, 0x18
@@ -25,35 +25,35 @@ _END = "-----END CERTIFICATE-----"
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class CertificateInfo:
     """The common name of a certificate and its validity period in Unix seconds."""
 
     name: str
     from_s: int
     until_s: int
 
-    def at(self, fraction: float) -> float:
+    def time_at_fraction(self, fraction: float) -> float:
         """Return the time at which this fraction of the validity period has passed."""
         return self.from_s + fraction * (self.until_s - self.from_s)
 
 
-def read_holder(pem: str) -> Holder:
+def parse_certificate_info(pem: str) -> CertificateInfo:
     """Parse the first certificate in `pem`. Raise DecodeError if it is invalid."""
     try:
         der = ssl.PEM_cert_to_DER_cert(pem[: pem.index(_END) + len(_END)].strip())
-        _, certificate = next(_elements(der))
-        _, signed = next(_elements(certificate))
-        parts = [content for tag, content in _elements(signed) if tag != _VERSION]
+        _, certificate = next(_der_elements(der))
+        _, signed = next(_der_elements(certificate))
+        parts = [content for tag, content in _der_elements(signed) if tag != _VERSION]
         _serial, _algorithm, _issuer, validity, subject = parts[:5]
-        start, end = (_time(tag, content) for tag, content in _elements(validity))
-        return Holder(_common_name(subject), start, end)
+        start, end = (_parse_time(tag, content) for tag, content in _der_elements(validity))
+        return CertificateInfo(_common_name(subject), start, end)
     except StopIteration:
         raise DecodeError("invalid certificate: it ends too early") from None
     except ValueError as error:
         raise DecodeError(f"invalid certificate: {error}") from None
 
 
-def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
+def _der_elements(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and content of each DER element in `data`."""
     offset = 0
     while offset < len(data):
@@ -73,7 +73,7 @@ def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
         offset += size
 
 
-def _time(tag: int, content: bytes) -> int:
+def _parse_time(tag: int, content: bytes) -> int:
     text = content.decode("ascii")
     if tag == _UTC_TIME:
         text = ("19" if text[:2] >= "50" else "20") + text
@@ -83,9 +83,9 @@ def _time(tag: int, content: bytes) -> int:
 
 
 def _common_name(subject: bytes) -> str:
-    for tag, names in _elements(subject):
-        for _, pair in _elements(names) if tag == _SET else ():
+    for tag, names in _der_elements(subject):
+        for _, pair in _der_elements(names) if tag == _SET else ():
             if pair.startswith(_COMMON_NAME):
-                _, value = next(_elements(pair[len(_COMMON_NAME) :]))
+                _, value = next(_der_elements(pair[len(_COMMON_NAME) :]))
                 return value.decode("utf-8")
     raise ValueError("its subject has no common name")

@@ -25,40 +25,40 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from edgewater.errors import DecodeError, SettingsError, quoted
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.errors import DecodeError, SettingsError, quote_value
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 __all__ = [
-    "ANSWER_BYTES_MAX",
     "CA_SERVICE",
     "REQUEST_BYTES_MAX",
+    "RESPONSE_BYTES_MAX",
     "SECRET_BYTES",
-    "Enrol",
-    "Granted",
-    "Refused",
-    "Renew",
-    "Token",
+    "CertificateGrant",
+    "CertificateRefusal",
+    "EnrollRequest",
+    "EnrollmentToken",
+    "RenewRequest",
+    "authorities_digest",
+    "certificate_fingerprint",
     "decode",
-    "digest_of",
     "encode",
-    "fingerprint_of",
-    "host_and_port",
+    "parse_ca_url",
 ]
 
 CA_SERVICE = "service:ca"
 """The name in the certificate of the CA service. The CA issues it to nobody else."""
 REQUEST_BYTES_MAX = 16 * 1024
-ANSWER_BYTES_MAX = 8 * 1024 * 1024
+RESPONSE_BYTES_MAX = 8 * 1024 * 1024
 """A response includes the revocation list, which takes about 40 bytes for each certificate."""
 SECRET_BYTES = 20
 URL_CHARACTERS_MAX = 300
-_START = "edgewater-1-"
+_PREFIX = "edgewater-1-"
 _CHECKSUM_BYTES = 4
 _FINGERPRINT_BYTES = 32
 T = TypeVar("T")
 
 
-class Enrol(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+class EnrollRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """A request for a certificate for the key in `request` (PKCS #10, PEM), authorized by the token's `secret`."""
 
     secret: bytes
@@ -67,7 +67,7 @@ class Enrol(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The device's name, if the token is valid for any device. Other tokens are bound to a name."""
 
 
-class Renew(msgspec.Struct, forbid_unknown_fields=True):
+class RenewRequest(msgspec.Struct, forbid_unknown_fields=True):
     """A renewal request. `trusts` is the SHA-256 of the CA certificates that the caller trusts.
 
     A new CA may issue the certificates that peers present to the caller only once the caller trusts that CA.
@@ -76,7 +76,7 @@ class Renew(msgspec.Struct, forbid_unknown_fields=True):
     trusts: bytes
 
 
-class Granted(msgspec.Struct):
+class CertificateGrant(msgspec.Struct):
     """The PEM files for the identity folder. An empty string means that the existing file stays."""
 
     certificate: str
@@ -84,14 +84,14 @@ class Granted(msgspec.Struct):
     revoked: str
 
 
-class Refused(msgspec.Struct):
+class CertificateRefusal(msgspec.Struct):
     """A rejection, with a reason for the user to read."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class Token:
+class EnrollmentToken:
     """A one-time enrollment token. Its text form is a secret."""
 
     url: str
@@ -104,14 +104,14 @@ class Token:
     def text(self) -> str:
         """Return the token in the form that users copy."""
         body = self.fingerprint + self.secret + self.url.encode()
-        return _START + base64.urlsafe_b64encode(_checksum(body) + body).rstrip(b"=").decode()
+        return _PREFIX + base64.urlsafe_b64encode(_checksum(body) + body).rstrip(b"=").decode()
 
     @classmethod
-    def read(cls, text: str) -> Token:
+    def read(cls, text: str) -> EnrollmentToken:
         """Parse a token. Raise DecodeError, without revealing the text, if it is incomplete or invalid."""
         text = "".join(text.split())
         message = "the token is incomplete; copy all that `edgewater enroll` printed, starting with edgewater-1-"
-        encoded = text.removeprefix(_START)
+        encoded = text.removeprefix(_PREFIX)
         if encoded == text or len(text) > 2 * URL_CHARACTERS_MAX:
             raise DecodeError(message)
         try:
@@ -121,7 +121,7 @@ class Token:
             url = body[secret_end:].decode()
             if data[:_CHECKSUM_BYTES] != _checksum(body) or not url:
                 raise DecodeError(message)
-            host_and_port(url)
+            parse_ca_url(url)
         except (ValueError, SettingsError):
             raise DecodeError(message) from None
         return cls(url, body[:_FINGERPRINT_BYTES], body[_FINGERPRINT_BYTES:secret_end])
@@ -131,12 +131,12 @@ def _checksum(body: bytes) -> bytes:
     return hashlib.sha256(body).digest()[:_CHECKSUM_BYTES]
 
 
-def fingerprint_of(der: bytes) -> bytes:
+def certificate_fingerprint(der: bytes) -> bytes:
     """Return the SHA-256 of a DER certificate."""
     return hashlib.sha256(der).digest()
 
 
-def host_and_port(url: str) -> tuple[str, int]:
+def parse_ca_url(url: str) -> tuple[str, int]:
     """Return the host and port of `https://host[:port]`. Raise SettingsError for any other URL."""
     try:
         parts = urlsplit(url)
@@ -148,16 +148,16 @@ def host_and_port(url: str) -> tuple[str, int]:
         parts.scheme == "https" and parts.path in ("", "/") and not (parts.query or parts.fragment or parts.username)
     )
     if not is_bare_https or not host or port == 0 or len(url) > URL_CHARACTERS_MAX:
-        raise SettingsError(f"the CA's URL {quoted(url)} is not https://host:port")
+        raise SettingsError(f"the CA's URL {quote_value(url)} is not https://host:port")
     return host, port or 443
 
 
-def digest_of(authorities: str) -> bytes:
+def authorities_digest(authorities: str) -> bytes:
     """Return the digest of the CA certificates for `RenewRequest.trusts`."""
     return hashlib.sha256(authorities.encode()).digest()
 
 
-def encode(message: Enrol | Renew | Granted | Refused) -> bytes:
+def encode(message: EnrollRequest | RenewRequest | CertificateGrant | CertificateRefusal) -> bytes:
     """Encode a message as JSON."""
     return msgspec.json.encode(message)
 
@@ -166,5 +166,5 @@ def decode(data: bytes, kind: type[T]) -> T:
     """Decode a JSON message of type `kind`. Raise DecodeError, without revealing the content, if it is invalid."""
     try:
         return msgspec.json.decode(data, type=kind)
-    except UNREADABLE:
+    except DECODE_ERRORS:
         raise DecodeError(f"invalid {kind.__name__} message") from None

@@ -8,38 +8,42 @@ from __future__ import annotations
 
 import ssl
 
-__all__ = ["explained"]
+__all__ = ["explain_tls_error"]
 
-_AUTHORITY = (
+_UNKNOWN_CA = (
     "was issued by an unknown CA; add that CA to authorities.pem in the identity folder, or join with the line that "
     "`edgewater enroll` prints there"
 )
-_CHECKED = {
-    7: _AUTHORITY,  # A recreated CA with the same name.
+_MESSAGE_BY_VERIFY_CODE = {
+    7: _UNKNOWN_CA,  # A recreated CA with the same name.
     9: "is not valid yet; set the clocks of both machines (sudo timedatectl set-ntp true)",
     10: "has expired; issue a new one for it",
     12: "cannot be checked, our revoked.pem has expired; fetch a new one",
     3: "cannot be checked, our revoked.pem is from another CA; fetch a new one",
-    18: _AUTHORITY,
-    19: _AUTHORITY,
-    20: _AUTHORITY,
-    21: _AUTHORITY,
+    18: _UNKNOWN_CA,
+    19: _UNKNOWN_CA,
+    20: _UNKNOWN_CA,
+    21: _UNKNOWN_CA,
     23: "was revoked; issue a new one for it",
     26: "has the wrong extended key usage; issue one for both servers and clients",
     62: "does not name this host; connect by a name that it has, or issue one with this name",
     64: "does not name this address; connect by a name that it has, or issue one with this address",
 }
 """The problem with the peer's certificate, for each verification code."""
-_ANEW = " (`edgewater enroll NAME` on the CA's machine, then `edgewater agent enroll` here)"
-_TOLD = {
+_ENROLL_HINT = " (`edgewater enroll NAME` on the CA's machine, then `edgewater agent enroll` here)"
+_MESSAGE_BY_REASON = {
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it wants a certificate and we showed none; set identity, or join with "
     "the line that `edgewater enroll` prints there",
     "SSLV3_ALERT_HANDSHAKE_FAILURE": "it wants a certificate and we showed none, or it is too old; set identity",
     "SSLV3_ALERT_BAD_CERTIFICATE": "it does not accept our certificate; see that the clocks are right (sudo "
     "timedatectl set-ntp true), and that it names our host",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it does not accept our certificate; see its own log for the reason",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"our certificate has expired; issue a new one for the identity folder{_ANEW}",
-    "SSLV3_ALERT_CERTIFICATE_REVOKED": f"our certificate was revoked; issue a new one for the identity folder{_ANEW}",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": (
+        f"our certificate has expired; issue a new one for the identity folder{_ENROLL_HINT}"
+    ),
+    "SSLV3_ALERT_CERTIFICATE_REVOKED": (
+        f"our certificate was revoked; issue a new one for the identity folder{_ENROLL_HINT}"
+    ),
     "TLSV1_ALERT_UNKNOWN_CA": "it does not know our certificate's authority; add that to its authorities.pem, or get a "
     "certificate there: `edgewater enroll` prints how",
     "TLSV1_ALERT_PROTOCOL_VERSION": "it does not speak TLS 1.2 or newer; upgrade it",
@@ -50,14 +54,14 @@ _TOLD = {
 _NO_TLS = "it speaks no TLS on this port; give both sides an identity, or neither"
 
 
-def explained(error: Exception) -> str:
+def explain_tls_error(error: Exception) -> str:
     """Return the cause and the next step for an error from a handshake, or from the first read after it."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        problem = _CHECKED.get(error.verify_code)
+        problem = _MESSAGE_BY_VERIFY_CODE.get(error.verify_code)
         return f"its certificate {problem}" if problem else f"its certificate is not accepted: {error.verify_message}"
     reason = getattr(error, "reason", None) or ""
-    if reason in _TOLD:
-        return _TOLD[reason]
+    if reason in _MESSAGE_BY_REASON:
+        return _MESSAGE_BY_REASON[reason]
     if "ALERT" in reason:
         return f"it refuses the connection ({reason.lower().replace('_', ' ')}); see its own log for the reason"
     if isinstance(error, (ssl.SSLError, ConnectionError)):

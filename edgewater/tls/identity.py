@@ -24,12 +24,21 @@ from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
 
-from .certificate import Holder, read_holder
-from .identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, adopt
+from .certificate import CertificateInfo, parse_certificate_info
+from .identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, install_staged_identity
 
-__all__ = ["AUTHORITIES", "CERTIFICATE", "KEY", "REVOKED", "client_context", "holder_of", "server_context", "stamp_of"]
+__all__ = [
+    "AUTHORITIES",
+    "CERTIFICATE",
+    "KEY",
+    "REVOKED",
+    "client_context",
+    "identity_file_versions",
+    "read_certificate_info",
+    "server_context",
+]
 
-_HOW = "`edgewater agent enroll` recreates it"
+_ENROLL_HINT = "`edgewater agent enroll` recreates it"
 _FILES = (KEY, CERTIFICATE, AUTHORITIES, REVOKED)
 
 log = logging.getLogger("edgewater.identity")
@@ -41,7 +50,7 @@ def client_context(directory: Path) -> ssl.SSLContext:
     Raises:
         SettingsError: A file in `directory` is missing or invalid. The message names it.
     """
-    return _Following(ssl.PROTOCOL_TLS_CLIENT).follow(directory)
+    return _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT).watch(directory)
 
 
 def server_context(directory: Path) -> ssl.SSLContext:
@@ -50,29 +59,29 @@ def server_context(directory: Path) -> ssl.SSLContext:
     Raises:
         SettingsError: A file in `directory` is missing or invalid. The message names it.
     """
-    context = _Following(ssl.PROTOCOL_TLS_SERVER)
+    context = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_REQUIRED
-    return context.follow(directory)
+    return context.watch(directory)
 
 
-def holder_of(directory: Path) -> Holder:
+def read_certificate_info(directory: Path) -> CertificateInfo:
     """Return the name and validity period of the identity's certificate. Raise SettingsError if it is unreadable."""
     path = directory / CERTIFICATE
-    _load(directory, adopt)
+    _load(directory, install_staged_identity)
     try:
-        return read_holder(path.read_text("utf-8", "replace"))
+        return parse_certificate_info(path.read_text("utf-8", "replace"))
     except DecodeError as error:
-        raise SettingsError(f"identity: {path}: {error}; {_HOW}") from None
+        raise SettingsError(f"identity: {path}: {error}; {_ENROLL_HINT}") from None
     except OSError as error:
-        raise SettingsError(f"identity: {path} {error.strerror}; {_HOW}") from None
+        raise SettingsError(f"identity: {path} {error.strerror}; {_ENROLL_HINT}") from None
 
 
-def stamp_of(directory: Path) -> tuple[tuple[int, int], ...]:
+def identity_file_versions(directory: Path) -> tuple[tuple[int, int], ...]:
     """Return a value that changes whenever one of the identity's files changes."""
-    return tuple(_stamp(directory / name) for name in _FILES)
+    return tuple(_file_version(directory / name) for name in _FILES)
 
 
-def _stamp(path: Path) -> tuple[int, int]:
+def _file_version(path: Path) -> tuple[int, int]:
     try:
         stat = path.stat()
     except OSError:
@@ -80,31 +89,31 @@ def _stamp(path: Path) -> tuple[int, int]:
     return stat.st_ino, stat.st_mtime_ns
 
 
-class _Following(ssl.SSLContext):
+class _ReloadingContext(ssl.SSLContext):
     """An SSL context that reloads its identity folder when the files change."""
 
     _directory: Path
     _stamp: tuple[tuple[int, int], ...]
     _newer: ssl.SSLContext | None = None
 
-    def follow(self, directory: Path) -> ssl.SSLContext:
+    def watch(self, directory: Path) -> ssl.SSLContext:
         """Load `directory`, and check it for changes before each later handshake."""
         self.minimum_version = ssl.TLSVersion.TLSv1_2
-        _load(directory, adopt)
-        self._directory, self._stamp = directory, stamp_of(directory)
-        _fill(self, directory)
+        _load(directory, install_staged_identity)
+        self._directory, self._stamp = directory, identity_file_versions(directory)
+        _load_identity(self, directory)
         return self
 
-    def _latest(self) -> ssl.SSLContext | None:
+    def _reload_if_changed(self) -> ssl.SSLContext | None:
         """Return a context with the latest valid files, or None if this context's own files are still the latest."""
-        stamp = stamp_of(self._directory)
+        stamp = identity_file_versions(self._directory)
         if stamp != self._stamp:
             self._stamp = stamp
             context = ssl.SSLContext(self.protocol)
             context.minimum_version = self.minimum_version
             context.check_hostname, context.verify_mode = self.check_hostname, self.verify_mode
             try:
-                _fill(context, self._directory)
+                _load_identity(context, self._directory)
             except SettingsError as error:
                 log.warning("%s; until then the previous files stay in use", error)
             else:
@@ -113,16 +122,16 @@ class _Following(ssl.SSLContext):
 
     def wrap_socket(self, *arguments: Any, **options: Any) -> ssl.SSLSocket:
         """Wrap a socket as the standard library does, using the latest files."""
-        newer = self._latest()
+        newer = self._reload_if_changed()
         return newer.wrap_socket(*arguments, **options) if newer else super().wrap_socket(*arguments, **options)
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         """Wrap memory buffers for asyncio, using the latest files."""
-        newer = self._latest()
+        newer = self._reload_if_changed()
         return newer.wrap_bio(*arguments, **options) if newer else super().wrap_bio(*arguments, **options)
 
 
-def _fill(context: ssl.SSLContext, directory: Path) -> None:
+def _load_identity(context: ssl.SSLContext, directory: Path) -> None:
     _load(directory / AUTHORITIES, lambda path: context.load_verify_locations(cafile=path))
     _load(directory / CERTIFICATE, lambda path: context.load_cert_chain(path, directory / KEY))
     if context.protocol == ssl.PROTOCOL_TLS_SERVER and (directory / REVOKED).exists():
@@ -135,4 +144,4 @@ def _load(path: Path, load: Callable[[Path], object]) -> None:
         load(path)
     except OSError as error:  # ssl.SSLError too
         reason = "does not match its key, or is not a PEM file" if isinstance(error, ssl.SSLError) else error.strerror
-        raise SettingsError(f"identity: {path} {reason}; {_HOW}") from None
+        raise SettingsError(f"identity: {path} {reason}; {_ENROLL_HINT}") from None

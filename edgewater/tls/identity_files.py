@@ -15,7 +15,7 @@ from pathlib import Path
 
 from edgewater.system.durable_folders import make_folder, sync_folder
 
-__all__ = ["AUTHORITIES", "CERTIFICATE", "KEY", "NEXT", "RENEWAL", "REVOKED", "adopt", "replace_file"]
+__all__ = ["AUTHORITIES", "CERTIFICATE", "KEY", "NEXT", "RENEWAL", "REVOKED", "install_staged_identity", "replace_file"]
 
 KEY = "key.pem"
 CERTIFICATE = "certificate.pem"
@@ -24,7 +24,7 @@ REVOKED = "revoked.pem"
 RENEWAL = "renewal.url"
 NEXT = "next"
 
-_ORDER = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
+_INSTALL_ORDER = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
 """The trusted CAs are installed before anything that needs a new CA. The certificate is last and marks completion."""
 
 
@@ -63,7 +63,7 @@ def replace_file(
     return True
 
 
-def make_next(directory: Path) -> Path:
+def make_staging_folder(directory: Path) -> Path:
     """Create and return the folder in which a new identity is staged."""
     make_folder(directory)
     staging = directory / NEXT
@@ -76,12 +76,12 @@ def make_next(directory: Path) -> Path:
     return staging
 
 
-def adopt(directory: Path) -> bool:
+def install_staged_identity(directory: Path) -> bool:
     """Move a completely staged identity into place, and return True if there was one. Raise OSError on failure."""
     staging = directory / NEXT
     if not (staging / CERTIFICATE).exists():
         return False
-    for name in _ORDER:
+    for name in _INSTALL_ORDER:
         # Another process may be doing the same.
         with suppress(FileNotFoundError):
             os.replace(staging / name, directory / name)

@@ -16,11 +16,11 @@ from dataclasses import dataclass
 
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
-from edgewater.system.listen_addresses import host_port
+from edgewater.system.listen_addresses import format_host_port
 
-from .enrollment_messages import SECRET_BYTES, Token, host_and_port
+from .enrollment_messages import SECRET_BYTES, EnrollmentToken, parse_ca_url
 
-__all__ = ["FINGERPRINT_BYTES", "Joining"]
+__all__ = ["FINGERPRINT_BYTES", "JoinToken"]
 
 FINGERPRINT_BYTES = 16
 """Long enough that finding another certificate with the same prefix is infeasible."""
@@ -30,21 +30,21 @@ _PORT_BYTES = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Joining:
+class JoinToken:
     """The broker to send rows to, and the enrollment token for the CA on its host. The text form is a secret."""
 
     broker: MqttAddress
-    token: Token
+    token: EnrollmentToken
 
     def text(self) -> str:
         """Return the join token in the form that users copy."""
-        port = host_and_port(self.token.url)[1]
+        port = parse_ca_url(self.token.url)[1]
         body = port.to_bytes(_PORT_BYTES, "big") + self.token.fingerprint[:FINGERPRINT_BYTES] + self.token.secret
         encoded = base64.urlsafe_b64encode(_checksum(body) + body).rstrip(b"=").decode()
-        return f"{self.broker.place}#{encoded}"
+        return f"{self.broker.host_and_port}#{encoded}"
 
     @classmethod
-    def read(cls, text: str) -> Joining:
+    def read(cls, text: str) -> JoinToken:
         """Parse a join token. Raise DecodeError, without revealing the text, if it is incomplete or invalid."""
         message = (
             "--join needs all of HOST:PORT#TOKEN, as `edgewater up --host 0.0.0.0` printed it; `edgewater enroll` on "
@@ -61,8 +61,8 @@ class Joining:
         is_intact = len(rest) == FINGERPRINT_BYTES + SECRET_BYTES and data[:_CHECKSUM_BYTES] == _checksum(body) and port
         if not is_intact or broker.user is not None:
             raise DecodeError(message)
-        url = f"https://{host_port(broker.host, port)}"
-        return cls(broker, Token(url, rest[:FINGERPRINT_BYTES], rest[FINGERPRINT_BYTES:]))
+        url = f"https://{format_host_port(broker.host, port)}"
+        return cls(broker, EnrollmentToken(url, rest[:FINGERPRINT_BYTES], rest[FINGERPRINT_BYTES:]))
 
 
 def _checksum(body: bytes) -> bytes:

@@ -13,16 +13,16 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import SettingsError
-from edgewater.tls.handshake_errors import explained
+from edgewater.tls.handshake_errors import explain_tls_error
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, client_context, server_context
 
-__all__ = ["checked_name", "common_name", "context_of", "state_of"]
+__all__ = ["common_name", "get_service_context", "stat_identity_files", "verify_server_identity"]
 
-_LAST: dict[str, ssl.SSLContext] = {}
+_last_good_contexts: dict[str, ssl.SSLContext] = {}
 """The last good context of each identity folder. A process normally has only one."""
 
 
-def context_of(identity: str) -> ssl.SSLContext | None:
+def get_service_context(identity: str) -> ssl.SSLContext | None:
     """Return a client context for the folder `identity`, or None if `identity` is an empty string.
 
     An invalid file raises SettingsError until a context has been loaded once. After that the file may be in the middle
@@ -31,22 +31,22 @@ def context_of(identity: str) -> ssl.SSLContext | None:
     if not identity:
         return None
     try:
-        _LAST[identity] = _renewed(Path(identity).expanduser())
+        _last_good_contexts[identity] = _create_reloading_context(Path(identity).expanduser())
     except SettingsError:
-        if identity not in _LAST:
+        if identity not in _last_good_contexts:
             raise
-    return _LAST[identity]
+    return _last_good_contexts[identity]
 
 
-def _renewed(directory: Path) -> ssl.SSLContext:
-    loaded_versions = state_of(directory)
+def _create_reloading_context(directory: Path) -> ssl.SSLContext:
+    loaded_versions = stat_identity_files(directory)
     context = client_context(directory)
     wrap_socket, wrap_bio = context.wrap_socket, context.wrap_bio
 
     def refresh() -> None:
         nonlocal loaded_versions
         with contextlib.suppress(OSError, SettingsError):
-            if (versions := state_of(directory)) != loaded_versions:
+            if (versions := stat_identity_files(directory)) != loaded_versions:
                 client_context(directory)  # Validate the files first, because a half-updated context would be broken.
                 context.load_cert_chain(directory / CERTIFICATE, directory / KEY)
                 context.load_verify_locations(cafile=directory / AUTHORITIES)
@@ -66,7 +66,7 @@ def _renewed(directory: Path) -> ssl.SSLContext:
     return context
 
 
-def checked_name(identity: str, host: str) -> str:
+def verify_server_identity(identity: str, host: str) -> str:
     """Perform an in-memory handshake of the identity with itself, and return its certificate's common name.
 
     Raises:
@@ -84,7 +84,7 @@ def checked_name(identity: str, host: str) -> str:
             except ssl.SSLWantReadError:
                 continue
             except ssl.SSLError as error:
-                raise SettingsError(f"identity {identity} cannot serve at {host}: {explained(error)}") from None
+                raise SettingsError(f"identity {identity} cannot serve at {host}: {explain_tls_error(error)}") from None
             ends.remove(end)
     return common_name(server.getpeercert())
 
@@ -95,7 +95,7 @@ def common_name(certificate: Any) -> str:
     return next((str(value) for key, value in pairs if key == "commonName"), "")
 
 
-def state_of(directory: Path) -> list[tuple[int, int] | None]:
+def stat_identity_files(directory: Path) -> list[tuple[int, int] | None]:
     """Return a value that changes whenever one of the identity's files is replaced."""
     versions: list[tuple[int, int] | None] = []
     for name in (KEY, CERTIFICATE, AUTHORITIES, REVOKED):

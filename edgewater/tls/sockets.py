@@ -5,10 +5,10 @@ from __future__ import annotations
 import socket
 import ssl
 
-__all__ = ["secured"]
+__all__ = ["start_tls"]
 
 
-def secured(plain: socket.socket, context: ssl.SSLContext, host: str, timeout_s: float) -> ssl.SSLSocket:
+def start_tls(plain: socket.socket, context: ssl.SSLContext, host: str, timeout_s: float) -> ssl.SSLSocket:
     """Perform a TLS handshake with `host` over `plain`, verifying its certificate, and return the TLS socket.
 
     Each step of the handshake waits up to `timeout_s`. If OSError or ValueError is raised, the socket has been closed.

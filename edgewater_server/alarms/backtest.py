@@ -13,38 +13,40 @@ from collections import defaultdict
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from .config import Rules
-from .config_types import Known
-from .occurrence import Current
-from .query_rules import answer_of
-from .threshold_rules import Limits
+from .config import AlarmConfig
+from .config_types import DeviceDetails
+from .occurrence import Occurrence
+from .query_rules import run_rule_query
+from .threshold_rules import ThresholdEvaluator
 
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["past_alarms"]
+__all__ = ["backtest_rules"]
 
-_PAUSES = """SELECT device, came, next_came FROM (
+_ARRIVAL_GAPS_SQL = """SELECT device, came, next_came FROM (
     SELECT device, came, lead(came) OVER (PARTITION BY device ORDER BY came) AS next_came, max(came) OVER () AS newest
     FROM (SELECT DISTINCT device, received_at AS came FROM readings WHERE received_at >= ?))
     QUALIFY epoch(coalesce(next_came, newest) - came)
         > coalesce(?::DOUBLE, greatest(30, 4 * median(epoch(next_came - came)) OVER (PARTITION BY device)))"""
 
 
-def past_alarms(lake: Commits, rules: Rules, device_details: Known, since: datetime) -> list[Current]:
+def backtest_rules(
+    lake: Commits, rules: AlarmConfig, device_details: DeviceDetails, since: datetime
+) -> list[Occurrence]:
     """Return the alarms that rows received since `since` would have raised, ordered by their start."""
     snapshot = lake.snapshot()
-    thresholds = Limits(defaultdict(dict), since)
+    thresholds = ThresholdEvaluator(defaultdict(dict), since)
     now = datetime.now(UTC)
-    thresholds.use(rules.alarms.values(), device_details)
-    occurrences = [occurrence for evaluation in thresholds.look(snapshot, now) for occurrence in evaluation.found]
+    thresholds.set_rules(rules.alarms.values(), device_details)
+    occurrences = [occurrence for evaluation in thresholds.evaluate(snapshot, now) for occurrence in evaluation.found]
     for alarm in rules.alarms.values():
         if alarm.kind == "asked":
-            occurrences += answer_of(snapshot, alarm, device_details, now)
+            occurrences += run_rule_query(snapshot, alarm, device_details, now)
         if alarm.kind == "silence" and "readings" in snapshot.tables:
-            gaps = snapshot.query(_PAUSES, [since, alarm.silent_s]).arrow().to_pylist()
+            gaps = snapshot.query(_ARRIVAL_GAPS_SQL, [since, alarm.silent_s]).arrow().to_pylist()
             occurrences += [
-                Current(alarm, row["device"], "", row["came"], row["next_came"])
+                Occurrence(alarm, row["device"], "", row["came"], row["next_came"])
                 for row in gaps
                 if alarm.watches(row["device"], device_details(row["device"]))
             ]

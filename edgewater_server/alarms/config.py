@@ -13,33 +13,33 @@ from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.mqtt_url import parse_mqtt_url
-from edgewater.settings.sections import nearest
+from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
-from lake.query.saved_queries import tree_of
-from stream_jobs.jobs.keyed_state import seconds_of
+from lake.query.saved_queries import parse_query
+from stream_jobs.jobs.keyed_state import parse_duration_seconds
 from stream_jobs.jobs.loader import load_module
 
-from .config_types import FIELD, REFERENCES, Alarm, Chosen, Receiver, Result
-from .query_rules import change_sql, table_sql
-from .schedules import Hours
+from .config_types import FIELD, SECRET_PREFIXES, AlarmRule, DeviceFilter, Receiver, ResultExport
+from .query_rules import build_change_query, build_recent_rows_query
+from .schedules import WeeklySchedule
 
-__all__ = ["HOME_ASSISTANT", "Rules"]
+__all__ = ["HOME_ASSISTANT", "AlarmConfig"]
 
 ALARMS_MAX = 10_000
 RECEIVERS_MAX = 1000
 HOME_ASSISTANT = "[home_assistant]"
 """The receiver name under which Home Assistant's messages are queued."""
-_KINDS = ("mail", "chat", "http", "mqtt", "kafka", "file", "python")
-_RECEIVER_KEYS = (*_KINDS, "server", "text", "over", "json", "per_hour", "quiet", "keep", "secret")
-_CHOOSING = ("device", "site", "label")
-_OF_ALL = ("name", *_CHOOSING, "hours", "severity", "text", "to")
-_OF_LIMITS = ("reading", "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
+_RECEIVER_KINDS = ("mail", "chat", "http", "mqtt", "kafka", "file", "python")
+_RECEIVER_KEYS = (*_RECEIVER_KINDS, "server", "text", "over", "json", "per_hour", "quiet", "keep", "secret")
+_DEVICE_FILTER_KEYS = ("device", "site", "label")
+_COMMON_KEYS = ("name", *_DEVICE_FILTER_KEYS, "hours", "severity", "text", "to")
+_THRESHOLD_KEYS = ("reading", "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
 _CONDITIONS = {
-    "above": _OF_LIMITS,
-    "below": _OF_LIMITS,
+    "above": _THRESHOLD_KEYS,
+    "below": _THRESHOLD_KEYS,
     "silent": ("silent", "together"),
     "rises": ("rises", "reading", "within", "for", "ends_after"),
     "falls": ("falls", "reading", "within", "for", "ends_after"),
@@ -47,13 +47,13 @@ _CONDITIONS = {
     "table": ("table", "ends_after"),
 }
 """The keys that may be used with each condition."""
-_KEYS = tuple(dict.fromkeys([*_OF_ALL, *(key for keys in _CONDITIONS.values() for key in keys)]))
+_KEYS = tuple(dict.fromkeys([*_COMMON_KEYS, *(key for keys in _CONDITIONS.values() for key in keys)]))
 _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since")
 _WITHIN_S_MAX = 3600
-_OFTEN_S = 5.0
+_FAST_QUERY_INTERVAL_S = 5.0
 
 
-class Rules:
+class AlarmConfig:
     """The alarm rules, receivers and results of one settings file.
 
     The constructor raises SettingsError for the first error, with the file and the line.
@@ -69,135 +69,148 @@ class Rules:
         if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
         self._folder = file.parent
-        self.zone = _zone(top.table("alarm", ("timezone",)))
+        self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
         mail = top.table("mail", ("server", "from", "user", "password"))
-        _reference(mail, "password")
+        _parse_secret_reference(mail, "password")
         self.mail = {key: mail.text(key) for key in mail.values}
         self.functions: dict[str, Callable[[list[dict[str, Any]]], object]] = {}
         self.receivers = {
-            name: self._receiver(name, receiver_tables.table(name, _RECEIVER_KEYS)) for name in receiver_tables.values
+            name: self._parse_receiver(name, receiver_tables.table(name, _RECEIVER_KEYS))
+            for name in receiver_tables.values
         }
-        self.alarms: dict[str, Alarm] = {}
+        self.alarms: dict[str, AlarmRule] = {}
         for table in alarms:
-            alarm = self._alarm(table)
+            alarm = self._parse_rule(table)
             if self.alarms.setdefault(alarm.name, alarm) is not alarm:
-                table.wrong(f"there are two alarms named {quoted(alarm.name)}; rename one", "name")
+                table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
         self.results = [
-            result for table in top.tables("results", ("table", "to", "where")) for result in self._results(table)
+            result for table in top.tables("results", ("table", "to", "where")) for result in self._parse_results(table)
         ]
-        self.home_assistant: Chosen | None = None
+        self.home_assistant: DeviceFilter | None = None
         if "home_assistant" in top:
-            table = top.table("home_assistant", ("server", "prefix", *_CHOOSING))
-            self.home_assistant = _chosen(table)
+            table = top.table("home_assistant", ("server", "prefix", *_DEVICE_FILTER_KEYS))
+            self.home_assistant = _parse_device_filter(table)
             prefix = table.text("prefix") or "homeassistant"
-            self.receivers[HOME_ASSISTANT] = Receiver(HOME_ASSISTANT, "mqtt", (prefix,), server=_broker(table))
+            self.receivers[HOME_ASSISTANT] = Receiver(
+                HOME_ASSISTANT, "mqtt", (prefix,), server=_parse_broker_url(table)
+            )
 
-    def _hours(self, table: TomlTable, key: str) -> Hours | None:
+    def _parse_schedule(self, table: TomlTable, key: str) -> WeeklySchedule | None:
         if not (texts := table.texts(key)):
             return None
         if self.zone is None:
-            table.wrong(f'{key} needs a time zone; write a section [alarm] with timezone = "Europe/Vienna"', key)
-        with table.reading(key):
-            return Hours(texts, self.zone)
+            table.fail(f'{key} needs a time zone; write a section [alarm] with timezone = "Europe/Vienna"', key)
+        with table.errors_at(key):
+            return WeeklySchedule(texts, self.zone)
 
-    def _receiver(self, name: str, table: TomlTable) -> Receiver:
-        kinds = [kind for kind in _KINDS if kind in table]
+    def _parse_receiver(self, name: str, table: TomlTable) -> Receiver:
+        kinds = [kind for kind in _RECEIVER_KINDS if kind in table]
         if len(kinds) != 1:
-            table.wrong(f"[to.{name}] needs one of {', '.join(_KINDS)}")
+            table.fail(f"[to.{name}] needs one of {', '.join(_RECEIVER_KINDS)}")
         kind = kinds[0]
         is_person = kind in ("mail", "chat")
         if kind == "mail" and not {"server", "from"} <= self.mail.keys():
-            table.wrong("mail needs a section [mail] with server and from", "mail")
+            table.fail("mail needs a section [mail] with server and from", "mail")
         per_hour = table.values.get("per_hour", 6 if is_person else 0)
         if not isinstance(per_hour, int) or per_hour < 0:
-            table.wrong(f"per_hour is {quoted(per_hour)}; write a whole number", "per_hour")
+            table.fail(f"per_hour is {quote_value(per_hour)}; write a whole number", "per_hour")
         server, text, over = map(table.text, ("server", "text", "over"))
         if (kind in ("mqtt", "kafka")) != bool(server):
-            table.wrong("mqtt and kafka need server = ..., and other receivers must not have it")
+            table.fail("mqtt and kafka need server = ..., and other receivers must not have it")
         if bool(text) != bool(over) or (over and kind != "mqtt"):
-            table.wrong("text and over must be set together, and only with mqtt")
+            table.fail("text and over must be set together, and only with mqtt")
         if (key := "json" if is_person else "quiet") in table:
-            table.wrong(f"{key} cannot be used with {kind}", key)
+            table.fail(f"{key} cannot be used with {kind}", key)
         if kind == "python":
-            self.functions[name] = self._function(table)
+            self.functions[name] = self._load_function(table)
         return Receiver(
             name,
             kind,
             table.texts(kind),
             per_hour,
-            _reference(table, "secret"),
-            _broker(table) if kind == "mqtt" else server,
+            _parse_secret_reference(table, "secret"),
+            _parse_broker_url(table) if kind == "mqtt" else server,
             text,
             over,
             table.table("json").values or None,
-            self._hours(table, "quiet"),
-            _seconds(table, "keep") or 86_400.0,
+            self._parse_schedule(table, "quiet"),
+            _parse_seconds(table, "keep") or 86_400.0,
         )
 
-    def _function(self, table: TomlTable) -> Any:
+    def _load_function(self, table: TomlTable) -> Any:
         targets = table.texts("python")
         file, _, function = targets[0].rpartition(":") if len(targets) == 1 else ("", "", "")
         if not file:
-            table.wrong('write the file and its function: python = "to_postgres.py:store"', "python")
-        with table.reading("python"):
+            table.fail('write the file and its function: python = "to_postgres.py:store"', "python")
+        with table.errors_at("python"):
             loaded = getattr(load_module(self._folder / file), function, None)
         if not callable(loaded):
-            table.wrong(f"{file} has no function {function}", "python")
+            table.fail(f"{file} has no function {function}", "python")
         return loaded
 
-    def _to(self, table: TomlTable, name: str) -> tuple[str, ...]:
+    def _parse_receiver_names(self, table: TomlTable, name: str) -> tuple[str, ...]:
         if "to" not in table:
             names = ", ".join(self.receivers) or "none yet"
-            table.wrong(f"{quoted(name)} has no receiver: add to = ... (defined: {names}), or to = [] to only list it")
+            table.fail(
+                f"{quote_value(name)} has no receiver: add to = ... (defined: {names}), or to = [] to only list it"
+            )
         for receiver in table.texts("to"):
             if receiver not in self.receivers:
-                suggestion = nearest(receiver, self.receivers, f"write a section [to.{receiver}]; there are")
-                table.wrong(f"there is no receiver {quoted(receiver)}; {suggestion}", "to")
+                suggestion = suggest_name(receiver, self.receivers, f"write a section [to.{receiver}]; there are")
+                table.fail(f"there is no receiver {quote_value(receiver)}; {suggestion}", "to")
         return tuple(dict.fromkeys(table.texts("to")))
 
-    def _results(self, table: TomlTable) -> list[Result]:
+    def _parse_results(self, table: TomlTable) -> list[ResultExport]:
         name = table.text("table").lower()
         where = table.text("where") or "true"
         if not name:
-            table.wrong('the table is missing; write table = "..."')
-        with table.reading("where"):
-            tree_of(name, f"SELECT 1 WHERE ({where}\n)")
-        for receiver in self._to(table, name):
+            table.fail('the table is missing; write table = "..."')
+        with table.errors_at("where"):
+            parse_query(name, f"SELECT 1 WHERE ({where}\n)")
+        for receiver in self._parse_receiver_names(table, name):
             if self.receivers[receiver].is_person or self.receivers[receiver].over:
-                table.wrong(f"{receiver} accepts alarms, not rows; write an alarm with table = {quoted(name)}", "to")
-        return [Result(name, receiver, where) for receiver in self._to(table, name)]
+                table.fail(
+                    f"{receiver} accepts alarms, not rows; write an alarm with table = {quote_value(name)}", "to"
+                )
+        return [ResultExport(name, receiver, where) for receiver in self._parse_receiver_names(table, name)]
 
-    def _alarm(self, table: TomlTable) -> Alarm:
+    def _parse_rule(self, table: TomlTable) -> AlarmRule:
         if not (name := table.text("name")):
-            table.wrong('this alarm has no name; write name = "..."')
+            table.fail('this alarm has no name; write name = "..."')
         conditions = {keys: key for key, keys in _CONDITIONS.items() if key in table}
         if len(conditions) != 1:
-            table.wrong("an alarm needs exactly one condition: above and below, rises, falls, silent, sql or table")
+            table.fail("an alarm needs exactly one condition: above and below, rises, falls, silent, sql or table")
         ((keys, condition),) = conditions.items()
         for key in table.values:
-            if key not in keys and key not in _OF_ALL:
-                table.wrong(f"{key} cannot be used with {condition}", key)
+            if key not in keys and key not in _COMMON_KEYS:
+                table.fail(f"{key} cannot be used with {condition}", key)
         if "reading" in keys and not table.text("reading"):
-            table.wrong('the reading is missing; write reading = "..."')
+            table.fail('the reading is missing; write reading = "..."')
         for field in FIELD.findall(table.text("text")):
             if condition != "sql" and field not in _FIELDS and not field.startswith("label."):
-                table.wrong(f"there is no field {{{field}}}; {nearest(field, _FIELDS, 'there are')}", "text")
-        specific = _limit(table) if keys == _OF_LIMITS else _silence(table) if condition == "silent" else _asked(table)
+                table.fail(f"there is no field {{{field}}}; {suggest_name(field, _FIELDS, 'there are')}", "text")
+        specific = (
+            _parse_threshold_condition(table)
+            if keys == _THRESHOLD_KEYS
+            else _parse_no_data_condition(table)
+            if condition == "silent"
+            else _parse_query_condition(table)
+        )
         common: dict[str, Any] = {
             "name": name,
-            "to": self._to(table, name),
+            "to": self._parse_receiver_names(table, name),
             "severity": table.text("severity", "warning", "info", "critical"),
-            "watches": _chosen(table),
+            "watches": _parse_device_filter(table),
             "reading": table.text("reading"),
-            "hours": self._hours(table, "hours"),
-            "hold_s": _seconds(table, "for"),
-            "ends_after_s": _seconds(table, "ends_after"),
+            "hours": self._parse_schedule(table, "hours"),
+            "hold_s": _parse_seconds(table, "for"),
+            "ends_after_s": _parse_seconds(table, "ends_after"),
             "text": table.text("text"),
         }
-        return Alarm(**common | specific)
+        return AlarmRule(**common | specific)
 
 
-def _limit(table: TomlTable) -> dict[str, Any]:
+def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
     fields: dict[str, Any] = {"kind": "limit", "registered": (), "holds": table.flag("holds")}
     for limit, registry_limit, key, direction in (
         ("above", "high", "ends_below", 1),
@@ -210,96 +223,100 @@ def _limit(table: TomlTable) -> dict[str, Any]:
         clears_at = fields.setdefault(key, table.number(key))
         threshold = fields.get(limit)
         if clears_at is not None and limit not in table:
-            table.wrong(f"{key} needs {limit}", key)
+            table.fail(f"{key} needs {limit}", key)
         if clears_at is not None and threshold is not None and (clears_at - threshold) * direction > 0:
-            table.wrong(
-                f"{key} = {clears_at:g} is beyond the limit {threshold:g}: the alarm would clear too early", key
-            )
+            table.fail(f"{key} = {clears_at:g} is beyond the limit {threshold:g}: the alarm would clear too early", key)
     if fields["holds"] and "ends_after" in table:
-        table.wrong("ends_after cannot be used with holds", "ends_after")
+        table.fail("ends_after cannot be used with holds", "ends_after")
     if "times" in table:
         times = re.fullmatch(r"(\d\d?) of (\d\d?)", table.text("times"))
         if times is None or not 1 <= int(times[1]) <= int(times[2]) <= 60 or "for" in table or "holds" in table:
-            table.wrong('write times = "3 of 5" (at most 60 values), and do not combine it with for or holds', "times")
+            table.fail('write times = "3 of 5" (at most 60 values), and do not combine it with for or holds', "times")
         fields["times"] = int(times[1]), int(times[2])
     words = [f"{key} {table.values[key]}" for key in ("above", "below", "for", "times") if key in table]
     return fields | {"condition": " ".join([table.text("reading"), *words])}
 
 
-def _silence(table: TomlTable) -> dict[str, Any]:
-    silent_s = None if table.values["silent"] == "usual" else _seconds(table, "silent")
+def _parse_no_data_condition(table: TomlTable) -> dict[str, Any]:
+    silent_s = None if table.values["silent"] == "usual" else _parse_seconds(table, "silent")
     together = table.text("together") or "site"
     if together not in ("site", "none") and not together.startswith("label."):
-        table.wrong(f'together is {quoted(together)}; write "site", "label.NAME" or "none"', "together")
+        table.fail(f'together is {quote_value(together)}; write "site", "label.NAME" or "none"', "together")
     description = "silent for longer than usual" if silent_s is None else f"silent for {silent_s:g} s"
     return {"kind": "silence", "silent_s": silent_s, "together": together, "condition": description}
 
 
-def _asked(table: TomlTable) -> dict[str, Any]:
+def _parse_query_condition(table: TomlTable) -> dict[str, Any]:
     if "sql" in table:
         sql = table.text("sql")
-        with table.reading("sql"):
-            tree_of("the query", sql)
+        with table.errors_at("sql"):
+            parse_query("the query", sql)
         return {"kind": "asked", "sql": sql, "condition": "a query"}
     if "table" in table:
-        if not (duration_s := _seconds(table, "ends_after")):
-            table.wrong('specify how long a row keeps the alarm open: ends_after = "1d"', "table")
-        sql = table_sql(table.text("table"), duration_s)
+        if not (duration_s := _parse_seconds(table, "ends_after")):
+            table.fail('specify how long a row keeps the alarm open: ends_after = "1d"', "table")
+        sql = build_recent_rows_query(table.text("table"), duration_s)
         description = f"a row in {table.text('table')}"
-        return {"kind": "asked", "sql": sql, "every_s": _OFTEN_S, "ends_after_s": 0.0, "condition": description}
+        return {
+            "kind": "asked",
+            "sql": sql,
+            "every_s": _FAST_QUERY_INTERVAL_S,
+            "ends_after_s": 0.0,
+            "condition": description,
+        }
     direction = "rises" if "rises" in table else "falls"
     by = table.number(direction) or 0.0
-    within_s = _seconds(table, "within")
+    within_s = _parse_seconds(table, "within")
     if not (0 < within_s <= _WITHIN_S_MAX and 0 <= by < float("inf")):
-        table.wrong(f'write {direction} = 5 and within = "10m" (at most one hour)', direction)
+        table.fail(f'write {direction} = 5 and within = "10m" (at most one hour)', direction)
     description = f"{direction} by more than {by:g} within {table.text('within')}"
     return {
         "kind": "asked",
-        "sql": change_sql(table.text("reading"), by, within_s, rises=direction == "rises"),
-        "every_s": min(_OFTEN_S, within_s / 4),
+        "sql": build_change_query(table.text("reading"), by, within_s, rises=direction == "rises"),
+        "every_s": min(_FAST_QUERY_INTERVAL_S, within_s / 4),
         "condition": f"{table.text('reading')} {description}",
         "text": table.text("text") or f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}",
     }
 
 
-def _chosen(table: TomlTable) -> Chosen:
+def _parse_device_filter(table: TomlTable) -> DeviceFilter:
     labels = table.table("label")
     patterns = [(key, table.texts(key)) for key in ("device", "site")]
     patterns += [(f"label.{name}", labels.texts(name)) for name in labels.values]
-    return Chosen(tuple(pattern for pattern in patterns if pattern[1]))
+    return DeviceFilter(tuple(pattern for pattern in patterns if pattern[1]))
 
 
-def _seconds(table: TomlTable, key: str) -> float:
+def _parse_seconds(table: TomlTable, key: str) -> float:
     value = table.values.get(key, "0s")
     if isinstance(value, (int, float)):
-        table.wrong(f'{key} = {value} has no unit: "{value}s"?', key)
-    with table.reading(key):
-        return seconds_of(str(value))
+        table.fail(f'{key} = {value} has no unit: "{value}s"?', key)
+    with table.errors_at(key):
+        return parse_duration_seconds(str(value))
 
 
-def _zone(table: TomlTable) -> ZoneInfo | None:
+def _parse_time_zone(table: TomlTable) -> ZoneInfo | None:
     name = table.text("timezone")
     try:
         return ZoneInfo(name) if name else None
     except (KeyError, ValueError, OSError):
-        table.wrong(f'there is no time zone {quoted(name)}; write it like "Europe/Vienna"', "timezone")
+        table.fail(f'there is no time zone {quote_value(name)}; write it like "Europe/Vienna"', "timezone")
 
 
-_WRITTEN_OUT = 'is in plain text, but this file gets copied and displayed; use "file:PATH" or "env:NAME"'
+_PLAIN_TEXT_ERROR = 'is in plain text, but this file gets copied and displayed; use "file:PATH" or "env:NAME"'
 
 
-def _reference(table: TomlTable, key: str) -> str:
+def _parse_secret_reference(table: TomlTable, key: str) -> str:
     value = str(table.values.get(key, ""))
-    if value and not value.startswith(REFERENCES):
-        table.wrong(f"{key} {_WRITTEN_OUT}", key)
+    if value and not value.startswith(SECRET_PREFIXES):
+        table.fail(f"{key} {_PLAIN_TEXT_ERROR}", key)
     return value
 
 
-def _broker(table: TomlTable) -> str:
+def _parse_broker_url(table: TomlTable) -> str:
     server = table.text("server")
-    if not server.startswith(REFERENCES):
-        with table.reading("server"):
+    if not server.startswith(SECRET_PREFIXES):
+        with table.errors_at("server"):
             address = parse_mqtt_url(server)
         if address.password:
-            table.wrong(f"server's password {_WRITTEN_OUT}", "server")
+            table.fail(f"server's password {_PLAIN_TEXT_ERROR}", "server")
     return server

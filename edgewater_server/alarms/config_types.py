@@ -13,27 +13,38 @@ from pathlib import Path
 from typing import Any, Literal
 
 from edgewater.errors import StopError
-from edgewater.text.tables import escaped
+from edgewater.text.tables import escape_text
 
-from .schedules import Hours
+from .schedules import WeeklySchedule
 
-__all__ = ["FIELD", "REFERENCES", "Alarm", "Chosen", "Known", "Receiver", "Result", "filled", "secret", "shown"]
+__all__ = [
+    "FIELD",
+    "SECRET_PREFIXES",
+    "AlarmRule",
+    "DeviceDetails",
+    "DeviceFilter",
+    "Receiver",
+    "ResultExport",
+    "fill_template",
+    "resolve_secret",
+    "sanitize_field",
+]
 
-REFERENCES = ("env:", "file:")
+SECRET_PREFIXES = ("env:", "file:")
 FIELD = re.compile(r"\{([\w.]+)\}")
 _FIELD_CHARACTERS_MAX = 200
 
-Known = Callable[[str], Mapping[str, str]]
+DeviceDetails = Callable[[str], Mapping[str, str]]
 """A function that returns the values that the device registry has for a device."""
 
 
-def secret(reference: str) -> str:
+def resolve_secret(reference: str) -> str:
     """Return the secret that `env:NAME` or `file:PATH` refers to. Return any other string unchanged.
 
     Raise StopError if the secret cannot be read. The error message never contains the secret.
     """
     kind, _, location = reference.partition(":")
-    if f"{kind}:" not in REFERENCES:
+    if f"{kind}:" not in SECRET_PREFIXES:
         return reference
     if kind == "env":
         if location not in os.environ:
@@ -45,23 +56,23 @@ def secret(reference: str) -> str:
         raise StopError(f"{location} cannot be read: {error.strerror}") from None
 
 
-def shown(text: str) -> str:
+def sanitize_field(text: str) -> str:
     """Escape and shorten untrusted text for use in a notification."""
-    return escaped(text)[:_FIELD_CHARACTERS_MAX]
+    return escape_text(text)[:_FIELD_CHARACTERS_MAX]
 
 
-def filled(pattern: str, fields: Mapping[str, str], sanitize: Callable[[str], str] = shown) -> str:
+def fill_template(pattern: str, fields: Mapping[str, str], sanitize: Callable[[str], str] = sanitize_field) -> str:
     """Replace each `{field}` in `pattern` that `fields` has a value for. Inserted values are not expanded again."""
     return FIELD.sub(lambda match: sanitize(fields[match[1]]) if match[1] in fields else match[0], pattern)
 
 
 @functools.cache
-def _matches(patterns: tuple[str, ...]) -> Callable[[str], object]:
+def _compile_globs(patterns: tuple[str, ...]) -> Callable[[str], object]:
     return re.compile("|".join(map(fnmatch.translate, patterns))).match
 
 
 @dataclass(frozen=True, slots=True)
-class Chosen:
+class DeviceFilter:
     """Selects devices by glob patterns for `device`, `site` and `label.NAME`. Each given key must match."""
 
     patterns: tuple[tuple[str, tuple[str, ...]], ...] = ()
@@ -69,17 +80,17 @@ class Chosen:
     def __call__(self, device: str, details: Mapping[str, str]) -> bool:
         """Return True if `device`, whose registry values are `details`, is selected."""
         return all(
-            _matches(any_of)(device if key == "device" else details.get(key, "")) for key, any_of in self.patterns
+            _compile_globs(any_of)(device if key == "device" else details.get(key, "")) for key, any_of in self.patterns
         )
 
     @property
-    def named(self) -> set[str]:
+    def literal_names(self) -> set[str]:
         """The device names that are given without wildcards."""
         return {name for name in dict(self.patterns).get("device", ()) if not re.search(r"[*?\[]", name)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Alarm:
+class AlarmRule:
     """An `[[alarms]]` entry, or one of Edgewater's built-in rules. docs/alarms.md explains the settings.
 
     `kind` is a stored value: "limit" is a threshold rule, "silence" a no-data rule, "asked" a query rule, and "own" a
@@ -90,12 +101,12 @@ class Alarm:
     kind: Literal["limit", "silence", "asked", "own"]
     to: tuple[str, ...]
     severity: str = "warning"
-    watches: Chosen = field(default_factory=Chosen)
+    watches: DeviceFilter = field(default_factory=DeviceFilter)
     reading: str = ""
     text: str = ""
     hold_s: float = 0.0
     ends_after_s: float = 0.0
-    hours: Hours | None = None
+    hours: WeeklySchedule | None = None
     above: float | None = None
     below: float | None = None
     registered: tuple[str, ...] = ()
@@ -112,7 +123,7 @@ class Alarm:
     condition: str = ""
     """A description of the condition, for display."""
 
-    def for_device(self, details: Mapping[str, str]) -> Alarm:
+    def with_device_thresholds(self, details: Mapping[str, str]) -> AlarmRule:
         """Return this rule with the thresholds from a device's registry values filled in."""
         if not self.registered:
             return self
@@ -121,20 +132,20 @@ class Alarm:
             self, above=thresholds.get("high", self.above), below=thresholds.get("low", self.below), registered=()
         )
 
-    def counts_at(self, at: datetime) -> bool:
+    def is_active_at(self, at: datetime) -> bool:
         """Return True if `at` is within the rule's `hours`."""
         return self.hours is None or at in self.hours
 
-    def beyond(self, value: float) -> float | None:
+    def get_exceeded_threshold(self, value: float) -> float | None:
         """Return the threshold that `value` is above or below, or None if the value is in range."""
         if self.above is not None and value > self.above:
             return self.above
         return self.below if self.below is not None and value < self.below else None
 
-    def is_over(self, value: float) -> bool:
+    def is_cleared_by(self, value: float) -> bool:
         """Return True if `value` is in range and has also passed the hysteresis threshold, if there is one."""
         return (
-            self.beyond(value) is None
+            self.get_exceeded_threshold(value) is None
             and (self.ends_below is None or value <= self.ends_below)
             and (self.ends_above is None or value >= self.ends_above)
         )
@@ -159,7 +170,7 @@ class Receiver:
     """If set, `text` is published instead of JSON when an alarm is raised, and `over` when no alarm is open any more.
     """
     json: Mapping[str, Any] | None = None
-    quiet: Hours | None = None
+    quiet: WeeklySchedule | None = None
     keep_s: float = 86_400.0
 
     @property
@@ -169,7 +180,7 @@ class Receiver:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class ResultExport:
     """A `[[results]]` entry, paired with one of its receivers."""
 
     table: str

@@ -23,107 +23,109 @@ from datetime import datetime
 
 from edgewater.system.backoff import Backoff
 
-from .config import Rules
+from .config import AlarmConfig
 from .config_types import Receiver
-from .outbox import Message, Messages
-from .receivers import LaterError, deliver, reason_of, topic_of
-from .tracker import Book
+from .outbox import Notification, NotificationOutbox
+from .receivers import RetryLaterError, deliver, describe_delivery_error, format_topic
+from .tracker import AlarmTracker
 
-__all__ = ["Sender"]
+__all__ = ["NotificationSender"]
 
 _log = logging.getLogger("edgewater.alarms")
 
-COMPANY_S = 10.0
-PIECE = 1000
-_HANGS_S = 60.0
-_PAUSES = (1.0, 300.0)
+BATCH_DELAY_S = 10.0
+BATCH_MESSAGES_MAX = 1000
+_STALLED_AFTER_S = 60.0
+_BACKOFF_RANGE_S = (1.0, 300.0)
 _HOUR_S = 3600.0
 
 
-class _Try(threading.Thread):
+class _DeliveryAttempt(threading.Thread):
     """Sends messages to one receiver. It appends each outcome to `answers`, and sets `error` on failure."""
 
-    def __init__(self, rules: Rules, receiver: Receiver, messages: list[Message]) -> None:
+    def __init__(self, rules: AlarmConfig, receiver: Receiver, messages: list[Notification]) -> None:
         super().__init__(name=f"to-{receiver.name}", daemon=True)
         self._sending = zip(messages, deliver(rules, receiver, messages), strict=True)
         self.is_critical = receiver.is_person and any(map(_is_critical, messages))
-        self.answers: deque[tuple[Message, str]] = deque()
+        self.answers: deque[tuple[Notification, str]] = deque()
         self.error: BaseException | None = None
-        self.moved_s = time.monotonic()
+        self.last_progress_s = time.monotonic()
 
     def run(self) -> None:
         try:
             for answer in self._sending:
                 self.answers.append(answer)
-                self.moved_s = time.monotonic()
+                self.last_progress_s = time.monotonic()
         except BaseException as error:  # noqa: BLE001 - any error of a client library is a failed delivery
             self.error = error
 
 
-class _Queue:
+class _ReceiverState:
     """The backoff, the rate limit and the running attempt of one receiver."""
 
     def __init__(self) -> None:
-        self.pauses = Backoff(*_PAUSES)
-        self.again_at_s = 0.0
+        self.backoff = Backoff(*_BACKOFF_RANGE_S)
+        self.retry_at_s = 0.0
         self.sent_s = {False: deque[float](), True: deque[float]()}
         """The send times, keyed by whether the message was critical. Minor alarms cannot use up the critical allowance.
         """
-        self.trying: _Try | None = None
+        self.attempt: _DeliveryAttempt | None = None
 
-    def has_room(self, receiver: Receiver, *, critical: bool) -> bool:
+    def is_below_rate_limit(self, receiver: Receiver, *, critical: bool) -> bool:
         sent_s = self.sent_s[critical]
         while sent_s and sent_s[0] < time.monotonic() - _HOUR_S:
             sent_s.popleft()
         return not receiver.per_hour or len(sent_s) < receiver.per_hour
 
 
-class Sender:
+class NotificationSender:
     """Starts delivery attempts and collects their outcomes. It is not thread-safe.
 
     `problems` maps each failing receiver to the time of its first failure and the latest reason.
     """
 
     def __init__(self) -> None:
-        self._queues = defaultdict[str, _Queue](_Queue)
+        self._queues = defaultdict[str, _ReceiverState](_ReceiverState)
         self.problems: dict[str, tuple[datetime, str]] = {}
 
     def wait(self, timeout_s: float) -> None:
         """Wait for the running attempts to finish, for at most `timeout_s` in total."""
         until_s = time.monotonic() + timeout_s
         for queue in self._queues.values():
-            if queue.trying is not None:
-                queue.trying.join(max(0.0, until_s - time.monotonic()))
+            if queue.attempt is not None:
+                queue.attempt.join(max(0.0, until_s - time.monotonic()))
 
-    def collect(self, messages: Messages, now: datetime) -> None:
+    def collect_outcomes(self, messages: NotificationOutbox, now: datetime) -> None:
         """Record the outcomes of the attempts in the outbox, and schedule a retry after each failure."""
         for name, queue in self._queues.items():
-            if (attempt := queue.trying) is None:
+            if (attempt := queue.attempt) is None:
                 continue
             is_finished = not attempt.is_alive()
             while attempt.answers:
-                messages.answered(*attempt.answers.popleft(), now)
+                messages.record_outcome(*attempt.answers.popleft(), now)
             if not is_finished:
-                if time.monotonic() > attempt.moved_s + _HANGS_S:
-                    self._fails(name, "no response", now)
+                if time.monotonic() > attempt.last_progress_s + _STALLED_AFTER_S:
+                    self._record_failure(name, "no response", now)
                 continue
-            queue.trying = None
+            queue.attempt = None
             if attempt.error is None:
                 self.problems.pop(name, None)
-                queue.pauses.reset()
+                queue.backoff.reset()
                 queue.sent_s[attempt.is_critical].append(time.monotonic())
             else:
-                self._fails(name, reason_of(attempt.error), now)
-                retry_after_s = min(attempt.error.after_s, _HOUR_S) if isinstance(attempt.error, LaterError) else 0.0
-                queue.again_at_s = time.monotonic() + max(queue.pauses.next_s(), retry_after_s)
+                self._record_failure(name, describe_delivery_error(attempt.error), now)
+                retry_after_s = (
+                    min(attempt.error.after_s, _HOUR_S) if isinstance(attempt.error, RetryLaterError) else 0.0
+                )
+                queue.retry_at_s = time.monotonic() + max(queue.backoff.next_s(), retry_after_s)
 
-    def _fails(self, name: str, reason: str, now: datetime) -> None:
+    def _record_failure(self, name: str, reason: str, now: datetime) -> None:
         since, previous_reason = self.problems.get(name, (now, ""))
         self.problems[name] = since, reason
         if reason != previous_reason:
             _log.warning("[to.%s]: %s", name, reason)
 
-    def turn(self, rules: Rules, messages: Messages, tracker: Book, now: datetime) -> None:
+    def send_due(self, rules: AlarmConfig, messages: NotificationOutbox, tracker: AlarmTracker, now: datetime) -> None:
         """Start an attempt for each idle receiver that has messages due."""
         for name, waiting in messages.waiting.items():
             queue = self._queues[name]
@@ -131,18 +133,18 @@ class Sender:
             if receiver is None:
                 self.problems.pop(name, None)
                 for message in [*waiting.values()]:
-                    messages.answered(message, "dropped: there is no such receiver any more", now)
-            elif waiting and queue.trying is None and time.monotonic() >= queue.again_at_s:
-                due = _due(receiver, queue, [*waiting.values()], tracker, now)
-                for message, reason in self._needless(receiver, due, tracker, now):
-                    messages.answered(message, reason, now)
-                if due := [message for message in due if message.id in waiting][:PIECE]:
-                    queue.trying = _Try(rules, receiver, due)
-                    queue.trying.start()
+                    messages.record_outcome(message, "dropped: there is no such receiver any more", now)
+            elif waiting and queue.attempt is None and time.monotonic() >= queue.retry_at_s:
+                due = _select_due(receiver, queue, [*waiting.values()], tracker, now)
+                for message, reason in self._find_obsolete(receiver, due, tracker, now):
+                    messages.record_outcome(message, reason, now)
+                if due := [message for message in due if message.id in waiting][:BATCH_MESSAGES_MAX]:
+                    queue.attempt = _DeliveryAttempt(rules, receiver, due)
+                    queue.attempt.start()
 
-    def _needless(
-        self, receiver: Receiver, due: list[Message], tracker: Book, now: datetime
-    ) -> list[tuple[Message, str]]:
+    def _find_obsolete(
+        self, receiver: Receiver, due: list[Notification], tracker: AlarmTracker, now: datetime
+    ) -> list[tuple[Notification, str]]:
         """Return the messages that no longer need to be sent, each with the reason."""
         obsolete = []
         alarms = [message for message in due if message.through is None]
@@ -151,7 +153,7 @@ class Sender:
             for message in alarms
             if message.fields["number"]
         }
-        active_topics = _lit(receiver, tracker) if receiver.over else set()
+        active_topics = _list_active_topics(receiver, tracker) if receiver.over else set()
         for message in alarms:
             number, event = message.fields["number"], message.fields["event"]
             raised = events.get((number, "raised"))
@@ -165,41 +167,48 @@ class Sender:
             elif receiver.is_person and event == "raised" and is_over:
                 obsolete.append((message, "over before it was sent"))
             elif event != "raised" and any(
-                topic_of(pattern, message.fields) in active_topics for pattern in receiver.places
+                format_topic(pattern, message.fields) in active_topics for pattern in receiver.places
             ):
                 obsolete.append((message, "another alarm lasts"))
         return obsolete
 
 
-def _due(receiver: Receiver, queue: _Queue, waiting: list[Message], tracker: Book, now: datetime) -> list[Message]:
+def _select_due(
+    receiver: Receiver, queue: _ReceiverState, waiting: list[Notification], tracker: AlarmTracker, now: datetime
+) -> list[Notification]:
     """Return the messages that may be sent now, given rate limits, quiet hours, mutes and the batching delay."""
     if not receiver.is_person:
         # Alarms go before exported rows, because there may be many rows.
         return (
             sorted(waiting, key=lambda message: message.through is not None)
-            if queue.has_room(receiver, critical=False)
+            if queue.is_below_rate_limit(receiver, critical=False)
             else []
         )
     is_quiet = receiver.quiet is not None and now in receiver.quiet
-    has_allowance = {True: queue.has_room(receiver, critical=True), False: queue.has_room(receiver, critical=False)}
+    has_allowance = {
+        True: queue.is_below_rate_limit(receiver, critical=True),
+        False: queue.is_below_rate_limit(receiver, critical=False),
+    }
     due = [
         message
         for message in waiting
         if has_allowance[_is_critical(message)]
         and (_is_critical(message) or not is_quiet)
-        and tracker.muted.get(message.whose, now) <= now
+        and tracker.muted.get(message.key, now) <= now
     ]
-    return due if due and (now - due[0].made_at).total_seconds() >= COMPANY_S else []
+    return due if due and (now - due[0].made_at).total_seconds() >= BATCH_DELAY_S else []
 
 
-def _is_critical(message: Message) -> bool:
+def _is_critical(message: Notification) -> bool:
     return message.fields.get("severity") == "critical"
 
 
-def _lit(receiver: Receiver, tracker: Book) -> set[str]:
+def _list_active_topics(receiver: Receiver, tracker: AlarmTracker) -> set[str]:
     """Return the receiver's state topics (a warning lamp, for example) that an open alarm keeps switched on."""
     return {
-        topic_of(pattern, {"device": entry.device, "reading": entry.reading, "alarm": entry.rule, "site": entry.site})
+        format_topic(
+            pattern, {"device": entry.device, "reading": entry.reading, "alarm": entry.rule, "site": entry.site}
+        )
         for entry in tracker.open.values()
         if receiver.name in entry.told.splitlines()
         for pattern in receiver.places

@@ -14,52 +14,58 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from lake.snapshot import Snapshot
-from lake.tables.sql_quoting import literal
-from stream_jobs.stateful.incremental_reader import NewRows
+from lake.tables.sql_quoting import quote_literal
+from stream_jobs.stateful.incremental_reader import IncrementalReader
 
 from .config import HOME_ASSISTANT
-from .config_types import Chosen, Known
-from .outbox import Message, Messages
+from .config_types import DeviceDetails, DeviceFilter
+from .outbox import Notification, NotificationOutbox
 
-__all__ = ["HomeAssistant"]
+__all__ = ["HomeAssistantPublisher"]
 
-EVERY_S = 2.0
-_LAST = "r.device, r.name, r.epoch, max(r.seq) AS seq, epoch_us(max(r.ts)) AS at_us, arg_max(r.value, r.ts) AS value"
+PUBLISH_INTERVAL_S = 2.0
+_LATEST_VALUE_COLUMNS = (
+    "r.device, r.name, r.epoch, max(r.seq) AS seq, epoch_us(max(r.ts)) AS at_us, arg_max(r.value, r.ts) AS value"
+)
 
 
-class HomeAssistant:
+class HomeAssistantPublisher:
     """Publishes the readings of the selected devices, starting with values received in the last 24 hours."""
 
-    def __init__(self, device_filter: Chosen, prefix: str, now: datetime) -> None:
-        self._chosen = device_filter
+    def __init__(self, device_filter: DeviceFilter, prefix: str, now: datetime) -> None:
+        self._device_filter = device_filter
         self._prefix = prefix
-        self._rows = NewRows("readings", {})
-        self._start = literal((now - timedelta(days=1)).isoformat())
-        self._told_us: dict[str, int] = {}
+        self._rows = IncrementalReader("readings", {})
+        self._start = quote_literal((now - timedelta(days=1)).isoformat())
+        self._published_us: dict[str, int] = {}
         self._due_s = 0.0
 
-    def look(self, snapshot: Snapshot, device_details: Known, messages: Messages, now: datetime) -> None:
+    def enqueue_updates(
+        self, snapshot: Snapshot, device_details: DeviceDetails, messages: NotificationOutbox, now: datetime
+    ) -> None:
         """Queue the new values, unless earlier ones are still waiting to be delivered."""
         if messages.waiting[HOME_ASSISTANT] or time.monotonic() < self._due_s:
             return
-        self._due_s = time.monotonic() + EVERY_S
+        self._due_s = time.monotonic() + PUBLISH_INTERVAL_S
 
         def enqueue(topic: str, document: Any) -> None:
-            messages.add(Message(topic, HOME_ASSISTANT, now, {}, document, lambda *_: None, topic))
+            messages.add(Notification(topic, HOME_ASSISTANT, now, {}, document, lambda *_: None, topic))
 
         clauses = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND r.ts < r.received_at + INTERVAL 1 DAY
             AND isfinite(r.value) AND r.device IS NOT NULL GROUP BY ALL"""
-        for batch in self._rows.select(snapshot, _LAST, clauses):
-            self._rows.passed(batch)
+        for batch in self._rows.select_new(snapshot, _LATEST_VALUE_COLUMNS, clauses):
+            self._rows.mark_read(batch)
             for row in batch.to_pylist():
                 device, reading = row["device"], row["name"]
                 # Home Assistant's ids may contain only letters, digits and underscores.
                 sensor = f"edgewater_{hashlib.sha256(repr((device, reading)).encode()).hexdigest()[:16]}"
                 topic = f"{self._prefix}/sensor/{sensor}"
                 details = device_details(device)
-                if not self._chosen(device, details) or row["at_us"] < self._told_us.get(sensor, row["at_us"]):
+                if not self._device_filter(device, details) or row["at_us"] < self._published_us.get(
+                    sensor, row["at_us"]
+                ):
                     continue
-                if sensor not in self._told_us:
+                if sensor not in self._published_us:
                     device_info = {"identifiers": [f"edgewater_{device}"], "name": details.get("name", device)}
                     unit = details.get(f"{reading}.unit")
                     config = {
@@ -71,5 +77,5 @@ class HomeAssistant:
                         "origin": {"name": "Edgewater"},
                     }
                     enqueue(f"{topic}/config", config | ({"unit_of_measurement": unit} if unit else {}))
-                self._told_us[sensor] = row["at_us"]
+                self._published_us[sensor] = row["at_us"]
                 enqueue(f"{topic}/state", row["value"])

@@ -21,16 +21,16 @@ from typing import Any
 
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
 
-from .config_types import Alarm, Known
-from .occurrence import Current, Whose
+from .config_types import AlarmRule, DeviceDetails
+from .occurrence import AlarmKey, Occurrence
 
-__all__ = ["Silences", "deaf_parts"]
+__all__ = ["NoDataEvaluator", "list_disconnected_services"]
 
-_NEVER_CAME_S = 3600.0
+_NEVER_SEEN_TIMEOUT_S = 3600.0
 """The usual timeout of a device that has never been seen."""
 
 
-def deaf_parts(document: Mapping[str, Any]) -> list[str]:
+def list_disconnected_services(document: Mapping[str, Any]) -> list[str]:
     """Return the services that should receive data from devices, but are not running or not connected."""
     bridges = {service["name"]: service for service in document["bridges"]}
     prefixes = ("bridge", "mqtt", "mapping", *bridges)
@@ -48,35 +48,35 @@ def deaf_parts(document: Mapping[str, Any]) -> list[str]:
     return sorted(disconnected) if services else ["a bridge"]
 
 
-class Silences:
+class NoDataEvaluator:
     """Evaluates the no-data rules of one stack."""
 
-    def __init__(self, open_alarms: Iterable[Current] = ()) -> None:
-        self._hears_since_s: float | None = None
-        self._back_s: dict[tuple[str, str], float] = {}
+    def __init__(self, open_alarms: Iterable[Occurrence] = ()) -> None:
+        self._connected_since_s: float | None = None
+        self._site_recovered_s: dict[tuple[str, str], float] = {}
         """The time at which a silent site was seen again, by rule name and site."""
-        self.go_on(open_alarms)
+        self.set_open_alarms(open_alarms)
 
-    def go_on(self, open_alarms: Iterable[Current]) -> None:
+    def set_open_alarms(self, open_alarms: Iterable[Occurrence]) -> None:
         """Continue from `open_alarms`, for example after the rules have changed."""
-        self._silent: dict[Whose, Current] = {occurrence.whose: occurrence for occurrence in open_alarms}
+        self._silent: dict[AlarmKey, Occurrence] = {occurrence.key: occurrence for occurrence in open_alarms}
 
-    def look(
+    def evaluate(
         self,
         document: Mapping[str, Any],
-        alarms: Iterable[Alarm],
-        device_details: Known,
+        alarms: Iterable[AlarmRule],
+        device_details: DeviceDetails,
         registered: Iterable[str] = (),
-    ) -> list[Current]:
+    ) -> list[Occurrence]:
         """Return the no-data alarms that are open, and those that have ended since the last evaluation.
 
         `document` is the stack's status. `registered` lists the devices that are expected even if they were never seen.
         """
-        if deaf_parts(document):
-            self._hears_since_s = None
+        if list_disconnected_services(document):
+            self._connected_since_s = None
             return [*self._silent.values()]
         now_s = document["devices"].get("at", document["at"])
-        since_s = self._hears_since_s = self._hears_since_s or document["at"]
+        since_s = self._connected_since_s = self._connected_since_s or document["at"]
         devices = {item["device"]: item for item in document["devices"]["devices"] if item["seen_at"] is not None}
         if document["devices"]["known"] > len(document["devices"]["devices"]):
             since_s = now_s  # A device that is missing from the list may still be online.
@@ -87,40 +87,45 @@ class Silences:
             for name, at in last_seen.items():
                 if device_details(name).get("expected") != "no" and not (name in devices and devices[name]["ended"]):
                     sites[device_details(name).get(alarm.together, "")][name] = at
-            ended += self._over(alarm, devices, sites, device_details)
-            for site in sites if alarm.counts_at(_time(now_s)) else ():
-                self._judge(alarm, site, sites[site], devices, now_s, device_details)
+            ended += self._remove_ended(alarm, devices, sites, device_details)
+            for site in sites if alarm.is_active_at(_to_datetime(now_s)) else ():
+                self._evaluate_site(alarm, site, sites[site], devices, now_s, device_details)
         return [*self._silent.values(), *ended]
 
-    def _over(
-        self, alarm: Alarm, devices: Mapping[str, Any], sites: Mapping[str, Mapping[str, float]], device_details: Known
-    ) -> list[Current]:
+    def _remove_ended(
+        self,
+        alarm: AlarmRule,
+        devices: Mapping[str, Any],
+        sites: Mapping[str, Mapping[str, float]],
+        device_details: DeviceDetails,
+    ) -> list[Occurrence]:
         """Remove and return the alarms whose device or site was seen again. Drop those that are no longer expected."""
         ended = []
         for occurrence in [occurrence for occurrence in self._silent.values() if occurrence.alarm.name == alarm.name]:
             names = [occurrence.device] if occurrence.device else sites.get(occurrence.site, ())
             at = max((devices[name]["seen_at"] for name in names if name in devices), default=0.0)
             if not names or device_details(occurrence.device).get("expected") == "no":
-                del self._silent[occurrence.whose]
+                del self._silent[occurrence.key]
             elif at > occurrence.since.timestamp() + 1:
-                ended.append(replace(self._silent.pop(occurrence.whose), until=_time(at)))
+                ended.append(replace(self._silent.pop(occurrence.key), until=_to_datetime(at)))
                 if occurrence.site:
-                    self._back_s[alarm.name, occurrence.site] = at
+                    self._site_recovered_s[alarm.name, occurrence.site] = at
         return ended
 
-    def _judge(
+    def _evaluate_site(
         self,
-        alarm: Alarm,
+        alarm: AlarmRule,
         site: str,
         last_seen: Mapping[str, float],
         devices: Mapping[str, Any],
         now_s: float,
-        device_details: Known,
+        device_details: DeviceDetails,
     ) -> None:
         """Open an alarm for each overdue device of `site`, or one for the whole site."""
-        from_s = max(self._hears_since_s or now_s, self._back_s.get((alarm.name, site), 0.0))
+        from_s = max(self._connected_since_s or now_s, self._site_recovered_s.get((alarm.name, site), 0.0))
         due = {
-            name: max(at, from_s) + (alarm.silent_s or _usual_s(devices.get(name))) for name, at in last_seen.items()
+            name: max(at, from_s) + (alarm.silent_s or _usual_timeout_s(devices.get(name)))
+            for name, at in last_seen.items()
         }
         late = [name for name, at in due.items() if at < now_s and alarm.watches(name, device_details(name))]
         if not late or (alarm.name, "", site, "") in self._silent:
@@ -133,23 +138,25 @@ class Silences:
             and newest <= max(due[name] for name in late)
             and not any(now_s <= at < math.inf for at in due.values())
         ):
-            occurrences = [Current(alarm, "", "", _time(newest), site=site)]
+            occurrences = [Occurrence(alarm, "", "", _to_datetime(newest), site=site)]
         else:
             occurrences = [
-                Current(alarm, name, "", _time(last_seen[name])) for name in late if not together or newest > due[name]
+                Occurrence(alarm, name, "", _to_datetime(last_seen[name]))
+                for name in late
+                if not together or newest > due[name]
             ]
         for occurrence in occurrences:
-            self._silent.setdefault(occurrence.whose, occurrence)
+            self._silent.setdefault(occurrence.key, occurrence)
 
 
-def _usual_s(device: Mapping[str, Any] | None) -> float:
+def _usual_timeout_s(device: Mapping[str, Any] | None) -> float:
     """Return the longest gap that is still normal for the device. It is infinite for one that sends irregularly."""
     if device is None:
-        return _NEVER_CAME_S
+        return _NEVER_SEEN_TIMEOUT_S
     if not device["usual_s"] or not (device["silent"] or device["regular"]):
         return math.inf
     return float(max(SILENT_TIMES * device["usual_s"], SILENT_MIN_US / 1e6))
 
 
-def _time(at_s: float) -> datetime:
+def _to_datetime(at_s: float) -> datetime:
     return datetime.fromtimestamp(at_s, UTC)

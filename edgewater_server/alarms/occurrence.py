@@ -6,19 +6,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, tzinfo
 
-from .config_types import FIELD, Alarm, filled, shown
+from .config_types import FIELD, AlarmRule, fill_template, sanitize_field
 
-__all__ = ["Current", "Whose", "time_text"]
+__all__ = ["AlarmKey", "Occurrence", "format_alarm_time"]
 
-Whose = tuple[str, str, str, str]
+AlarmKey = tuple[str, str, str, str]
 """The rule, device, site (only if there is no device) and reading. At most one alarm is open for each key."""
 
 
 @dataclass(frozen=True, slots=True)
-class Current:
+class Occurrence:
     """A period in which a rule's condition held. `until` is None while the condition still holds."""
 
-    alarm: Alarm
+    alarm: AlarmRule
     device: str
     reading: str
     since: datetime
@@ -31,11 +31,11 @@ class Current:
     """Additional fields for the rule's text template."""
 
     @property
-    def whose(self) -> Whose:
+    def key(self) -> AlarmKey:
         """The key that identifies this alarm across evaluations."""
         return self.alarm.name, self.device, self.site, self.reading
 
-    def words(self, details: Mapping[str, str], zone: tzinfo | None) -> tuple[str, str]:
+    def format_texts(self, details: Mapping[str, str], zone: tzinfo | None) -> tuple[str, str]:
         """Return the text of the first notification, and the subject that later notifications use.
 
         `details` holds the device's registry values.
@@ -47,9 +47,9 @@ class Current:
             "device": self.device,
             "reading": self.reading,
             "site": self.site or details.get("site", ""),
-            "since": time_text(self.since, zone),
-            "value": _number(self.value),
-            "bound": _number(self.bound),
+            "since": format_alarm_time(self.since, zone),
+            "value": _format_number(self.value),
+            "bound": _format_number(self.bound),
             "unit": details.get(f"{self.reading}.unit", ""),
             **self.more,
         }
@@ -65,16 +65,16 @@ class Current:
             limit = f"{'above' if self.value > self.bound else 'below'} {{bound}}{unit}"
             headline, subject = f"{{name}}: {{reading}} {{value}}{unit}, {limit}", f"{{name}}: {{reading}} {limit}"
         else:
-            subject = f"{{name}}: {shown(self.alarm.name)}"
+            subject = f"{{name}}: {sanitize_field(self.alarm.name)}"
             headline = subject if self.value is None else f"{subject}, {{value}}{unit}"
         critical = "[critical] " if self.alarm.severity == "critical" else ""
-        return critical + filled(headline, fields).strip(), filled(subject, fields).strip()
+        return critical + fill_template(headline, fields).strip(), fill_template(subject, fields).strip()
 
 
-def time_text(at: datetime, zone: tzinfo | None) -> str:
+def format_alarm_time(at: datetime, zone: tzinfo | None) -> str:
     """Format `at` in `zone`, or in the local time zone if `zone` is None."""
     return f"{at.astimezone(zone):%d %b %H:%M}"
 
 
-def _number(value: float | None) -> str:
+def _format_number(value: float | None) -> str:
     return "" if value is None else f"{value:g}"

@@ -17,12 +17,12 @@ import pyarrow as pa
 
 from lake.snapshot import Snapshot
 
-from .config_types import Known, Receiver
-from .occurrence import Whose
-from .table import MESSAGES, TIME, column
-from .tracker import Entry
+from .config_types import DeviceDetails, Receiver
+from .occurrence import AlarmKey
+from .table import MESSAGES, TIME, merged_column
+from .tracker import AlarmRecord
 
-__all__ = ["FIELDS", "MESSAGES", "Message", "Messages"]
+__all__ = ["FIELDS", "MESSAGES", "Notification", "NotificationOutbox"]
 
 FIELDS = (
     "alarm",
@@ -42,15 +42,18 @@ FIELDS = (
 )
 _SCHEMA = pa.schema(
     [
-        *(column(name, fold="key") for name in ("message", "receiver")),
-        *(column(name, TIME, fold) for name, fold in (("changed_at", "max"), ("made_at", "min"), ("sent_at", "max"))),
-        *map(column, (*FIELDS, "answer")),
+        *(merged_column(name, fold="key") for name in ("message", "receiver")),
+        *(
+            merged_column(name, TIME, fold)
+            for name, fold in (("changed_at", "max"), ("made_at", "min"), ("sent_at", "max"))
+        ),
+        *map(merged_column, (*FIELDS, "answer")),
     ]
 )
 
 
 @dataclass(slots=True)
-class Message:
+class Notification:
     """A message for one receiver. `id` is the same in every attempt."""
 
     id: str
@@ -59,38 +62,38 @@ class Message:
     fields: dict[str, str]
     document: Any = None
     """The JSON payload of a message that is not about an alarm. Such messages are not stored."""
-    through: Callable[[Message, str], None] | None = None
+    through: Callable[[Notification, str], None] | None = None
     """For a message that is not about an alarm, the function that is called with the outcome of its delivery."""
     topic: str = ""
     """The MQTT topic, if the message is a state that the broker must retain."""
 
     @property
-    def whose(self) -> Whose:
+    def key(self) -> AlarmKey:
         """The key of the alarm that this message is about."""
         device = self.fields["device"]
         return self.fields["alarm"], device, "" if device else self.fields["site"], self.fields["reading"]
 
 
-class Messages:
+class NotificationOutbox:
     """The undelivered messages of one lake. `waiting` holds them in order, by receiver and then by id."""
 
     def __init__(self, snapshot: Snapshot) -> None:
-        self.waiting = defaultdict[str, dict[str, Message]](dict)
+        self.waiting = defaultdict[str, dict[str, Notification]](dict)
         self._rows: list[dict[str, Any]] = []
         if MESSAGES in snapshot.tables:
             for row in snapshot.query(f"FROM {MESSAGES} WHERE sent_at IS NULL ORDER BY made_at").dicts():
                 fields = {name: row.get(name) or "" for name in FIELDS}
-                self.add(Message(row["message"], row["receiver"], row["made_at"], fields))
+                self.add(Notification(row["message"], row["receiver"], row["made_at"], fields))
 
-    def add(self, message: Message) -> None:
+    def add(self, message: Notification) -> None:
         """Queue a message for delivery."""
         self.waiting[message.receiver][message.id] = message
 
-    def tell(
+    def add_events(
         self,
-        events: list[tuple[Entry, str, str]],
+        events: list[tuple[AlarmRecord, str, str]],
         receivers: Mapping[str, Receiver],
-        device_details: Known,
+        device_details: DeviceDetails,
         now: datetime,
     ) -> None:
         """Queue a notification for each event and receiver. The caller must store them before any is sent."""
@@ -99,14 +102,14 @@ class Messages:
                 if event == "confirmed" and (receiver.is_person or receiver.over):
                     continue
                 # The alarm's number alone is not unique, because numbers repeat after a backup is restored.
-                digest = hashlib.sha256(repr((entry.whose, entry.since.timestamp())).encode()).hexdigest()[:16]
-                fields = {**_fields(entry, device_details(entry.device)), "event": event, "text": text}
+                digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
+                fields = {**_build_fields(entry, device_details(entry.device)), "event": event, "text": text}
                 at = now + timedelta(microseconds=order)
-                message = Message(f"{digest}-{event.split()[-1]}-{entry.alarm}", receiver.name, at, fields)
+                message = Notification(f"{digest}-{event.split()[-1]}-{entry.alarm}", receiver.name, at, fields)
                 self.add(message)
                 self._rows.append({"message": message.id, "receiver": message.receiver, "made_at": at, **fields})
 
-    def answered(self, message: Message, outcome: str, now: datetime) -> None:
+    def record_outcome(self, message: Notification, outcome: str, now: datetime) -> None:
         """Remove a message that was delivered or abandoned, and record the outcome."""
         if (pending := self.waiting[message.receiver].pop(message.id, None)) is None:
             return
@@ -115,14 +118,14 @@ class Messages:
         else:
             self._rows.append({"message": pending.id, "receiver": pending.receiver, "sent_at": now, "answer": outcome})
 
-    def changes(self, now: datetime) -> dict[str, pa.Table]:
+    def take_changes(self, now: datetime) -> dict[str, pa.Table]:
         """Return the rows to store that have accumulated since the last call, by table."""
         rows = [{**row, "changed_at": now} for row in self._rows]
         self._rows = []
         return {MESSAGES: pa.Table.from_pylist(rows, _SCHEMA)} if rows else {}
 
 
-def _fields(entry: Entry, details: Mapping[str, str]) -> dict[str, str]:
+def _build_fields(entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, str]:
     values = {
         "alarm": entry.rule,
         "number": entry.alarm,

@@ -16,31 +16,33 @@ from datetime import datetime
 from edgewater.errors import RejectError
 from lake.names.references import is_missing_name_error
 from lake.snapshot import Snapshot
-from lake.tables.sql_quoting import identifier, literal
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-from .config_types import Alarm, Known
-from .occurrence import Current, Whose
+from .config_types import AlarmRule, DeviceDetails
+from .occurrence import AlarmKey, Occurrence
 
-__all__ = ["TIMEOUT_S", "Asked", "answer_of", "change_sql", "table_sql"]
+__all__ = ["TIMEOUT_S", "QueryEvaluator", "build_change_query", "build_recent_rows_query", "run_rule_query"]
 
 TIMEOUT_S = 10.0
 
 
-def change_sql(reading: str, by: float, within_s: float, *, rises: bool) -> str:
+def build_change_query(reading: str, by: float, within_s: float, *, rises: bool) -> str:
     """Return SQL for the devices whose reading has risen, or fallen, by more than `by` in the last `within_s`."""
     change = "value - min(value) OVER so_far" if rises else "max(value) OVER so_far - value"
     return f"""SELECT device, arg_max(value, change) AS value FROM (
         SELECT device, value, {change} AS change FROM readings
-        WHERE name = {literal(reading)} AND NOT isnan(value) AND ts > now() - to_seconds({within_s})
+        WHERE name = {quote_literal(reading)} AND NOT isnan(value) AND ts > now() - to_seconds({within_s})
         WINDOW so_far AS (PARTITION BY device ORDER BY ts)) GROUP BY device HAVING max(change) > {by!r}"""  # noqa: S608
 
 
-def table_sql(table: str, lasts_s: float) -> str:
+def build_recent_rows_query(table: str, lasts_s: float) -> str:
     """Return SQL for the devices that have a row in `table` from the last `lasts_s` seconds."""
-    return f"SELECT DISTINCT device FROM {identifier(table)} WHERE ts > now() - to_seconds({lasts_s})"  # noqa: S608
+    return f"SELECT DISTINCT device FROM {quote_identifier(table)} WHERE ts > now() - to_seconds({lasts_s})"  # noqa: S608
 
 
-def answer_of(snapshot: Snapshot, alarm: Alarm, device_details: Known, now: datetime) -> list[Current]:
+def run_rule_query(
+    snapshot: Snapshot, alarm: AlarmRule, device_details: DeviceDetails, now: datetime
+) -> list[Occurrence]:
     """Run the rule's query and return an occurrence for each row of a device that the rule watches.
 
     Raise RejectError if the query fails or its columns are unusable.
@@ -49,7 +51,7 @@ def answer_of(snapshot: Snapshot, alarm: Alarm, device_details: Known, now: date
     if "device" not in rows.column_names:
         raise RejectError("the query has no column named device; add one to its SELECT")
     occurrences = []
-    for row in rows.to_pylist() if alarm.counts_at(now) else ():
+    for row in rows.to_pylist() if alarm.is_active_at(now) else ():
         device = str(row.pop("device"))
         reading = str(row.pop("reading", None) or alarm.reading)
         try:
@@ -60,28 +62,30 @@ def answer_of(snapshot: Snapshot, alarm: Alarm, device_details: Known, now: date
             raise RejectError("the query's columns value and bound must be numbers; rename them") from None
         if alarm.watches(device, device_details(device)):
             more = {name: "" if cell is None else str(cell) for name, cell in row.items()}
-            occurrences.append(Current(alarm, device, reading, now, None, value, bound, more=more))
+            occurrences.append(Occurrence(alarm, device, reading, now, None, value, bound, more=more))
     return occurrences
 
 
-class Asked:
+class QueryEvaluator:
     """Evaluates query rules. `problems` holds the latest error of each failing rule."""
 
-    def __init__(self, open_alarms: Iterable[Current], now: datetime) -> None:
-        self._true: dict[Whose, tuple[Current, datetime]] = {
-            occurrence.whose: (occurrence, now) for occurrence in open_alarms
+    def __init__(self, open_alarms: Iterable[Occurrence], now: datetime) -> None:
+        self._active: dict[AlarmKey, tuple[Occurrence, datetime]] = {
+            occurrence.key: (occurrence, now) for occurrence in open_alarms
         }
         """The conditions that hold, each with the last time that a query returned it."""
         self._due_s: dict[str, float] = {}
         self.problems: dict[str, str] = {}
 
-    def look(self, snapshot: Snapshot, alarms: Iterable[Alarm], device_details: Known, now: datetime) -> list[Current]:
+    def evaluate(
+        self, snapshot: Snapshot, alarms: Iterable[AlarmRule], device_details: DeviceDetails, now: datetime
+    ) -> list[Occurrence]:
         """Run the queries that are due, and return all query alarms that are open now."""
         for alarm in alarms:
             started_s = time.monotonic()
             if alarm.kind == "asked" and started_s >= self._due_s.get(alarm.name, 0.0):
                 try:
-                    self._take(alarm, answer_of(snapshot, alarm, device_details, now), now)
+                    self._apply_result(alarm, run_rule_query(snapshot, alarm, device_details, now), now)
                     self.problems.pop(alarm.name, None)
                 except RejectError as error:
                     if is_missing_name_error(snapshot, alarm.sql, error):
@@ -89,24 +93,24 @@ class Asked:
                     else:
                         self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
                 self._due_s[alarm.name] = started_s + max(alarm.every_s, 10 * (time.monotonic() - started_s))
-        return [occurrence for occurrence, last_seen in self._true.values() if _is_raised(occurrence, last_seen)]
+        return [occurrence for occurrence, last_seen in self._active.values() if _is_raised(occurrence, last_seen)]
 
-    def _take(self, alarm: Alarm, occurrences: list[Current], now: datetime) -> None:
+    def _apply_result(self, alarm: AlarmRule, occurrences: list[Occurrence], now: datetime) -> None:
         for occurrence in occurrences:
-            self._true[occurrence.whose] = (
-                replace(occurrence, since=self._true.get(occurrence.whose, (occurrence,))[0].since),
+            self._active[occurrence.key] = (
+                replace(occurrence, since=self._active.get(occurrence.key, (occurrence,))[0].since),
                 now,
             )
-        current_keys = {occurrence.whose for occurrence in occurrences}
-        for key, (occurrence, last_seen) in list(self._true.items()):
+        current_keys = {occurrence.key for occurrence in occurrences}
+        for key, (occurrence, last_seen) in list(self._active.items()):
             grace_s = alarm.ends_after_s if _is_raised(occurrence, last_seen) else 0.0
             if (
                 occurrence.alarm.name == alarm.name
                 and key not in current_keys
                 and (now - last_seen).total_seconds() >= grace_s
             ):
-                del self._true[key]
+                del self._active[key]
 
 
-def _is_raised(occurrence: Current, last_seen: datetime) -> bool:
+def _is_raised(occurrence: Occurrence, last_seen: datetime) -> bool:
     return (last_seen - occurrence.since).total_seconds() >= occurrence.alarm.hold_s

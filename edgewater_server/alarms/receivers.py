@@ -30,21 +30,21 @@ from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.listen_addresses import is_loopback
 
-from .config import Rules
-from .config_types import Receiver, filled, secret
-from .outbox import Message
+from .config import AlarmConfig
+from .config_types import Receiver, fill_template, resolve_secret
+from .outbox import Notification
 
-__all__ = ["SENT", "LaterError", "deliver", "reason_of", "topic_of"]
+__all__ = ["SENT", "RetryLaterError", "deliver", "describe_delivery_error", "format_topic"]
 
 TIMEOUT_S = 10.0
 SENT = "sent"
-_REFUSED = (400, 413, 422)
-_MARK_UP = re.compile(r"[@<]|\](?=\()")
+_PERMANENT_FAILURE_STATUSES = (400, 413, 422)
+_CHAT_MARKUP = re.compile(r"[@<]|\](?=\()")
 """Characters that start mentions and links in chat services, even in plain text. A zero-width space disarms them."""
-_IN_TOPICS = re.compile(r"[/+#\x00-\x1f]")
+_UNSAFE_IN_TOPIC = re.compile(r"[/+#\x00-\x1f]")
 
 
-class LaterError(StopError):
+class RetryLaterError(StopError):
     """An HTTP server returned an error that is worth retrying. `after_s` is its Retry-After value, or 0."""
 
     def __init__(self, status: int, retry_after: str) -> None:
@@ -52,10 +52,10 @@ class LaterError(StopError):
         self.after_s = float(retry_after) if retry_after.isdecimal() else 0.0
 
 
-def reason_of(error: BaseException) -> str:
+def describe_delivery_error(error: BaseException) -> str:
     """Return why a delivery failed. Libraries' messages are left out, because they may contain a secret URL."""
     if isinstance(error, urllib.error.URLError) and isinstance(error.reason, OSError):
-        return reason_of(error.reason)
+        return describe_delivery_error(error.reason)
     if isinstance(error, (EdgewaterError, smtplib.SMTPException)):
         return str(error)
     if isinstance(error, TimeoutError):
@@ -71,7 +71,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 _opener = urllib.request.build_opener(_NoRedirects)
 
 
-def deliver(rules: Rules, receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+def deliver(rules: AlarmConfig, receiver: Receiver, messages: Sequence[Notification]) -> Iterator[str]:
     """Send `messages` in order, and yield the outcome of each as soon as it is known.
 
     Mail, chat and Python receivers get all messages at once. After any exception, the messages without an outcome must
@@ -81,68 +81,70 @@ def deliver(rules: Rules, receiver: Receiver, messages: Sequence[Message]) -> It
         return
     if receiver.is_person or receiver.kind == "python":
         if receiver.kind == "python":
-            _call(rules, receiver, [_document(receiver, message) for message in messages])
+            _call_function(rules, receiver, [_build_document(receiver, message) for message in messages])
         else:
             text = "\n".join(message.fields["text"] for message in messages)
             if receiver.kind == "mail":
-                _mail(rules.mail, receiver, messages, text)
+                _send_mail(rules.mail, receiver, messages, text)
             else:
-                _chat(receiver, text)
+                _send_chat(receiver, text)
         yield from [SENT] * len(messages)
     else:
-        yield from _ONE_BY_ONE[receiver.kind](receiver, messages)
+        yield from _SINGLE_MESSAGE_SENDERS[receiver.kind](receiver, messages)
 
 
-def _document(receiver: Receiver, message: Message) -> Any:
+def _build_document(receiver: Receiver, message: Notification) -> Any:
     fields = {"id": message.id, "time": message.made_at.isoformat(), **message.fields}
     if receiver.json is not None:
-        return _own_form(receiver.json, fields)
+        return _fill_json_template(receiver.json, fields)
     return fields if message.document is None else message.document
 
 
-def _own_form(value: Any, fields: Mapping[str, str]) -> Any:
+def _fill_json_template(value: Any, fields: Mapping[str, str]) -> Any:
     if isinstance(value, Mapping):
-        return {key: _own_form(item, fields) for key, item in value.items()}
+        return {key: _fill_json_template(item, fields) for key, item in value.items()}
     if isinstance(value, list):
-        return [_own_form(item, fields) for item in value]
-    return filled(value, fields, str) if isinstance(value, str) else value
+        return [_fill_json_template(item, fields) for item in value]
+    return fill_template(value, fields, str) if isinstance(value, str) else value
 
 
-def _content(receiver: Receiver, message: Message) -> bytes:
+def _build_payload(receiver: Receiver, message: Notification) -> bytes:
     """Return the message as JSON, or the receiver's `text` or `over` value if it has those."""
     if receiver.text or receiver.over:
         return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
-    return json.dumps(_document(receiver, message), default=str, ensure_ascii=False).encode()
+    return json.dumps(_build_document(receiver, message), default=str, ensure_ascii=False).encode()
 
 
-def topic_of(pattern: str, fields: Mapping[str, str]) -> str:
+def format_topic(pattern: str, fields: Mapping[str, str]) -> str:
     """Fill the fields into a topic pattern, replacing their separators, wildcards and control characters."""
-    return filled(pattern, fields, lambda text: _IN_TOPICS.sub("-", text))
+    return fill_template(pattern, fields, lambda text: _UNSAFE_IN_TOPIC.sub("-", text))
 
 
 # Receivers that get one message at a time
 
 
-def _append(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+def _append_to_files(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[str]:
     for message in messages:
         for path in receiver.places:
             with Path(path).open("ab") as file:
-                file.write(_content(receiver, message) + b"\n")
+                file.write(_build_payload(receiver, message) + b"\n")
         yield SENT
 
 
-def _post(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
+def _post_webhooks(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[str]:
     """POST each message as specified by Standard Webhooks 1.0."""
     for message in messages:
         try:
             for url in receiver.places:
-                _post_one(secret(url), message.id, _content(receiver, message), secret(receiver.secret))
+                _post_webhook(
+                    resolve_secret(url), message.id, _build_payload(receiver, message), resolve_secret(receiver.secret)
+                )
             yield SENT
         except RejectError as error:
             yield str(error)
 
 
-def _post_one(url: str, identifier: str, content: bytes, key: str) -> None:
+def _post_webhook(url: str, identifier: str, content: bytes, key: str) -> None:
     at = str(int(time.time()))
     headers = {"Content-Type": "application/json", "webhook-id": identifier, "webhook-timestamp": at}
     if key:
@@ -157,16 +159,16 @@ def _post_one(url: str, identifier: str, content: bytes, key: str) -> None:
             return
     except urllib.error.HTTPError as error:
         error.close()
-        if error.code in _REFUSED:
+        if error.code in _PERMANENT_FAILURE_STATUSES:
             raise RejectError(f"refused with {error.code}") from None
-        raise LaterError(error.code, error.headers.get("Retry-After", "")) from None
+        raise RetryLaterError(error.code, error.headers.get("Retry-After", "")) from None
 
 
-def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
-    from stream_jobs.mqtt_client.one_shot import MqttClient
+def _publish_to_mqtt(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[str]:
+    from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 
-    address = parse_mqtt_url(secret(receiver.server))
-    client = MqttClient("edgewater-alarms", ssl.create_default_context() if address.tls else None, TIMEOUT_S)
+    address = parse_mqtt_url(resolve_secret(receiver.server))
+    client = OneShotMqttClient("edgewater-alarms", ssl.create_default_context() if address.tls else None, TIMEOUT_S)
     if address.user is not None:
         client.username_pw_set(address.user, address.password)
     client.connect(address.host, address.port)
@@ -174,10 +176,10 @@ def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
     try:
         for message in messages:
             for pattern in receiver.places:
-                topic = message.topic or topic_of(pattern, message.fields)
+                topic = message.topic or format_topic(pattern, message.fields)
                 # States are retained for later subscribers. Events are not.
                 sent = client.publish(
-                    topic, _content(receiver, message), qos=1, retain=bool(receiver.over or message.topic)
+                    topic, _build_payload(receiver, message), qos=1, retain=bool(receiver.over or message.topic)
                 )
                 with contextlib.suppress(RuntimeError, ValueError):  # A lost connection is reported below.
                     sent.wait_for_publish(TIMEOUT_S)
@@ -189,12 +191,12 @@ def _publish(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
         client.loop_stop()
 
 
-def _produce(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
-    from stream_jobs.kafka_client.kafka_python import KafkaProducer, connected, mapped
+def _produce_to_kafka(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[str]:
+    from stream_jobs.kafka_client.kafka_python import KafkaProducer, create_client, translating_errors
 
-    server = secret(receiver.server)
+    server = resolve_secret(receiver.server)
     wait_ms = int(TIMEOUT_S * 1000)
-    producer = connected(
+    producer = create_client(
         KafkaProducer,
         bootstrap_servers=server,
         acks="all",
@@ -207,28 +209,33 @@ def _produce(receiver: Receiver, messages: Sequence[Message]) -> Iterator[str]:
             key = message.fields["device"].encode()
             headers = [("id", message.id.encode())]
             for pattern in receiver.places:
-                topic = topic_of(pattern, message.fields)
-                with mapped(f"writing to topic {topic}, which has to exist"):
-                    producer.send(topic, _content(receiver, message), key, headers).get(TIMEOUT_S)
+                topic = format_topic(pattern, message.fields)
+                with translating_errors(f"writing to topic {topic}, which has to exist"):
+                    producer.send(topic, _build_payload(receiver, message), key, headers).get(TIMEOUT_S)
             yield SENT
     finally:
         producer.close(timeout=1)
 
 
-_ONE_BY_ONE = {"file": _append, "http": _post, "mqtt": _publish, "kafka": _produce}
+_SINGLE_MESSAGE_SENDERS = {
+    "file": _append_to_files,
+    "http": _post_webhooks,
+    "mqtt": _publish_to_mqtt,
+    "kafka": _produce_to_kafka,
+}
 
 
 # Receivers that get several messages at once
 
 
-def _call(rules: Rules, receiver: Receiver, documents: list[dict[str, Any]]) -> None:
+def _call_function(rules: AlarmConfig, receiver: Receiver, documents: list[dict[str, Any]]) -> None:
     try:
         rules.functions[receiver.name](documents)
     except Exception as error:
         raise StopError(f"{receiver.places[0]}: {type(error).__name__}: {error}") from error
 
 
-def _mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Message], text: str) -> None:
+def _send_mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Notification], text: str) -> None:
     mail = EmailMessage()
     mail["From"] = settings["from"]
     mail["To"] = ", ".join(receiver.places)
@@ -247,11 +254,11 @@ def _mail(settings: Mapping[str, str], receiver: Receiver, messages: Sequence[Me
         if port != "465" and (context is not None or server.has_extn("starttls")):
             server.starttls(context=context)
         if "user" in settings:
-            server.login(settings["user"], secret(settings.get("password", "")))
+            server.login(settings["user"], resolve_secret(settings.get("password", "")))
         server.send_message(mail)
 
 
-def _chat(receiver: Receiver, text: str) -> None:
+def _send_chat(receiver: Receiver, text: str) -> None:
     try:
         import apprise  # an optional dependency
     except ModuleNotFoundError:
@@ -259,7 +266,7 @@ def _chat(receiver: Receiver, text: str) -> None:
     logging.getLogger("apprise").disabled = True  # It would log the URLs, which contain secrets.
     service = apprise.Apprise(asset=apprise.AppriseAsset(http_redirects=False))
     for url in receiver.places:
-        if not service.add(secret(url)):
+        if not service.add(resolve_secret(url)):
             raise StopError("apprise does not support this URL")
-    if not service.notify(body=_MARK_UP.sub("\\g<0>\u200b", text), body_format=apprise.NotifyFormat.TEXT):
+    if not service.notify(body=_CHAT_MARKUP.sub("\\g<0>\u200b", text), body_format=apprise.NotifyFormat.TEXT):
         raise StopError("the chat service did not accept the message")

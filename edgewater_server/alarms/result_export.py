@@ -21,17 +21,17 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError
 from lake.names.references import is_missing_name_error
-from lake.query.engine import run
+from lake.query.engine import run_query
 from lake.query.output_formats import write_json
 from lake.snapshot import Snapshot
 from lake.tables.aggregate import is_mergeable
-from lake.tables.sql_quoting import identifier, literal
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-from .config_types import Result
-from .outbox import Message, Messages
+from .config_types import ResultExport
+from .outbox import Notification, NotificationOutbox
 from .receivers import SENT
 
-__all__ = ["ROWS_MAX", "SENT_ROWS", "Results", "select_result"]
+__all__ = ["ROWS_MAX", "SENT_ROWS", "ResultExporter", "select_result"]
 
 _log = logging.getLogger("edgewater.alarms")
 
@@ -39,83 +39,85 @@ SENT_ROWS = "edgewater_sent"
 ROWS_MAX = 20_000
 
 
-def select_result(result: Result) -> str:
+def select_result(result: ResultExport) -> str:
     """Return a query for all rows that `result` sends."""
-    return f"FROM {identifier(result.table)} WHERE ({result.where}\n)"
+    return f"FROM {quote_identifier(result.table)} WHERE ({result.where}\n)"
 
 
-class Results:
+class ResultExporter:
     """Exports one table to one receiver. The caller must store the `delivered` rows, then clear that list."""
 
-    def __init__(self, result: Result) -> None:
+    def __init__(self, result: ResultExport) -> None:
         self._result = result
-        self._read: set[str] = set()
-        self._seen: object = None
+        self._scanned_files: set[str] = set()
+        self._scanned_version: object = None
         self._waiting = 0
         self._due_s = 0.0
-        self.through: list[dict[str, str]] = []
+        self.delivered: list[dict[str, str]] = []
         """Rows for SENT_ROWS that are not stored yet."""
         self.problem = ""
 
-    def look(self, snapshot: Snapshot, messages: Messages, now: datetime) -> None:
+    def enqueue_rows(self, snapshot: Snapshot, messages: NotificationOutbox, now: datetime) -> None:
         """Queue the next unsent rows, unless earlier ones are still waiting to be delivered."""
         started_s = time.monotonic()
         table = self._result.table
-        state = snapshot.versions.get(table, snapshot.transaction), snapshot.held_names
-        if self._waiting or started_s < self._due_s or state == self._seen:
+        state = snapshot.versions.get(table, snapshot.transaction), snapshot.uncommitted_file_names
+        if self._waiting or started_s < self._due_s or state == self._scanned_version:
             return
         try:
-            rows, is_complete = self._unsent(snapshot)
+            rows, is_complete = self._query_unsent(snapshot)
         except RejectError as error:
             is_warning = is_missing_name_error(snapshot, select_result(self._result), error)
             self.problem = "" if is_warning else f"results of {table}: {error}"
             rows, is_complete = [], True
         else:
             self.problem = ""
-        self._seen = state if is_complete else None
+        self._scanned_version = state if is_complete else None
         self._due_s = started_s + 10 * (time.monotonic() - started_s)
-        delivered_ids = {record["id"] for record in self.through}
+        delivered_ids = {record["id"] for record in self.delivered}
         for row_id, row in {row.pop("edgewater_id"): row for row in rows}.items():
             if row_id not in delivered_ids and row_id not in messages.waiting[self._result.receiver]:
                 fields = {"device": "", **{key: "" if value is None else str(value) for key, value in row.items()}}
                 document = {"id": row_id, "table": table, "row": row}
-                messages.add(Message(row_id, self._result.receiver, now, fields, document, self._through))
+                messages.add(Notification(row_id, self._result.receiver, now, fields, document, self._record_outcome))
                 self._waiting += 1
 
-    def _unsent(self, snapshot: Snapshot) -> tuple[list[dict[str, Any]], bool]:
+    def _query_unsent(self, snapshot: Snapshot) -> tuple[list[dict[str, Any]], bool]:
         """Return the oldest unsent rows, and whether they are all of the unsent rows."""
         table = self._result.table
-        limit = ROWS_MAX + len(self.through)
+        limit = ROWS_MAX + len(self.delivered)
         columns = snapshot.columns(table) if table in snapshot.tables else ()
         time_columns = sorted(
             (column.name for column in columns if column.type == "timestamp"), key=lambda name: name != "ts"
         )
         # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
-        sql = f"""FROM (SELECT *, md5({literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row))) AS edgewater_id
-            FROM {identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608, E501 - trusted
+        sql = f"""FROM (SELECT *, md5({quote_literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row))) AS edgewater_id
+            FROM {quote_identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608, E501 - trusted
         sent = [SENT_ROWS] if SENT_ROWS in snapshot.tables else []
         if sent:
-            sql += f" ANTI JOIN (FROM {SENT_ROWS} WHERE receiver = {literal(self._result.receiver)}) s"
+            sql += f" ANTI JOIN (FROM {SENT_ROWS} WHERE receiver = {quote_literal(self._result.receiver)}) s"
             sql += " ON s.id = r.edgewater_id"
-        sql += f" ORDER BY {identifier(time_columns[0]) if time_columns else 'ALL'} LIMIT {limit}"
+        sql += f" ORDER BY {quote_identifier(time_columns[0]) if time_columns else 'ALL'} LIMIT {limit}"
         if columns and not is_mergeable(columns):
             files = snapshot.files(table)
-            new = snapshot.with_files(table, [file for file in files if file not in self._read])
-            rows = run([new, *(snapshot.with_files(name, snapshot.files(name)) for name in sent)], sql).arrow()
+            new = snapshot.relation_with_files(table, [file for file in files if file not in self._scanned_files])
+            rows = run_query(
+                [new, *(snapshot.relation_with_files(name, snapshot.files(name)) for name in sent)], sql
+            ).arrow()
             if rows.num_rows < limit:
-                self._read = {*files}
+                self._scanned_files = {*files}
         else:
             rows = snapshot.query(sql).arrow()
-        return _as_json(rows), rows.num_rows < limit
+        return _to_json_values(rows), rows.num_rows < limit
 
-    def _through(self, message: Message, outcome: str) -> None:
+    def _record_outcome(self, message: Notification, outcome: str) -> None:
         if outcome != SENT:
             _log.warning("row %s of %s: [to.%s]: %s", message.id, self._result.table, message.receiver, outcome)
         self._waiting -= 1
-        self.through.append({"id": message.id, "receiver": message.receiver, "answer": outcome})
+        self.delivered.append({"id": message.id, "receiver": message.receiver, "answer": outcome})
 
 
-def _as_json(rows: pa.Table) -> list[dict[str, Any]]:
+def _to_json_values(rows: pa.Table) -> list[dict[str, Any]]:
     text = io.StringIO()
     write_json(rows.schema, rows.to_batches(), text)
     return [json.loads(line) for line in text.getvalue().splitlines()]

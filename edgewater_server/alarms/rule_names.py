@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 from lake.commits import Commits
 from lake.names.references import Kind, Reference, list_query_references
 from lake.names.watch import NameWatch
 
-from .config import Rules
+from .config import AlarmConfig
 from .outbox import MESSAGES
 from .result_export import SENT_ROWS, select_result
 from .table import ALARMS
@@ -20,11 +20,11 @@ __all__ = ["RuleNameWatch", "list_rule_references"]
 
 
 @lru_cache(1)
-def list_rule_references(rules: Rules) -> tuple[Reference, ...]:
+def list_rule_references(rules: AlarmConfig) -> tuple[Reference, ...]:
     """Return the names in all rules and results. They are parsed once for each version of the file."""
     references = []
     for alarm in rules.alarms.values():
-        setting = f"alarm {quoted(alarm.name)}"
+        setting = f"alarm {quote_value(alarm.name)}"
         if alarm.reading:
             references.append(Reference(setting, Kind.READING, alarm.reading))
         elif alarm.sql:
@@ -44,7 +44,7 @@ def _list_references(setting: str, sql: str) -> list[Reference]:
 class RuleNameWatch(NameWatch):
     """Checks the rules that `get_rules` returns, which change when their file is saved."""
 
-    def __init__(self, lake: Commits, get_rules: Callable[[], Rules]) -> None:
+    def __init__(self, lake: Commits, get_rules: Callable[[], AlarmConfig]) -> None:
         super().__init__(lake, lambda _: list_rule_references(get_rules()))
 
     def fields(self) -> dict[str, Any]:

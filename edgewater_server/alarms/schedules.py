@@ -6,17 +6,17 @@ import re
 from collections.abc import Iterable
 from datetime import datetime, tzinfo
 
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 
-__all__ = ["Hours"]
+__all__ = ["WeeklySchedule"]
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]?\d|2[0-3]):[0-5]\d|24:00)"
-_WRITTEN = re.compile(f"(?:{_DAY}(?:-{_DAY})?)?(?:{_TIME}-{_TIME})?")
+_SCHEDULE_PATTERN = re.compile(f"(?:{_DAY}(?:-{_DAY})?)?(?:{_TIME}-{_TIME})?")
 _DAY_MINUTES = 24 * 60
 
 
-class Hours:
+class WeeklySchedule:
     """A set of weekly time spans that supports `at in schedule`.
 
     A span that crosses midnight belongs to the day on which it starts. The constructor raises RejectError for a string
@@ -28,13 +28,13 @@ class Hours:
         self._spans: list[tuple[int, int]] = []
         """The start of each span as a minute of the week, and its length in minutes."""
         for text in texts:
-            match = _WRITTEN.fullmatch(text.lower().replace(" ", ""))
+            match = _SCHEDULE_PATTERN.fullmatch(text.lower().replace(" ", ""))
             if match is None or not match[0]:
                 raise RejectError(
-                    f'invalid hours {quoted(text)}: write "22:00-06:00", "Sat-Sun" or "Mon-Fri 18:00-07:00"'
+                    f'invalid hours {quote_value(text)}: write "22:00-06:00", "Sat-Sun" or "Mon-Fri 18:00-07:00"'
                 )
             first, last = _DAYS.index(match[1] or "mon"), _DAYS.index(match[2] or match[1] or "sun")
-            start, end = _minute(match[3] or "0:00"), _minute(match[4] or "0:00")
+            start, end = _parse_minute_of_day(match[3] or "0:00"), _parse_minute_of_day(match[4] or "0:00")
             minutes = (end - start) % _DAY_MINUTES or _DAY_MINUTES
             self._spans += [((first + day) * _DAY_MINUTES + start, minutes) for day in range((last - first) % 7 + 1)]
 
@@ -44,6 +44,6 @@ class Hours:
         return any((minute - start) % (7 * _DAY_MINUTES) < minutes for start, minutes in self._spans)
 
 
-def _minute(text: str) -> int:
+def _parse_minute_of_day(text: str) -> int:
     hour, _, minute = text.partition(":")
     return int(hour) * 60 + int(minute)

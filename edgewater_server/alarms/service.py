@@ -25,148 +25,156 @@ from edgewater.system.last_good_files import locate
 from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
 from edgewater_server.status.device_stats import with_all_devices
-from edgewater_server.status.reader import look, opened_lake
-from edgewater_server.status.report import observe
+from edgewater_server.status.reader import observe_stack, open_stack_lake
+from edgewater_server.status.report import build_status_report
 from lake.commits import Commits
-from lake.devices.registry import ALL, known_devices, register_version, registered
+from lake.devices.registry import ALL_DEVICES, get_registry_version, make_metadata_lookup, read_registry
 from lake.snapshot import Snapshot
 from stream_jobs.jobs.job import DEFAULT_JOB
-from stream_jobs.stateful.state_store import ALARMS_JOB, StoredMemory
+from stream_jobs.stateful.state_store import ALARMS_JOB, StateStore
 
-from .config import HOME_ASSISTANT, Rules
-from .config_types import Alarm
-from .delivery_queue import Sender
-from .home_assistant import HomeAssistant
-from .no_data_rules import Silences, deaf_parts
-from .occurrence import Current
-from .outbox import Messages
-from .query_rules import Asked
-from .result_export import ROWS_MAX, SENT_ROWS, Results
+from .config import HOME_ASSISTANT, AlarmConfig
+from .config_types import AlarmRule
+from .delivery_queue import NotificationSender
+from .home_assistant import HomeAssistantPublisher
+from .no_data_rules import NoDataEvaluator, list_disconnected_services
+from .occurrence import Occurrence
+from .outbox import NotificationOutbox
+from .query_rules import QueryEvaluator
+from .result_export import ROWS_MAX, SENT_ROWS, ResultExporter
 from .rule_names import RuleNameWatch
 from .table import ALARMS
-from .threshold_rules import Limits
-from .tracker import Book
+from .threshold_rules import ThresholdEvaluator
+from .tracker import AlarmTracker
 
-__all__ = ["AlarmProcess", "run_alarms"]
+__all__ = ["AlarmService", "run_alarms"]
 
 _log = logging.getLogger("edgewater.alarms")
 
 INTERVAL_S = 1.0
-DEAF = timedelta(minutes=1)
+DISCONNECTED_ALARM_DELAY = timedelta(minutes=1)
 """A broker, bridge or mapping that is down for this long raises a built-in alarm."""
-FAILING = timedelta(minutes=5)
+RECEIVER_ALARM_DELAY = timedelta(minutes=5)
 """A receiver that fails for this long raises a built-in alarm."""
-_LOOKS = 10
+_POLLS_PER_INTERVAL = 10
 """How often the service checks for new readings in each INTERVAL_S."""
-_PAST = timedelta(hours=1)
+_FIRST_RUN_LOOKBACK = timedelta(hours=1)
 """On its first start, the service also evaluates readings that are up to this old."""
-_KEPT_S = 60.0
-_RULES_SHOWN = 100
+_SAVE_INTERVAL_S = 60.0
+_RULES_IN_STATUS_MAX = 100
 
 
-class AlarmProcess:
+class AlarmService:
     """Runs the alarm rules in `file` for the stack in `directory`. It is not thread-safe."""
 
     def __init__(self, file: Path, directory: Path, lake: Commits) -> None:
         self._file = file
         self._directory = directory
         self._lake = lake
-        self._stored = StoredMemory(lake, ALARMS_JOB)
-        self._sender = Sender()
-        self._silences = Silences()
-        self._stamp = locate(file).stat().st_mtime_ns
-        self.rules = Rules(file)
-        self._mistake = ""
+        self._state_store = StateStore(lake, ALARMS_JOB)
+        self._sender = NotificationSender()
+        self._no_data = NoDataEvaluator()
+        self._file_mtime_ns = locate(file).stat().st_mtime_ns
+        self.rules = AlarmConfig(file)
+        self._config_error = ""
         self._is_loaded = False
-        self._now = self._began = self._heard_at = datetime.now(UTC)
-        self._seen: object = None
-        self._behind: tuple[datetime, dict[str, int]] | None = None
-        self._stack_at_s = self._kept_s = 0.0
+        self._now = self._first_run_at = self._last_connected_at = datetime.now(UTC)
+        self._readings_version: object = None
+        self._catch_up_target: tuple[datetime, dict[str, int]] | None = None
+        self._next_status_check_s = self._saved_at_s = 0.0
 
-    def _load(self, now: datetime) -> None:
+    def _load_state(self, now: datetime) -> None:
         """Restore all state from the lake."""
-        stored = self._stored.load()
-        snapshot = self._stored.snapshot()
+        stored = self._state_store.load()
+        snapshot = self._state_store.snapshot()
         first_run_at = stored["process", "began"].get("began")
         self._is_first = first_run_at is None
-        self._began = self._began if first_run_at is None else msgspec.msgpack.decode(first_run_at)
-        self._limits = Limits(stored, now - _PAST)
-        self._book = Book(snapshot, self._began, now)
-        self._messages = Messages(snapshot)
-        self._results = [Results(result) for result in self.rules.results]
-        self._register: object = None
-        self._people: int | None = None
+        self._first_run_at = self._first_run_at if first_run_at is None else msgspec.msgpack.decode(first_run_at)
+        self._thresholds = ThresholdEvaluator(stored, now - _FIRST_RUN_LOOKBACK)
+        self._tracker = AlarmTracker(snapshot, self._first_run_at, now)
+        self._outbox = NotificationOutbox(snapshot)
+        self._results = [ResultExporter(result) for result in self.rules.results]
+        self._registry_version: object = None
+        self._alarms_table_version: int | None = None
 
-    def _use_register(self, snapshot: Snapshot, now: datetime) -> None:
+    def _apply_registry(self, snapshot: Snapshot, now: datetime) -> None:
         """Pass the current rules and device registry to the tracker and the evaluators."""
-        entries = registered(snapshot)
+        entries = read_registry(snapshot)
         rules = self.rules
-        self._register = register_version(snapshot)
-        self._known = known_devices(entries)
-        self._expected = (entries.keys() - {ALL}).union(*(rule.watches.named for rule in rules.alarms.values()))
-        self._book.use(rules, self._known, now)
-        self._limits.use(rules.alarms.values(), self._known)
-        self._silences.go_on(self._book.lasting("silence"))
-        self._asked = Asked(self._book.lasting("asked"), now)
-        self._home = None
+        self._registry_version = get_registry_version(snapshot)
+        self._device_details = make_metadata_lookup(entries)
+        self._expected = (entries.keys() - {ALL_DEVICES}).union(
+            *(rule.watches.literal_names for rule in rules.alarms.values())
+        )
+        self._tracker.set_rules(rules, self._device_details, now)
+        self._thresholds.set_rules(rules.alarms.values(), self._device_details)
+        self._no_data.set_open_alarms(self._tracker.list_open("silence"))
+        self._queries = QueryEvaluator(self._tracker.list_open("asked"), now)
+        self._home_assistant = None
         if rules.home_assistant is not None:
-            self._home = HomeAssistant(rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now)
+            self._home_assistant = HomeAssistantPublisher(
+                rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now
+            )
 
-    def look(self) -> None:
+    def run_once(self) -> None:
         """Evaluate the rules, store the changes, and start sending the notifications that are due.
 
         Raise RetryError if the lake is temporarily unavailable.
         """
-        now = self._tick()
-        if self._has_new_rules() or not self._is_loaded:
+        now = self._advance_clock()
+        if self._reload_rules() or not self._is_loaded:
             self.close(0.0)
-            self._load(now)
-        self._stored.snapshot()  # Every later snapshot then includes this process's own commits.
+            self._load_state(now)
+        self._state_store.snapshot()  # Every later snapshot then includes this process's own commits.
         self._is_loaded = False  # After any failure below, the state is reloaded from the lake.
-        document = self._document() if time.monotonic() >= self._stack_at_s else None
+        document = self._read_stack_status() if time.monotonic() >= self._next_status_check_s else None
         snapshot = self._lake.snapshot()
-        self._seen = snapshot.versions.get("readings"), snapshot.held_names
-        if register_version(snapshot) != self._register:
-            self._use_register(snapshot, now)
-        self._sender.collect(self._messages, now)
-        committed_until = None if document is None else self._judge_stack(document, snapshot, now)
-        for evaluation in self._limits.look(snapshot, committed_until):
-            self._book.judged(evaluation, now)
+        self._readings_version = snapshot.versions.get("readings"), snapshot.uncommitted_file_names
+        if get_registry_version(snapshot) != self._registry_version:
+            self._apply_registry(snapshot, now)
+        self._sender.collect_outcomes(self._outbox, now)
+        committed_until = None if document is None else self._evaluate_periodic_rules(document, snapshot, now)
+        for evaluation in self._thresholds.evaluate(snapshot, committed_until):
+            self._tracker.update_series(evaluation, now)
         for exporter in self._results:
-            exporter.look(snapshot, self._messages, now)
-        if self._home is not None:
-            self._home.look(snapshot, self._known, self._messages, now)
-        self._store(everything=self._is_first)
-        self._sender.turn(self.rules, self._messages, self._book, self._tick())
+            exporter.enqueue_rows(snapshot, self._outbox, now)
+        if self._home_assistant is not None:
+            self._home_assistant.enqueue_updates(snapshot, self._device_details, self._outbox, now)
+        self._commit_changes(everything=self._is_first)
+        self._sender.send_due(self.rules, self._outbox, self._tracker, self._advance_clock())
         self._is_loaded = True
 
-    def _tick(self) -> datetime:
+    def _advance_clock(self) -> datetime:
         """Return a strictly increasing time. It orders the tables' partial rows, so it must never go back."""
         self._now = max(datetime.now(UTC), self._now + timedelta.resolution)
         return self._now
 
-    def _judge_stack(self, document: Mapping[str, Any], snapshot: Snapshot, now: datetime) -> datetime | None:
+    def _evaluate_periodic_rules(
+        self, document: Mapping[str, Any], snapshot: Snapshot, now: datetime
+    ) -> datetime | None:
         """Evaluate the no-data, built-in and query rules, and apply users' acknowledgements and mutes.
 
         Return the time up to which received rows are in the lake, or None if that is unknown.
         """
         started_s = time.monotonic()
         alarms = self.rules.alarms.values()
-        tracker = self._book
-        disconnected = deaf_parts(document)
-        self._heard_at = self._heard_at if disconnected else now
-        tracker.present("silence", self._silences.look(document, alarms, self._known, self._expected), now)
-        tracker.present("own", [*self._own(disconnected, now)], now)
-        if self._people != snapshot.versions.get(ALARMS):
-            self._people = snapshot.versions.get(ALARMS)
-            tracker.hear_people(snapshot, now)
-        self._stack_at_s = started_s + INTERVAL_S * max(0.9, 10 * (time.monotonic() - started_s))
-        committed_until = None if disconnected else self._landed(document, now)
-        if committed_until is not None and now - committed_until < DEAF:
-            tracker.present("asked", self._asked.look(snapshot, alarms, self._known, now), now)
+        tracker = self._tracker
+        disconnected = list_disconnected_services(document)
+        self._last_connected_at = self._last_connected_at if disconnected else now
+        tracker.update_kind(
+            "silence", self._no_data.evaluate(document, alarms, self._device_details, self._expected), now
+        )
+        tracker.update_kind("own", [*self._evaluate_builtin_rules(disconnected, now)], now)
+        if self._alarms_table_version != snapshot.versions.get(ALARMS):
+            self._alarms_table_version = snapshot.versions.get(ALARMS)
+            tracker.load_user_actions(snapshot, now)
+        self._next_status_check_s = started_s + INTERVAL_S * max(0.9, 10 * (time.monotonic() - started_s))
+        committed_until = None if disconnected else self._get_committed_until(document, now)
+        if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
+            tracker.update_kind("asked", self._queries.evaluate(snapshot, alarms, self._device_details, now), now)
         return committed_until
 
-    def _landed(self, document: Mapping[str, Any], now: datetime) -> datetime | None:
+    def _get_committed_until(self, document: Mapping[str, Any], now: datetime) -> datetime | None:
         """Return the time at which the log's end offsets were sampled, once the workers have reached those offsets.
 
         Return None while the workers are still behind.
@@ -174,7 +182,7 @@ class AlarmProcess:
         partitions = document["partitions"]
         if not partitions or any(partition["end"] is None for partition in partitions.values()):
             return None
-        at, ends = self._behind = self._behind or (
+        at, ends = self._catch_up_target = self._catch_up_target or (
             now,
             {number: partition["end"] for number, partition in partitions.items()},
         )
@@ -182,27 +190,29 @@ class AlarmProcess:
             partition["offset"] < min(partition["end"], ends.get(number, 0)) for number, partition in partitions.items()
         ):
             return None
-        self._behind = None
+        self._catch_up_target = None
         return at
 
-    def _own(self, disconnected: list[str], now: datetime) -> Iterator[Current]:
+    def _evaluate_builtin_rules(self, disconnected: list[str], now: datetime) -> Iterator[Occurrence]:
         """Yield alarms about Edgewater itself: disconnected services and failing receivers."""
 
         def raise_after(
-            name: str, since: datetime, after: timedelta, rules: list[Alarm], text: str, except_receiver: str = ""
+            name: str, since: datetime, after: timedelta, rules: list[AlarmRule], text: str, except_receiver: str = ""
         ) -> Any:
-            if rules and (now - since >= after or (name, "", "", "") in self._book.open):
+            if rules and (now - since >= after or (name, "", "", "") in self._tracker.open):
                 to = tuple(sorted({receiver for rule in rules for receiver in rule.to} - {except_receiver}))
                 to = tuple(receiver for receiver in to if not self.rules.receivers[receiver].over)
-                yield Current(Alarm(name=name, kind="own", to=to, text="{why}"), "", "", since, more={"why": text})
+                yield Occurrence(
+                    AlarmRule(name=name, kind="own", to=to, text="{why}"), "", "", since, more={"why": text}
+                )
 
         alarms = self.rules.alarms.values()
         if disconnected:
             text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
             yield from raise_after(
                 "Edgewater hears nothing",
-                self._heard_at,
-                DEAF,
+                self._last_connected_at,
+                DISCONNECTED_ALARM_DELAY,
                 [alarm for alarm in alarms if alarm.kind == "silence"],
                 text,
             )
@@ -211,37 +221,38 @@ class AlarmProcess:
             yield from raise_after(
                 f"Edgewater cannot tell {name}",
                 since,
-                FAILING,
+                RECEIVER_ALARM_DELAY,
                 [alarm for alarm in alarms if name in alarm.to],
                 text,
                 name,
             )
 
-    def _store(self, *, everything: bool) -> None:
+    def _commit_changes(self, *, everything: bool) -> None:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""
-        now = self._tick()
-        self._messages.tell(self._book.events, self.rules.receivers, self._known, now)
-        self._book.events.clear()
-        appends = self._book.changes(now) | self._messages.changes(now)
-        delivered = [row for exporter in self._results for row in exporter.through]
-        is_due = len(delivered) >= ROWS_MAX or (delivered and time.monotonic() > self._kept_s + _KEPT_S)
+        now = self._advance_clock()
+        self._outbox.add_events(self._tracker.events, self.rules.receivers, self._device_details, now)
+        self._tracker.events.clear()
+        appends = self._tracker.take_changes(now) | self._outbox.take_changes(now)
+        delivered = [row for exporter in self._results for row in exporter.delivered]
+        is_due = len(delivered) >= ROWS_MAX or (delivered and time.monotonic() > self._saved_at_s + _SAVE_INTERVAL_S)
         # Threshold state can be rebuilt from the readings after a crash, so it is saved only every ten minutes.
-        if not (appends or everything or is_due or time.monotonic() > self._kept_s + 10 * _KEPT_S):
+        if not (appends or everything or is_due or time.monotonic() > self._saved_at_s + 10 * _SAVE_INTERVAL_S):
             return
         if delivered:
             appends[SENT_ROWS] = pa.Table.from_pylist(delivered)
-        self._stored.commit(
-            appends, {**self._limits.changes(), "process": {"began": msgspec.msgpack.encode(self._began)}}
+        self._state_store.commit(
+            appends,
+            {**self._thresholds.take_changes(), "process": {"began": msgspec.msgpack.encode(self._first_run_at)}},
         )
-        self._kept_s = time.monotonic()
+        self._saved_at_s = time.monotonic()
         self._is_first = False
         for exporter in self._results:
-            exporter.through.clear()
+            exporter.delivered.clear()
 
-    def _document(self) -> Mapping[str, Any]:
+    def _read_stack_status(self) -> Mapping[str, Any]:
         """Return the stack's status with the default job's `partitions`, and with all devices if a rule needs them."""
-        stack = look(self._directory, dict)
-        document = observe(stack, None)
+        stack = observe_stack(self._directory, dict)
+        document = build_status_report(stack, None)
         if any(item.kind == "silence" for item in self.rules.alarms.values()):
             document["devices"] = with_all_devices(stack, document["devices"])
         running = [stack.files[item["name"]] for item in document["processes"] if item["state"] == "running"]
@@ -251,37 +262,37 @@ class AlarmProcess:
             "partitions": {number: item for partitions in worker_partitions for number, item in partitions.items()},
         }
 
-    def _has_new_rules(self) -> bool:
+    def _reload_rules(self) -> bool:
         """Reload the settings file if it has changed. Return True if new rules were loaded."""
         try:
-            previous_mtime_ns, self._stamp = self._stamp, locate(self._file).stat().st_mtime_ns
-            if previous_mtime_ns == self._stamp:
+            previous_mtime_ns, self._file_mtime_ns = self._file_mtime_ns, locate(self._file).stat().st_mtime_ns
+            if previous_mtime_ns == self._file_mtime_ns:
                 return False
-            self.rules = Rules(self._file)
-            self._mistake = ""
+            self.rules = AlarmConfig(self._file)
+            self._config_error = ""
         except (SettingsError, OSError) as error:
-            previous_error = self._mistake
-            self._mistake = f"the alarms file is invalid; the previous rules stay active: {error}"
-            if previous_error != self._mistake:
-                _log.error("%s", self._mistake)
+            previous_error = self._config_error
+            self._config_error = f"the alarms file is invalid; the previous rules stay active: {error}"
+            if previous_error != self._config_error:
+                _log.error("%s", self._config_error)
             return False
         _log.info("%s was changed: %s", self._file, count_of(len(self.rules.alarms), "alarm"))
         return True
 
-    def has_news(self) -> bool:
+    def has_new_readings(self) -> bool:
         """Return True if readings have arrived since the last `run_once()`."""
         snapshot = self._lake.snapshot()
-        return self._seen != (snapshot.versions.get("readings"), snapshot.held_names)
+        return self._readings_version != (snapshot.versions.get("readings"), snapshot.uncommitted_file_names)
 
-    def fields(self) -> dict[str, Any]:
+    def get_status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. Call `run_once()` first."""
         problems = [f"[to.{name}]: {reason}" for name, (_, reason) in self._sender.problems.items()]
-        problems += [self._mistake, *self._asked.problems.values(), *(item.problem for item in self._results)]
-        rules = [*self.rules.alarms.values()][:_RULES_SHOWN]
+        problems += [self._config_error, *self._queries.problems.values(), *(item.problem for item in self._results)]
+        rules = [*self.rules.alarms.values()][:_RULES_IN_STATUS_MAX]
         return {
             "alarms_watched": len(self.rules.alarms),
-            "alarms_open": len(self._book.open),
-            "messages_waiting": sum(map(len, self._messages.waiting.values())),
+            "alarms_open": len(self._tracker.open),
+            "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
             "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }
@@ -291,8 +302,8 @@ class AlarmProcess:
         if self._is_loaded:
             self._is_loaded = False
             self._sender.wait(timeout_s)
-            self._sender.collect(self._messages, self._tick())
-            self._store(everything=True)
+            self._sender.collect_outcomes(self._outbox, self._advance_clock())
+            self._commit_changes(everything=True)
 
 
 def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
@@ -305,22 +316,22 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
-    Rules(file)  # Validate the file before anything is opened.
+    AlarmConfig(file)  # Validate the file before anything is opened.
     status = StatusFile(run_dir, "alarms")
     fields: dict[str, Any] = {}
-    with opened_lake(directory, create=run_dir is not None) as lake:
-        service = AlarmProcess(file, directory, lake)
+    with open_stack_lake(directory, create=run_dir is not None) as lake:
+        service = AlarmService(file, directory, lake)
         names = RuleNameWatch(lake, lambda: service.rules)
         names.start()
         failed_s = None
         while not stopping.is_set():
             try:
-                service.look()
+                service.run_once()
                 failed_s = None
-                fields = service.fields() | names.fields()
+                fields = service.get_status_fields() | names.fields()
                 status.write(**fields, state="waiting" if fields["waiting_for"] else "running")
-                for _ in range(_LOOKS):
-                    if stopping.wait(INTERVAL_S / _LOOKS) or service.has_news():
+                for _ in range(_POLLS_PER_INTERVAL):
+                    if stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_new_readings():
                         break
             except RetryError as error:
                 # A brief failure is normal while another process publishes this one's commit.
@@ -331,7 +342,7 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
                     fields["waiting_for"] = str(error)
                 if is_persistent:
                     status.write(**fields, state="waiting")
-                stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _LOOKS)
+                stopping.wait(INTERVAL_S if is_persistent else INTERVAL_S / _POLLS_PER_INTERVAL)
         names.close()
         service.close()
     status.write(state="stopped")

@@ -14,37 +14,40 @@ import pyarrow as pa
 from edgewater.errors import RejectError
 from lake.commits import Commits
 from lake.snapshot import Snapshot
-from lake.tables.schema import FOLD
+from lake.tables.schema import MERGE_RULE_KEY
 
-__all__ = ["ALARMS", "MESSAGES", "SCHEMA", "TIME", "column", "confirm", "listed", "mute"]
+__all__ = ["ALARMS", "MESSAGES", "SCHEMA", "TIME", "acknowledge_alarm", "list_alarms", "merged_column", "mute_alarm"]
 
 ALARMS, MESSAGES = "edgewater_alarms", "edgewater_messages"
 TIME = pa.timestamp("us", tz="UTC")
 LISTED_MAX = 1000
 
 
-def column(name: str, kind: pa.DataType | None = None, fold: str = "last(changed_at)") -> pa.Field:
+def merged_column(name: str, kind: pa.DataType | None = None, fold: str = "last(changed_at)") -> pa.Field:
     """Define a column of partial rows. By default it is a string column in which the latest value wins."""
-    return pa.field(name, pa.string() if kind is None else kind, metadata={FOLD: fold.encode()})
+    return pa.field(name, pa.string() if kind is None else kind, metadata={MERGE_RULE_KEY: fold.encode()})
 
 
 SCHEMA = pa.schema(
     [
-        column("alarm", pa.int64(), "key"),
-        column("changed_at", TIME, "max"),
-        *map(column, ("state", "rule", "kind", "severity", "device", "site", "reading", "text", "subject", "reason")),
-        *(column(name, TIME) for name in ("since", "until")),
-        *(column(name, pa.float64()) for name in ("value", "bound")),
-        column("told"),
-        column("confirmation_told", pa.bool_()),
+        merged_column("alarm", pa.int64(), "key"),
+        merged_column("changed_at", TIME, "max"),
+        *map(
+            merged_column,
+            ("state", "rule", "kind", "severity", "device", "site", "reading", "text", "subject", "reason"),
+        ),
+        *(merged_column(name, TIME) for name in ("since", "until")),
+        *(merged_column(name, pa.float64()) for name in ("value", "bound")),
+        merged_column("told"),
+        merged_column("confirmation_told", pa.bool_()),
         # The columns that users write:
-        *map(column, ("confirmed_by", "note")),
-        *(column(name, TIME) for name in ("confirmed", "muted_until")),
+        *map(merged_column, ("confirmed_by", "note")),
+        *(merged_column(name, TIME) for name in ("confirmed", "muted_until")),
     ]
 )
 
 
-def listed(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
+def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
     """Return the open alarms, then those that changed after `since`, up to LISTED_MAX in total.
 
     The `told` value of each lists its receivers, with the delivery state of those that have not been notified.
@@ -65,20 +68,20 @@ def listed(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
     return [*alarms.values()]
 
 
-def confirm(lake: Commits, number: int, who: str, note: str = "") -> None:
+def acknowledge_alarm(lake: Commits, number: int, who: str, note: str = "") -> None:
     """Record that `who` has acknowledged an alarm. Raise RejectError if the alarm does not exist."""
-    _change(lake, number, confirmed_by=who, confirmed=datetime.now(UTC), note=note or None)
+    _update_alarm(lake, number, confirmed_by=who, confirmed=datetime.now(UTC), note=note or None)
 
 
-def mute(lake: Commits, number: int, seconds: float) -> None:
+def mute_alarm(lake: Commits, number: int, seconds: float) -> None:
     """Hold back mail and chat notifications for an alarm's rule and device for `seconds`.
 
     Raise RejectError if the alarm does not exist.
     """
-    _change(lake, number, muted_until=datetime.now(UTC) + timedelta(seconds=min(seconds, 1e9)))
+    _update_alarm(lake, number, muted_until=datetime.now(UTC) + timedelta(seconds=min(seconds, 1e9)))
 
 
-def _change(lake: Commits, number: int, **values: Any) -> None:
+def _update_alarm(lake: Commits, number: int, **values: Any) -> None:
     snapshot = lake.snapshot()
     if ALARMS not in snapshot.tables or not len(snapshot.query(f"FROM {ALARMS} WHERE alarm = ?", [number])):
         raise RejectError(f"there is no alarm {number}; `edgewater alarms list` shows the numbers")

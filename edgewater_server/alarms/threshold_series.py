@@ -11,15 +11,15 @@ from datetime import datetime, timedelta
 
 import msgspec
 
-from .config_types import Alarm
-from .occurrence import Current
+from .config_types import AlarmRule
+from .occurrence import Occurrence
 
-__all__ = ["Run", "Series"]
+__all__ = ["SeriesState", "ThresholdRun"]
 
 _SPANS_MAX = 8
 
 
-class Run(msgspec.Struct):
+class ThresholdRun(msgspec.Struct):
     """The state of one rule since a series crossed its threshold."""
 
     since: datetime
@@ -33,12 +33,12 @@ class Run(msgspec.Struct):
     """One bit for each recent value, set if the value was beyond the threshold."""
 
 
-class Series(msgspec.Struct):
+class SeriesState(msgspec.Struct):
     """The stored state of a series that has been beyond a threshold at some time."""
 
     device: str
     reading: str
-    runs: dict[str, Run] = {}
+    runs: dict[str, ThresholdRun] = {}
     spans: list[tuple[datetime, datetime]] = []
     """The periods in which the series had a run. There is no state between them, so evaluation can restart there."""
     received: datetime | None = None
@@ -47,17 +47,17 @@ class Series(msgspec.Struct):
         """Return True if a value with the time `at` may change earlier results."""
         return bool(self.spans) and at <= self.spans[-1][1]
 
-    def back_to(self, at: datetime) -> datetime:
+    def rewind(self, at: datetime) -> datetime:
         """Discard the state that a value at `at` may change. Return the time from which to evaluate values again."""
         while self.is_late(at):
             at = min(at, self.spans.pop()[0])
             self.runs.clear()
         return at
 
-    def judge(self, alarms: Sequence[Alarm], at: datetime, value: float) -> list[Current]:
+    def evaluate(self, alarms: Sequence[AlarmRule], at: datetime, value: float) -> list[Occurrence]:
         """Process the next value, and return the alarms that it ends."""
         had_runs = bool(self.runs)
-        ended = [occurrence for alarm in alarms if (occurrence := self._judge(alarm, at, value)) is not None]
+        ended = [occurrence for alarm in alarms if (occurrence := self._evaluate_rule(alarm, at, value)) is not None]
         if had_runs:
             self.spans[-1] = self.spans[-1][0], at
         elif self.runs:
@@ -66,17 +66,17 @@ class Series(msgspec.Struct):
                 self.spans[:2] = [(self.spans[0][0], self.spans[1][1])]
         return ended
 
-    def _judge(self, alarm: Alarm, at: datetime, value: float) -> Current | None:
-        is_active = alarm.counts_at(at)
+    def _evaluate_rule(self, alarm: AlarmRule, at: datetime, value: float) -> Occurrence | None:
+        is_active = alarm.is_active_at(at)
         run = self.runs.get(alarm.name)
-        bound = alarm.beyond(value) if is_active else None
+        bound = alarm.get_exceeded_threshold(value) if is_active else None
         if run is None:
             if bound is None:
                 return None
-            run = self.runs[alarm.name] = Run(at, bound)
+            run = self.runs[alarm.name] = ThresholdRun(at, bound)
         if bound is not None and not run.raised:
             run.value, run.bound = value, bound
-        is_cleared = not is_active or alarm.is_over(value)
+        is_cleared = not is_active or alarm.is_cleared_by(value)
         if alarm.times is not None:
             run.recent = (run.recent << 1 | (bound is not None)) % (1 << alarm.times[1])
             is_cleared = is_cleared and not run.recent
@@ -87,9 +87,9 @@ class Series(msgspec.Struct):
         if run.over is None or (run.raised and (at - run.over).total_seconds() < alarm.ends_after_s):
             return None
         del self.runs[alarm.name]
-        return self._found(alarm, run, run.over) if run.raised else None
+        return self._to_occurrence(alarm, run, run.over) if run.raised else None
 
-    def held_until(self, alarms: Sequence[Alarm], committed_until: datetime) -> bool:
+    def hold_last_value(self, alarms: Sequence[AlarmRule], committed_until: datetime) -> bool:
         """Assume that the last value held until `committed_until`. Return True if that raises an alarm with `holds`.
 
         The time up to the last value is measured by the device's clock, and the time since then by the server's. So
@@ -104,10 +104,10 @@ class Series(msgspec.Struct):
                 changed |= run.assumed
         return changed
 
-    def lasting(self, alarms: Sequence[Alarm]) -> Iterator[Current]:
+    def list_open_alarms(self, alarms: Sequence[AlarmRule]) -> Iterator[Occurrence]:
         for alarm in alarms:
             if (run := self.runs.get(alarm.name)) is not None and (run.raised or run.assumed):
-                yield self._found(alarm, run, None)
+                yield self._to_occurrence(alarm, run, None)
 
-    def _found(self, alarm: Alarm, run: Run, until: datetime | None) -> Current:
-        return Current(alarm, self.device, self.reading, run.since, until, run.value, run.bound)
+    def _to_occurrence(self, alarm: AlarmRule, run: ThresholdRun, until: datetime | None) -> Occurrence:
+        return Occurrence(alarm, self.device, self.reading, run.since, until, run.value, run.bound)

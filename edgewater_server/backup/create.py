@@ -23,17 +23,17 @@ from edgewater.errors import RetryError, StopError
 from edgewater.system.durable_copies import copy_database, copy_file, is_database
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater_server.log_server.backup import copy_log
-from lake.backup import CopiedFiles, EarlierCopy, GoneError, find_damage
+from lake.backup import CopiedFiles, EarlierCopy, FileGoneError, find_damage
 from lake.commits import open_commits
-from lake.user_transactions.commit import settled
+from lake.user_transactions.commit import commit_pending_rows
 
 from .folder import StackIdentity, delete_backup, is_backup, publish_backup, read_backups, working_folder
 from .manifest import FORMAT, MANIFEST, VERSION, Manifest, format_problems, list_contents, read_manifest, write_manifest
 
 __all__ = ["NewBackup", "back_up", "delete_older_backups"]
 
-TRIES = 5
-_LEFT_OUT = frozenset({"lake", "log", "run", "uploads", "up.lock", "lost+found", MANIFEST})
+COPY_ATTEMPTS = 5
+_EXCLUDED_NAMES = frozenset({"lake", "log", "run", "uploads", "up.lock", "lost+found", MANIFEST})
 _SQLITE_SUFFIXES = frozenset({"wal", "shm", "journal"})
 
 
@@ -120,7 +120,7 @@ def _copy_own_files(directory: Path, target: Path) -> None:
     """Copy everything but the tables, the log, backups, and files that only the running stack needs."""
     tops = [
         *directory.glob("run/*.kept"),
-        *(path for path in sorted(directory.iterdir()) if path.name not in _LEFT_OUT),
+        *(path for path in sorted(directory.iterdir()) if path.name not in _EXCLUDED_NAMES),
     ]
     for source in (file for top in tops for file in _list_files(top, (directory,))):
         copy = target / source.relative_to(directory)
@@ -165,12 +165,12 @@ def _copy_tables_and_log(
 ) -> tuple[int, CopiedFiles]:
     """Return the number of the lake's last transaction, and its data files."""
     log, last_missing = stack.directory / "log", ""
-    for _ in range(TRIES):
+    for _ in range(COPY_ATTEMPTS):
         for name in ("lake", "log"):
             shutil.rmtree(target / name, ignore_errors=True)
         with open_commits(stack.lake) as commits:
-            settled(commits)
-            pinned = commits.pinned()
+            commit_pending_rows(commits)
+            pinned = commits.pin_for_backup()
         try:
             pinned.copy_states(target / "lake")
             starts = copy_log(log, target / "log") if log.is_dir() else {}
@@ -178,7 +178,7 @@ def _copy_tables_and_log(
                 warn("the message log was trimmed while it was copied; copying again")
                 continue
             copied = pinned.copy_to(target / "lake", earlier, warn)
-        except GoneError as error:
+        except FileGoneError as error:
             # Maintenance deletes only files that the lake no longer lists, so the same one cannot go twice.
             if str(error) == last_missing:
                 raise _damaged_lake_error(stack, [last_missing]) from None

@@ -18,8 +18,8 @@ from typing import Annotated
 
 import msgspec
 
-from edgewater.errors import StopError, quoted
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.errors import StopError, quote_value
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.system.durable_copies import Checksum, check_database, compute_checksum
 from edgewater_server.log_server.backup import DATABASES
 from lake.backup import find_damage
@@ -118,7 +118,7 @@ def read_manifest(backup: Path) -> Manifest:
             _check_listing(manifest)
     except OSError as error:
         raise StopError(f"cannot read {path}: {error.strerror}; check its owner and the disk") from error
-    except (ValueError, *UNREADABLE) as error:
+    except (ValueError, *DECODE_ERRORS) as error:
         raise StopError(f"the manifest {path} is damaged: {error}; use another backup") from error
     return manifest
 
@@ -131,10 +131,10 @@ def _hash_listing(manifest: Manifest) -> str:
 def _check_listing(manifest: Manifest) -> None:
     for path in (*(folder for folder in manifest.folders if folder != "."), *manifest.files):
         if "\0" in path or {"", ".", ".."} & set(path.split("/")):
-            raise ValueError(f"{quoted(path)} is not a path inside the backup")
+            raise ValueError(f"{quote_value(path)} is not a path inside the backup")
         # Every folder on the way is then checked not to be a symbolic link.
         if (path.rpartition("/")[0] or ".") not in manifest.folders:
-            raise ValueError(f"the folder of {quoted(path)} is not listed")
+            raise ValueError(f"the folder of {quote_value(path)} is not listed")
     if manifest.version != VERSION or manifest.listing_sha256 != _hash_listing(manifest):
         raise ValueError("its list of files does not match its checksum")
     if "lake/lake.json" not in manifest.files:
@@ -179,7 +179,7 @@ def verify_backup(backup: Path) -> VerifiedBackup:
         listed = {MANIFEST, *manifest.folders, *manifest.files}
         if not problems and (unlisted := [path for path, _ in _walk(backup) if path not in listed]):
             more = f" and {len(unlisted) - 1} more" if len(unlisted) > 1 else ""
-            notes.append(f"ignoring {quoted(unlisted[0])}{more}: added to {backup} after it was made")
+            notes.append(f"ignoring {quote_value(unlisted[0])}{more}: added to {backup} after it was made")
     if problems:
         raise StopError(f"the backup {backup} is damaged or incomplete; use another one\n{format_problems(problems)}")
     return VerifiedBackup(manifest, notes)

@@ -19,7 +19,7 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
-from lake.commits import storage_of
+from lake.commits import open_storage
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
 from lake.stores.storage import Storage
 
@@ -41,7 +41,7 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
         StopError: the backup is damaged, a target is not empty, or writing fails. The targets are left as they were.
     """
     _check_directory(backup, directory)
-    storage = storage_of(lake) if lake else None
+    storage = open_storage(lake) if lake else None
     if storage is not None:
         _check_storage(storage, lake)
     verified = verify_backup(backup)

@@ -19,13 +19,13 @@ from typing import Any
 
 from edgewater.errors import StopError
 
-from .rotation import Certificate
+from .rotation import CertificateRecord
 
-__all__ = ["DATABASE", "Store"]
+__all__ = ["DATABASE", "CaDatabase"]
 
 DATABASE = "authority.sqlite"
-BUSY_S = 10.0
-KEPT_S = 30 * 24 * 3600
+BUSY_TIMEOUT_S = 10.0
+EXPIRED_RETENTION_S = 30 * 24 * 3600
 _VERSION = 1
 _SQLITE_MIN = (3, 35)
 """The first SQLite version that supports RETURNING."""
@@ -42,10 +42,10 @@ CREATE TABLE tokens (
 ) WITHOUT ROWID;
 CREATE TABLE folders (path TEXT PRIMARY KEY, name TEXT, hosts TEXT, reload TEXT, stale INTEGER) WITHOUT ROWID;
 """
-_CERTIFICATE = "name, serial, authority, learned, from_s, until_s, revoked_s, replaced"
+_CERTIFICATE_COLUMNS = "name, serial, authority, learned, from_s, until_s, revoked_s, replaced"
 
 
-class Store:
+class CaDatabase:
     """The CA's database in `directory`. It is thread-safe."""
 
     def __init__(self, directory: Path, *, create: bool = False) -> None:
@@ -68,7 +68,7 @@ class Store:
                 f"`edgewater ca init --dir {directory}` makes one"
             )
         self._lock = threading.RLock()
-        self._connection = sqlite3.connect(path, timeout=BUSY_S, isolation_level=None, check_same_thread=False)
+        self._connection = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False)
         self._connection.execute("PRAGMA synchronous = FULL")
         self._connection.execute("PRAGMA secure_delete = ON")
         if create:
@@ -82,7 +82,7 @@ class Store:
             self._connection.close()
 
     @contextmanager
-    def change(self) -> Iterator[None]:
+    def transaction(self) -> Iterator[None]:
         """Run the block's reads and writes in one transaction."""
         with self._lock:
             self._connection.execute("BEGIN IMMEDIATE")
@@ -93,7 +93,7 @@ class Store:
                 raise
             self._connection.execute("COMMIT")
 
-    def rows(self, sql: str, *values: object) -> list[tuple[Any, ...]]:
+    def execute(self, sql: str, *values: object) -> list[tuple[Any, ...]]:
         """Execute one statement and return its rows."""
         with self._lock:
             return self._connection.execute(sql, values).fetchall()
@@ -102,33 +102,33 @@ class Store:
 
     def setting(self, name: str) -> Any:
         """Return a setting's value, or None if it was never set."""
-        rows = self.rows("SELECT value FROM settings WHERE name = ?", name)
+        rows = self.execute("SELECT value FROM settings WHERE name = ?", name)
         return rows[0][0] if rows else None
 
-    def keep(self, **settings: object) -> None:
+    def set_settings(self, **settings: object) -> None:
         for name, value in settings.items():
-            self.rows("INSERT OR REPLACE INTO settings VALUES (?, ?)", name, value)
+            self.execute("INSERT OR REPLACE INTO settings VALUES (?, ?)", name, value)
 
     # Certificates
 
-    def certificates(self, name: str | None = None) -> list[Certificate]:
+    def certificates(self, name: str | None = None) -> list[CertificateRecord]:
         """Return all certificates, or those of `name`, oldest first."""
-        return self._certificates("? IS NULL OR name = ?", name, name)
+        return self._select_certificates("? IS NULL OR name = ?", name, name)
 
-    def certificate(self, serial: str) -> Certificate | None:
+    def certificate(self, serial: str) -> CertificateRecord | None:
         """Return the certificate with this serial number, if any."""
-        return next(iter(self._certificates("serial = ?", serial)), None)
+        return next(iter(self._select_certificates("serial = ?", serial)), None)
 
-    def newest(self, name: str, key: bytes) -> Certificate | None:
+    def newest_certificate(self, name: str, key: bytes) -> CertificateRecord | None:
         """Return the latest certificate for this name and key, if any."""
-        return next(reversed(self._certificates("name = ? AND key = ?", name, key)), None)
+        return next(reversed(self._select_certificates("name = ? AND key = ?", name, key)), None)
 
-    def _certificates(self, where: str, *values: object) -> list[Certificate]:
-        rows = self.rows(f"SELECT {_CERTIFICATE} FROM certificates WHERE {where} ORDER BY id", *values)  # noqa: S608 - constants
-        return [Certificate(*row) for row in rows]
+    def _select_certificates(self, where: str, *values: object) -> list[CertificateRecord]:
+        rows = self.execute(f"SELECT {_CERTIFICATE_COLUMNS} FROM certificates WHERE {where} ORDER BY id", *values)  # noqa: S608 - constants
+        return [CertificateRecord(*row) for row in rows]
 
-    def add(self, certificate: Certificate, key: bytes, pem: str) -> None:
-        self.rows(
+    def add_certificate(self, certificate: CertificateRecord, key: bytes, pem: str) -> None:
+        self.execute(
             "INSERT INTO certificates (name, serial, authority, learned, from_s, until_s, key, pem) "
             "VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
             certificate.name,
@@ -141,13 +141,13 @@ class Store:
             pem,
         )
 
-    def replaced_by(self, serial: str, name: str, key: bytes | None) -> None:
+    def mark_older_replaced(self, serial: str, name: str, key: bytes | None) -> None:
         """Mark the certificates of `name` that are older than `serial` as replaced.
 
         Several servers can share a service name, so pass a service's `key` to affect only that server. A device is a
         single machine whatever keys it has had, so pass None.
         """
-        self.rows(
+        self.execute(
             "UPDATE certificates SET replaced = 1 WHERE name = ? AND NOT replaced AND (? IS NULL OR key = ?) "
             "AND id < (SELECT id FROM certificates WHERE serial = ?)",
             name,
@@ -158,9 +158,9 @@ class Store:
 
     def pem(self, serial: str) -> str:
         """Return the certificate with this serial number as PEM."""
-        return str(self.rows("SELECT pem FROM certificates WHERE serial = ?", serial)[0][0])
+        return str(self.execute("SELECT pem FROM certificates WHERE serial = ?", serial)[0][0])
 
-    def forget_old(self, now_s: int) -> None:
+    def delete_expired(self, now_s: int) -> None:
         """Delete the certificates and tokens that expired more than EXPIRED_RETENTION_S ago."""
-        self.rows("DELETE FROM certificates WHERE until_s < ?", now_s - KEPT_S)
-        self.rows("DELETE FROM tokens WHERE until_s < ?", now_s - KEPT_S)
+        self.execute("DELETE FROM certificates WHERE until_s < ?", now_s - EXPIRED_RETENTION_S)
+        self.execute("DELETE FROM tokens WHERE until_s < ?", now_s - EXPIRED_RETENTION_S)

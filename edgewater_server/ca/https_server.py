@@ -25,36 +25,44 @@ from http.server import BaseHTTPRequestHandler
 from typing import Any
 
 from edgewater.errors import DecodeError, RejectError
-from edgewater.tls.enrollment_messages import REQUEST_BYTES_MAX, Enrol, Granted, Refused, Renew, decode, encode
+from edgewater.tls.enrollment_messages import (
+    REQUEST_BYTES_MAX,
+    CertificateGrant,
+    CertificateRefusal,
+    EnrollRequest,
+    RenewRequest,
+    decode,
+    encode,
+)
 
-from .authority import Authority
-from .rate_limit import Attempts
-from .server_certificate import ServerIdentity
+from .authority import CertificateAuthority
+from .rate_limit import FailureRateLimiter
+from .server_certificate import CaServerCertificate
 from .settings import CaSettings
 
-__all__ = ["Server"]
+__all__ = ["CaServer"]
 
 _HEADER_BYTES_MAX = 16 * 1024
 
 log = logging.getLogger("edgewater.ca")
 
 
-class Server(socketserver.ThreadingTCPServer):
+class CaServer(socketserver.ThreadingTCPServer):
     """The HTTPS server. It listens once constructed; use the inherited `serve_forever` and `shutdown`."""
 
     daemon_threads = True
     allow_reuse_address = True
     request_queue_size = 64
 
-    def __init__(self, authority: Authority, identity: ServerIdentity, settings: CaSettings) -> None:
+    def __init__(self, authority: CertificateAuthority, identity: CaServerCertificate, settings: CaSettings) -> None:
         """Raise OSError if the port cannot be bound."""
         self.authority = authority
         self.settings = settings
-        self.attempts = Attempts(settings.wrong_tokens_max)
+        self.attempts = FailureRateLimiter(settings.wrong_tokens_max)
         self._identity = identity
-        self._room = threading.BoundedSemaphore(settings.connections_max)
+        self._connection_slots = threading.BoundedSemaphore(settings.connections_max)
         self.address_family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
-        super().__init__((settings.host, settings.port), _Request)
+        super().__init__((settings.host, settings.port), _CaRequestHandler)
 
     @property
     def port(self) -> int:
@@ -62,7 +70,7 @@ class Server(socketserver.ThreadingTCPServer):
 
     def process_request(self, request: Any, client_address: Any) -> None:
         """Start a thread for the connection, or close it if `connections_max` are already open."""
-        if not self._room.acquire(blocking=False):
+        if not self._connection_slots.acquire(blocking=False):
             self.shutdown_request(request)
             return
         super().process_request(request, client_address)
@@ -72,27 +80,27 @@ class Server(socketserver.ThreadingTCPServer):
         try:
             super().process_request_thread(request, client_address)
         finally:
-            self._room.release()
+            self._connection_slots.release()
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         """Perform the TLS handshake and handle one request."""
         deadline_s = time.monotonic() + self.settings.request_timeout_s
         request.settimeout(self.settings.request_timeout_s)
         with self._identity.context().wrap_socket(request, server_side=True) as connection:
-            _Request(connection, client_address, self, deadline_s)
+            _CaRequestHandler(connection, client_address, self, deadline_s)
 
     def handle_error(self, request: Any, client_address: Any) -> None:  # noqa: ARG002 - overrides socketserver
         """Log the current exception at debug level only, because a misbehaving client is not a server error."""
         log.debug("the connection of %s ended: %r", client_address[0], sys.exception())
 
 
-class _Bounded(io.RawIOBase):
+class _LimitedReader(io.RawIOBase):
     """Reads from a connection up to a byte limit and a deadline."""
 
     def __init__(self, connection: ssl.SSLSocket, deadline_s: float, bytes_max: int) -> None:
         self._connection = connection
         self._deadline_s = deadline_s
-        self._left = bytes_max
+        self._remaining_bytes = bytes_max
 
     def readable(self) -> bool:
         return True
@@ -102,26 +110,28 @@ class _Bounded(io.RawIOBase):
         if remaining_s <= 0:
             raise TimeoutError("the request took too long")
         self._connection.settimeout(remaining_s)
-        count = self._connection.recv_into(memoryview(buffer)[: self._left]) if self._left else 0
-        self._left -= count
+        count = self._connection.recv_into(memoryview(buffer)[: self._remaining_bytes]) if self._remaining_bytes else 0
+        self._remaining_bytes -= count
         return count
 
 
-class _Request(BaseHTTPRequestHandler):
+class _CaRequestHandler(BaseHTTPRequestHandler):
     """Handles one request. The base class parses the request line and the headers."""
 
-    server: Server
+    server: CaServer
     server_version = "edgewater"
     sys_version = ""
 
-    def __init__(self, connection: ssl.SSLSocket, address: Any, server: Server, deadline_s: float = 0.0) -> None:
+    def __init__(self, connection: ssl.SSLSocket, address: Any, server: CaServer, deadline_s: float = 0.0) -> None:
         self._deadline_s = deadline_s
         super().__init__(connection, address, server)
 
     def setup(self) -> None:
         """Limit what is read, and buffer the response."""
         self.connection = self.request
-        self.rfile = io.BufferedReader(_Bounded(self.request, self._deadline_s, REQUEST_BYTES_MAX + _HEADER_BYTES_MAX))
+        self.rfile = io.BufferedReader(
+            _LimitedReader(self.request, self._deadline_s, REQUEST_BYTES_MAX + _HEADER_BYTES_MAX)
+        )
         self.wfile = io.BytesIO()
 
     def finish(self) -> None:
@@ -137,11 +147,11 @@ class _Request(BaseHTTPRequestHandler):
         if self.path != "/authorities":
             self.send_error(HTTPStatus.NOT_FOUND)
             return
-        self._answer(HTTPStatus.OK, Granted("", self.server.authority.authorities, ""))
+        self._respond(HTTPStatus.OK, CertificateGrant("", self.server.authority.authorities, ""))
 
     def do_POST(self) -> None:
         """Handle an enrollment or renewal request."""
-        actions = {"/enrol": self._enrol, "/renew": self._renew}
+        actions = {"/enrol": self._enroll, "/renew": self._renew}
         if self.path not in actions:
             self.send_error(HTTPStatus.NOT_FOUND)
             return
@@ -150,7 +160,7 @@ class _Request(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"a request has at most {REQUEST_BYTES_MAX} bytes")
             return
         try:
-            self._answer(HTTPStatus.OK, actions[self.path](self.rfile.read(int(size))))
+            self._respond(HTTPStatus.OK, actions[self.path](self.rfile.read(int(size))))
         except RejectError as error:
             self.send_error(HTTPStatus.FORBIDDEN, str(error))
         except OSError:
@@ -159,35 +169,35 @@ class _Request(BaseHTTPRequestHandler):
             log.exception("a request to %s failed", self.path)
             self.send_error(HTTPStatus.INTERNAL_SERVER_ERROR, "the CA failed; its log says why")
 
-    def _enrol(self, body: bytes) -> Granted:
+    def _enroll(self, body: bytes) -> CertificateGrant:
         address = str(self.client_address[0])
         now_s = time.monotonic()
         attempts = self.server.attempts
         authority = self.server.authority
-        if not attempts.allowed(address, now_s):
+        if not attempts.is_allowed(address, now_s):
             raise RejectError("too many wrong tokens came from this address; wait a minute")
         try:
-            message = decode(body, Enrol)
-            if authority.knows(message.secret):
-                return authority.enrol(message.secret, message.request, int(time.time()), message.name)
+            message = decode(body, EnrollRequest)
+            if authority.has_token(message.secret):
+                return authority.enroll(message.secret, message.request, int(time.time()), message.name)
         except DecodeError as error:
-            attempts.failed(address, now_s)
+            attempts.record_failure(address, now_s)
             raise RejectError(str(error)) from None
-        attempts.failed(address, now_s)
+        attempts.record_failure(address, now_s)
         log.warning("%s presented an unknown token", address)
         raise RejectError("this token is not known here; make one with `edgewater enroll NAME`")
 
-    def _renew(self, body: bytes) -> Granted:
+    def _renew(self, body: bytes) -> CertificateGrant:
         certificate = self.connection.getpeercert(binary_form=True)
         if certificate is None:
             raise RejectError("present the certificate that is to be renewed")
-        return self.server.authority.renew(certificate, decode(body, Renew).trusts, int(time.time()))
+        return self.server.authority.renew(certificate, decode(body, RenewRequest).trusts, int(time.time()))
 
     def send_error(self, code: int, message: str | None = None, explain: str | None = None) -> None:
         """Send the error as a JSON message instead of an HTML page."""
-        self._answer(code, Refused(message or explain or HTTPStatus(code).phrase))
+        self._respond(code, CertificateRefusal(message or explain or HTTPStatus(code).phrase))
 
-    def _answer(self, status: int, message: Granted | Refused) -> None:
+    def _respond(self, status: int, message: CertificateGrant | CertificateRefusal) -> None:
         data = encode(message)
         self.send_response(status)
         self.send_header("Content-Type", "application/json")

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
-from edgewater.tls.join_token import Joining
+from edgewater.tls.join_token import JoinToken
 
-from .authority import ANY_DEVICE, Authority
+from .authority import ANY_DEVICE, CertificateAuthority
 
-__all__ = ["LINE_LIFE_S", "invitation"]
+__all__ = ["JOIN_TOKEN_LIFE_S", "create_join_command"]
 
-LINE_LIFE_S = 24 * 3600
+JOIN_TOKEN_LIFE_S = 24 * 3600
 
 
-def invitation(authority: Authority, life_s: int, now_s: int) -> str:
+def create_join_command(authority: CertificateAuthority, life_s: int, now_s: int) -> str:
     """Return the command to run on other machines, with a new token for any device.
 
     Raise SettingsError if the addresses of the CA and the broker have not been recorded yet.
@@ -24,5 +24,7 @@ def invitation(authority: Authority, life_s: int, now_s: int) -> str:
             "no broker for other machines runs beside this CA; `edgewater up --host 0.0.0.0` starts one and prints the "
             "line. For a single device's token: edgewater enroll NAME"
         )
-    token = authority.token(ANY_DEVICE, (), url, life_s, now_s)
-    return f"edgewater agent run boiler.py --join {Joining(parse_mqtt_url(f'mqtts://{broker_address}'), token).text()}"
+    token = authority.create_token(ANY_DEVICE, (), url, life_s, now_s)
+    return (
+        f"edgewater agent run boiler.py --join {JoinToken(parse_mqtt_url(f'mqtts://{broker_address}'), token).text()}"
+    )

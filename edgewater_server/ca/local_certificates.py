@@ -22,54 +22,54 @@ from pathlib import Path
 
 from edgewater.errors import EdgewaterError, RetryError, SettingsError
 from edgewater.system.durable_folders import make_folder
-from edgewater.tls.enrollment_messages import Granted, digest_of
+from edgewater.tls.enrollment_messages import CertificateGrant, authorities_digest
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, RENEWAL, REVOKED, replace_file
 
-from .authority import Authority, checked_hosts
-from .subject_names import check_identity
-from .x509 import new_key, public_key_of
+from .authority import CertificateAuthority, validate_hosts
+from .subject_names import check_subject_name
+from .x509 import derive_public_key, generate_key
 
-__all__ = ["CERTIFICATE_LIFE_S", "Folders"]
+__all__ = ["CERTIFICATE_LIFE_S", "CertificateFolders"]
 
 CERTIFICATE_LIFE_S = 90 * 24 * 3600
 
-RELOAD_S = 30.0
+RELOAD_TIMEOUT_S = 30.0
 
 log = logging.getLogger("edgewater.ca")
 
 
-class Folders:
+class CertificateFolders:
     """The local certificate folders that a CA manages."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: CertificateAuthority) -> None:
         self._authority = authority
         self._store = authority.store
 
     def issue(self, name: str, hosts: Sequence[str], folder: Path, reload: str, now_s: int) -> None:
         """Write a key and a certificate for `name` into `folder`, and record the folder. An existing key is kept."""
-        check_identity(name)
-        hosts = checked_hosts(hosts)
+        check_subject_name(name)
+        hosts = validate_hosts(hosts)
         folder = folder.absolute()
         make_folder(folder)
         if not (folder / KEY).exists():
-            replace_file(folder / KEY, new_key())
-        with self._store.change():
-            granted = self._authority.issue(name, hosts, public_key_of((folder / KEY).read_text("utf-8")), now_s)
-            self._store.rows(
+            replace_file(folder / KEY, generate_key())
+        with self._store.transaction():
+            granted = self._authority.issue(name, hosts, derive_public_key((folder / KEY).read_text("utf-8")), now_s)
+            self._store.execute(
                 "INSERT OR REPLACE INTO folders VALUES (?, ?, ?, ?, 1)", str(folder), name, json.dumps(hosts), reload
             )
-        for file, text in self._new(folder, granted).items():
+        for file, text in self._changed_files(folder, granted).items():
             replace_file(folder / file, text)
 
     def hosts(self, folder: Path) -> list[str]:
         """Return the hosts of the certificate in `folder`, or [] if this CA has not issued one into it."""
-        rows = self._store.rows("SELECT hosts FROM folders WHERE path = ?", str(folder.absolute()))
+        rows = self._store.execute("SELECT hosts FROM folders WHERE path = ?", str(folder.absolute()))
         return json.loads(rows[0][0]) if rows and (folder / CERTIFICATE).exists() else []
 
     def refresh(self, now_s: int) -> list[str]:
         """Update all folders, and return an error message for each one that failed."""
         problems = []
-        for path, reload, stale in self._store.rows("SELECT path, reload, stale FROM folders ORDER BY path"):
+        for path, reload, stale in self._store.execute("SELECT path, reload, stale FROM folders ORDER BY path"):
             try:
                 self._refresh(Path(path), reload, now_s, stale=bool(stale))
             except (EdgewaterError, OSError, ValueError) as error:
@@ -79,23 +79,23 @@ class Folders:
     def _refresh(self, folder: Path, reload: str, now_s: int, *, stale: bool) -> None:
         if not folder.exists():
             log.warning("%s no longer exists and will not be refreshed any more", folder)
-            self._store.rows("DELETE FROM folders WHERE path = ?", str(folder))
+            self._store.execute("DELETE FROM folders WHERE path = ?", str(folder))
             return
         certificate = ssl.PEM_cert_to_DER_cert((folder / CERTIFICATE).read_text("utf-8"))
         # Until the service has reloaded the folder, it does not count as trusting the CAs in it.
-        trusts = b"" if stale else digest_of(_text(folder / AUTHORITIES))
-        changed = self._new(folder, self._authority.renew(certificate, trusts, now_s))
+        trusts = b"" if stale else authorities_digest(_read_text_or_empty(folder / AUTHORITIES))
+        changed = self._changed_files(folder, self._authority.renew(certificate, trusts, now_s))
         if changed:
             # Mark the folder first, so that the reload still happens after a crash.
-            self._store.rows("UPDATE folders SET stale = 1 WHERE path = ?", str(folder))
+            self._store.execute("UPDATE folders SET stale = 1 WHERE path = ?", str(folder))
             for name, text in changed.items():
                 replace_file(folder / name, text)
         if changed or stale:
-            _reload(reload)
-            self._store.rows("UPDATE folders SET stale = 0 WHERE path = ?", str(folder))
+            _run_reload_command(reload)
+            self._store.execute("UPDATE folders SET stale = 0 WHERE path = ?", str(folder))
             self._refresh(folder, reload, now_s, stale=False)
 
-    def _new(self, folder: Path, granted: Granted) -> dict[str, str]:
+    def _changed_files(self, folder: Path, granted: CertificateGrant) -> dict[str, str]:
         """Return the new content of each file that has changed, in the order in which to write them."""
         contents = {
             REVOKED: granted.revoked,
@@ -103,14 +103,14 @@ class Folders:
             RENEWAL: self._store.setting("url") or "",
             CERTIFICATE: granted.certificate,
         }
-        return {name: text for name, text in contents.items() if text and _text(folder / name) != text}
+        return {name: text for name, text in contents.items() if text and _read_text_or_empty(folder / name) != text}
 
 
-def _text(path: Path) -> str:
+def _read_text_or_empty(path: Path) -> str:
     return path.read_text("utf-8", "replace") if path.exists() else ""
 
 
-def _reload(command: str) -> None:
+def _run_reload_command(command: str) -> None:
     """Run the command, if there is one. Raise RetryError if it fails."""
     if not command:
         return
@@ -120,7 +120,7 @@ def _reload(command: str) -> None:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=RELOAD_S,
+            timeout=RELOAD_TIMEOUT_S,
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:

@@ -18,43 +18,59 @@ from .subject_names import check_host
 
 __all__ = ["machine_addresses", "machine_names"]
 
-_ADDRESS_OF = 0x8915
+_SIOCGIFADDR = 0x8915
 """The ioctl that returns an interface's address. See netdevice(7)."""
 _ROUTES = Path("/proc/net/route")
 _ADDRESSES_6 = Path("/proc/net/if_inet6")
-_EVERYWHERE = "00"
+_GLOBAL_SCOPE = "00"
 """The scope of an IPv6 address that is valid beyond its own link."""
-_INNER = ("docker", "br-", "veth", "virbr", "lxc", "cni", "podman", "tun", "tap", "wg", "tailscale")
+_VIRTUAL_INTERFACE_PREFIXES = (
+    "docker",
+    "br-",
+    "veth",
+    "virbr",
+    "lxc",
+    "cni",
+    "podman",
+    "tun",
+    "tap",
+    "wg",
+    "tailscale",
+)
 """Name prefixes of interfaces that lead to local containers or into a tunnel."""
 
 
 def machine_addresses(version: int = 4) -> list[str]:
     """Return this machine's addresses, physical interfaces before virtual ones. IPv4 starts with the default route."""
-    return _addresses_6() if version == 6 else _addresses_4()
+    return _ipv6_addresses() if version == 6 else _ipv4_addresses()
 
 
-def _addresses_6() -> list[str]:
+def _ipv6_addresses() -> list[str]:
     lines = _ADDRESSES_6.read_text("ascii").splitlines() if _ADDRESSES_6.exists() else []
-    candidates = [(line.split()[5].startswith(_INNER), line[:32]) for line in lines if line.split()[3] == _EVERYWHERE]
+    candidates = [
+        (line.split()[5].startswith(_VIRTUAL_INTERFACE_PREFIXES), line[:32])
+        for line in lines
+        if line.split()[3] == _GLOBAL_SCOPE
+    ]
     return [str(ipaddress.IPv6Address(int(digits, 16))) for _, digits in sorted(candidates)]
 
 
-def _addresses_4() -> list[str]:
-    default_interface = _way_out()
+def _ipv4_addresses() -> list[str]:
+    default_interface = _default_route_interface()
     ranks: dict[str, tuple[bool, bool]] = {}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ioctl_socket:
         for _, name in socket.if_nameindex():
             try:
-                response = fcntl.ioctl(ioctl_socket.fileno(), _ADDRESS_OF, struct.pack("256s", name.encode()[:15]))
+                response = fcntl.ioctl(ioctl_socket.fileno(), _SIOCGIFADDR, struct.pack("256s", name.encode()[:15]))
             except OSError:
                 continue  # The interface has no address or has disappeared.
             address = socket.inet_ntoa(response[20:24])
             if not ipaddress.ip_address(address).is_loopback:
-                ranks.setdefault(address, (name != default_interface, name.startswith(_INNER)))
+                ranks.setdefault(address, (name != default_interface, name.startswith(_VIRTUAL_INTERFACE_PREFIXES)))
     return sorted(ranks, key=lambda address: ranks[address])
 
 
-def _way_out() -> str:
+def _default_route_interface() -> str:
     """Return the name of the default route's interface, or ""."""
     try:
         lines = _ROUTES.read_text("ascii").splitlines()[1:]

@@ -8,25 +8,25 @@ last failure is oldest is evicted first.
 
 from __future__ import annotations
 
-__all__ = ["Attempts"]
+__all__ = ["FailureRateLimiter"]
 
 WINDOW_S = 60.0
 ADDRESSES_MAX = 10_000
 
 
-class Attempts:
+class FailureRateLimiter:
     """Counts failed attempts per address. `now_s` can come from any monotonic clock."""
 
     def __init__(self, failures_max: int) -> None:
         self._max = failures_max
         self._failures: dict[str, tuple[float, int]] = {}
 
-    def allowed(self, address: str, now_s: float) -> bool:
+    def is_allowed(self, address: str, now_s: float) -> bool:
         """Return True if `address` may make an attempt now."""
         since_s, count = self._failures.get(address, (now_s, 0))
         return count < self._max or now_s >= since_s + WINDOW_S
 
-    def failed(self, address: str, now_s: float) -> None:
+    def record_failure(self, address: str, now_s: float) -> None:
         since_s, count = self._failures.pop(address, (now_s, 0))
         if now_s >= since_s + WINDOW_S:
             since_s, count = now_s, 0

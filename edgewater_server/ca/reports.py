@@ -4,33 +4,33 @@ from __future__ import annotations
 
 from typing import Any
 
-from edgewater.system.clock import moment
-from edgewater.text.tables import aligned
+from edgewater.system.clock import format_utc_minute
+from edgewater.text.tables import align_columns
 
-from .authority import ANY_DEVICE, Authority
-from .rotation import Step, next_step
+from .authority import ANY_DEVICE, CertificateAuthority
+from .rotation import RotationStep, next_step
 from .sensor_passwords import PASSWORDS, read_sensors
 
-__all__ = ["NEXT_STEPS", "listed", "shown_list"]
+__all__ = ["ROTATION_MESSAGES", "describe_ca", "format_ca_description"]
 
-NEXT_STEPS = {
-    Step.ANNOUNCE: "there is a second CA; everybody learns to trust both, certificates come from the first.\n"
+ROTATION_MESSAGES = {
+    RotationStep.ANNOUNCE: "there is a second CA; everybody learns to trust both, certificates come from the first.\n"
     "Reload servers whose folders have no --reload command. Next, in a day: edgewater ca rotate",
-    Step.SWITCH: "certificates come from the second CA now; everybody gets a new one within a day.\n"
+    RotationStep.SWITCH: "certificates come from the second CA now; everybody gets a new one within a day.\n"
     "Then, to drop the first: edgewater ca rotate",
-    Step.DROP: "the first CA is dropped; reload servers whose folders have no --reload command",
+    RotationStep.DROP: "the first CA is dropped; reload servers whose folders have no --reload command",
 }
-_SOON_S = 90 * 24 * 3600
+_EXPIRY_WARNING_S = 90 * 24 * 3600
 
 
-def listed(authority: Authority, now_s: int) -> dict[str, Any]:
+def describe_ca(authority: CertificateAuthority, now_s: int) -> dict[str, Any]:
     """Return the CAs, active certificates, password users and unused tokens for JSON output, with Unix times."""
     signing = authority.store.setting("signing")
     trusted = authority.trusted
     return {
         "authorities": [
             {"number": number, "until": until_s, "issues": number == signing}
-            for number, until_s in authority.store.rows("SELECT number, until_s FROM authorities ORDER BY number")
+            for number, until_s in authority.store.execute("SELECT number, until_s FROM authorities ORDER BY number")
         ],
         "next_rotation_step": next_step(trusted, signing).value,
         "certificates": [
@@ -40,35 +40,38 @@ def listed(authority: Authority, now_s: int) -> dict[str, Any]:
                 "authority": certificate.authority,
                 "knows_authority": certificate.learned,
             }
-            for certificate in authority.holders(now_s)
+            for certificate in authority.active_certificates(now_s)
         ],
         "passwords": sorted(read_sensors(authority.directory / PASSWORDS)),
         "tokens": [
             {"name": name, "until": until_s}
-            for name, until_s in authority.store.rows(
+            for name, until_s in authority.store.execute(
                 "SELECT name, until_s FROM tokens WHERE key IS NULL AND until_s > ? ORDER BY name", now_s
             )
         ],
     }
 
 
-def shown_list(document: dict[str, Any], now_s: float) -> str:
+def format_ca_description(document: dict[str, Any], now_s: float) -> str:
     """Format the result of `describe_ca` for a terminal."""
     lines = []
     for entry in document["authorities"]:
         role = "issues certificates" if entry["issues"] else "is trusted"
-        expiry_hint = "; replace it: edgewater ca rotate" if entry["until"] < now_s + _SOON_S else ""
-        lines.append(f"CA {entry['number']} {role}, until {moment(entry['until'])}{expiry_hint}")
+        expiry_hint = "; replace it: edgewater ca rotate" if entry["until"] < now_s + _EXPIRY_WARNING_S else ""
+        lines.append(f"CA {entry['number']} {role}, until {format_utc_minute(entry['until'])}{expiry_hint}")
     rows = [("NAME", "UNTIL", "CA")]
-    rows += [(entry["name"], moment(entry["until"]), str(entry["authority"])) for entry in document["certificates"]]
+    rows += [
+        (entry["name"], format_utc_minute(entry["until"]), str(entry["authority"]))
+        for entry in document["certificates"]
+    ]
     rows += [
         (
             entry["name"],
-            moment(entry["until"]),
+            format_utc_minute(entry["until"]),
             "token, any device" if entry["name"] == ANY_DEVICE else "token, not used yet",
         )
         for entry in document["tokens"]
     ]
     rows += [(name, "", "password") for name in document["passwords"]]
-    lines += ["", *aligned(rows)]
+    lines += ["", *align_columns(rows)]
     return "\n".join(lines) + "\n"

@@ -15,20 +15,27 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-__all__ = ["Certificate", "Step", "in_use", "is_due", "next_step", "waits_for"]
+__all__ = [
+    "CertificateRecord",
+    "RotationStep",
+    "certificates_in_use",
+    "is_renewal_due",
+    "names_blocking_step",
+    "next_step",
+]
 
-RENEWED_AT = 2 / 3
+RENEWAL_FRACTION = 2 / 3
 """The fraction of its lifetime after which a certificate is renewed. The rest allows for an offline CA or device."""
 
 
-class Step(Enum):
+class RotationStep(Enum):
     ANNOUNCE = "announce"
     SWITCH = "switch"
     DROP = "drop"
 
 
 @dataclass(frozen=True, slots=True)
-class Certificate:
+class CertificateRecord:
     """The facts about an issued certificate that renewal and rotation depend on.
 
     `authority` is the number of the CA that signed it. `learned` is the number of the newest CA that its holder trusts.
@@ -44,13 +51,13 @@ class Certificate:
     replaced: bool
 
 
-def is_due(certificate: Certificate, signing: int, now_s: float) -> bool:
+def is_renewal_due(certificate: CertificateRecord, signing: int, now_s: float) -> bool:
     """Return True if the certificate is old enough to renew, or was not signed by the CA number `signing`."""
     life_s = certificate.until_s - certificate.from_s
-    return certificate.authority != signing or now_s >= certificate.from_s + RENEWED_AT * life_s
+    return certificate.authority != signing or now_s >= certificate.from_s + RENEWAL_FRACTION * life_s
 
 
-def in_use(certificates: Iterable[Certificate], now_s: float) -> list[Certificate]:
+def certificates_in_use(certificates: Iterable[CertificateRecord], now_s: float) -> list[CertificateRecord]:
     """Return the certificates that are not expired, revoked or replaced."""
     return [
         certificate
@@ -59,18 +66,20 @@ def in_use(certificates: Iterable[Certificate], now_s: float) -> list[Certificat
     ]
 
 
-def next_step(trusted: Sequence[int], signing: int) -> Step:
+def next_step(trusted: Sequence[int], signing: int) -> RotationStep:
     """Return the next step. `trusted` lists the CAs, oldest first, and `signing` is the issuing one."""
     if len(trusted) == 1:
-        return Step.ANNOUNCE
-    return Step.SWITCH if signing == trusted[0] else Step.DROP
+        return RotationStep.ANNOUNCE
+    return RotationStep.SWITCH if signing == trusted[0] else RotationStep.DROP
 
 
-def waits_for(step: Step, trusted: Sequence[int], certificates: Iterable[Certificate], now_s: float) -> list[str]:
+def names_blocking_step(
+    step: RotationStep, trusted: Sequence[int], certificates: Iterable[CertificateRecord], now_s: float
+) -> list[str]:
     """Return the sorted names that this step would lock out if it were performed now."""
-    active = in_use(certificates, now_s)
-    if step is Step.SWITCH:
+    active = certificates_in_use(certificates, now_s)
+    if step is RotationStep.SWITCH:
         return sorted({certificate.name for certificate in active if certificate.learned < trusted[-1]})
-    if step is Step.DROP:
+    if step is RotationStep.DROP:
         return sorted({certificate.name for certificate in active if certificate.authority == trusted[0]})
     return []

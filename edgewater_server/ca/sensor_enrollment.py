@@ -6,30 +6,30 @@ from pathlib import Path
 
 from edgewater.errors import RejectError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
-from edgewater.text.tables import aligned
+from edgewater.text.tables import align_columns
 from edgewater.tls.identity_files import AUTHORITIES
 
-from .authority import Authority
-from .rotation import in_use
+from .authority import CertificateAuthority
+from .rotation import certificates_in_use
 from .sensor_passwords import PASSWORDS, add_sensor
 
-__all__ = ["enrol_sensor"]
+__all__ = ["enroll_sensor"]
 
 
-def enrol_sensor(authority: Authority, name: str, now_s: int) -> str:
+def enroll_sensor(authority: CertificateAuthority, name: str, now_s: int) -> str:
     """Give `name` a new password, replacing any earlier one, and return the text to print, which contains it.
 
     Raise RejectError if the name is invalid or belongs to a machine with a certificate.
     """
-    if in_use(authority.store.certificates(name), now_s) or name == authority.store.setting("own_device"):
+    if certificates_in_use(authority.store.certificates(name), now_s) or name == authority.store.setting("own_device"):
         raise RejectError(f"{name} is the name of a machine with a certificate; give this device another one")
     password = add_sensor(authority.directory / PASSWORDS, name)
-    rows = [*_broker(authority), ("user", name), ("password", password)]
+    rows = [*_broker_details(authority), ("user", name), ("password", password)]
     rows.append(("topic", f"{name} (Shelly, Tasmota, ESPHome), or sensors/{name}/temperature with a number"))
-    return "\n".join(aligned(rows))
+    return "\n".join(align_columns(rows))
 
 
-def _broker(authority: Authority) -> list[tuple[str, str]]:
+def _broker_details(authority: CertificateAuthority) -> list[tuple[str, str]]:
     """Return the table rows with the broker's address and the CA file with which a device verifies the broker."""
     address = authority.store.setting("mqtt")
     plain_port = authority.store.setting("plain_text_port")
@@ -39,7 +39,7 @@ def _broker(authority: Authority) -> list[tuple[str, str]]:
     rows = [("host", broker.host), ("port", f"{broker.port} with TLS")]
     if plain_port:
         rows.append(("or port", f"{plain_port} without TLS: everybody on the network can read it"))
-    for (folder,) in authority.store.rows("SELECT path FROM folders WHERE name = 'service:mqtt' LIMIT 1"):
+    for (folder,) in authority.store.execute("SELECT path FROM folders WHERE name = 'service:mqtt' LIMIT 1"):
         file = Path(folder) / AUTHORITIES
         working_directory = Path.cwd()
         displayed_path = file.relative_to(working_directory) if file.is_relative_to(working_directory) else file

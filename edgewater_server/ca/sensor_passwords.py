@@ -27,29 +27,37 @@ from edgewater.errors import LimitError, StopError
 from edgewater.protocol.names import check_device
 from edgewater.system.durable_folders import sync_folder
 
-__all__ = ["PASSWORDS", "Sensor", "add_sensor", "fits", "mosquitto_passwords", "read_sensors", "remove_sensor"]
+__all__ = [
+    "PASSWORDS",
+    "PasswordHashes",
+    "add_sensor",
+    "read_sensors",
+    "remove_sensor",
+    "render_mosquitto_passwords",
+    "verify_sensor_password",
+]
 
 PASSWORDS = "passwords"
 """The name of the password file in the CA's folder."""
 USERS_MAX = 10_000
-_LETTERS = "abcdefghijkmnpqrstuvwxyz23456789"
+_ALPHABET = "abcdefghijkmnpqrstuvwxyz23456789"
 """Characters that are easily confused are left out."""
-_LENGTH = 20
+_PASSWORD_LENGTH = 20
 _SALT_BYTES = 12
-_COST = {"n": 2**14, "r": 8, "p": 1}
-_ITERATIONS = 1000
+_SCRYPT_COST = {"n": 2**14, "r": 8, "p": 1}
+_PBKDF2_ITERATIONS = 1000
 """This is low because Mosquitto blocks all clients while it hashes. A 100-bit password cannot be guessed anyway."""
 
 
 @dataclass(frozen=True, slots=True)
-class Sensor:
+class PasswordHashes:
     """The hashes of a user's password."""
 
     scrypt: str
     mosquitto: str
 
 
-def read_sensors(file: Path) -> dict[str, Sensor]:
+def read_sensors(file: Path) -> dict[str, PasswordHashes]:
     """Return the hashes by user name, or {} if the file is missing. Raise StopError if it is unreadable or invalid."""
     try:
         lines = file.read_text("utf-8").splitlines()
@@ -62,7 +70,7 @@ def read_sensors(file: Path) -> dict[str, Sensor]:
         parts = line.split(" ")
         if len(parts) != 3:
             raise StopError(f"{file}:{number} is not a user with two hashes; remove it and enroll the user again")
-        sensors[parts[0]] = Sensor(parts[1], parts[2])
+        sensors[parts[0]] = PasswordHashes(parts[1], parts[2])
     return sensors
 
 
@@ -70,10 +78,18 @@ def add_sensor(file: Path, name: str) -> str:
     """Generate, store and return a new password for `name`, replacing any old one. Raise RejectError for a bad name."""
     check_device(name)
     sensors = read_sensors(file)
-    password = "".join(secrets.choice(_LETTERS) for _ in range(_LENGTH))
+    password = "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_LENGTH))
     if name not in sensors and len(sensors) >= USERS_MAX:
         raise LimitError("users with a password", len(sensors), USERS_MAX, "`edgewater ca revoke NAME` removes one")
-    _write(file, {**sensors, name: Sensor(_scrypt(password, _salt()), _pbkdf2(password, _salt()))})
+    _write_password_file(
+        file,
+        {
+            **sensors,
+            name: PasswordHashes(
+                _hash_with_scrypt(password, _generate_salt()), _hash_with_pbkdf2(password, _generate_salt())
+            ),
+        },
+    )
     return password
 
 
@@ -82,11 +98,11 @@ def remove_sensor(file: Path, name: str) -> bool:
     sensors = read_sensors(file)
     if name not in sensors:
         return False
-    _write(file, {user: hashes for user, hashes in sensors.items() if user != name})
+    _write_password_file(file, {user: hashes for user, hashes in sensors.items() if user != name})
     return True
 
 
-def _write(file: Path, sensors: Mapping[str, Sensor]) -> None:
+def _write_password_file(file: Path, sensors: Mapping[str, PasswordHashes]) -> None:
     temporary = file.with_name(f".{file.name}.{os.getpid()}")
     text = "".join(f"{name} {hashes.scrypt} {hashes.mosquitto}\n" for name, hashes in sorted(sensors.items()))
     with open(temporary, "w", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
@@ -97,30 +113,30 @@ def _write(file: Path, sensors: Mapping[str, Sensor]) -> None:
     sync_folder(file.parent)
 
 
-def fits(password: str, sensor: Sensor) -> bool:
+def verify_sensor_password(password: str, sensor: PasswordHashes) -> bool:
     """Return True if `password` matches the stored scrypt hash."""
     salt = base64.b64decode(sensor.scrypt.split("$")[1])
-    return hmac.compare_digest(_scrypt(password, salt), sensor.scrypt)
+    return hmac.compare_digest(_hash_with_scrypt(password, salt), sensor.scrypt)
 
 
-def mosquitto_passwords(sensors: Mapping[str, Sensor]) -> str:
+def render_mosquitto_passwords(sensors: Mapping[str, PasswordHashes]) -> str:
     """Return the text of a `password_file` for Mosquitto 2.0."""
     return "".join(f"{name}:{hashes.mosquitto}\n" for name, hashes in sorted(sensors.items()))
 
 
-def _salt() -> bytes:
+def _generate_salt() -> bytes:
     return secrets.token_bytes(_SALT_BYTES)
 
 
-def _scrypt(password: str, salt: bytes) -> str:
-    digest = hashlib.scrypt(password.encode(), salt=salt, **_COST, dklen=32)
-    return f"scrypt${_coded(salt)}${_coded(digest)}"
+def _hash_with_scrypt(password: str, salt: bytes) -> str:
+    digest = hashlib.scrypt(password.encode(), salt=salt, **_SCRYPT_COST, dklen=32)
+    return f"scrypt${_encode_base64(salt)}${_encode_base64(digest)}"
 
 
-def _pbkdf2(password: str, salt: bytes) -> str:
-    digest = hashlib.pbkdf2_hmac("sha512", password.encode(), salt, _ITERATIONS)
-    return f"$7${_ITERATIONS}${_coded(salt)}${_coded(digest)}"
+def _hash_with_pbkdf2(password: str, salt: bytes) -> str:
+    digest = hashlib.pbkdf2_hmac("sha512", password.encode(), salt, _PBKDF2_ITERATIONS)
+    return f"$7${_PBKDF2_ITERATIONS}${_encode_base64(salt)}${_encode_base64(digest)}"
 
 
-def _coded(data: bytes) -> str:
+def _encode_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()

@@ -17,46 +17,46 @@ from edgewater.system.durable_folders import make_folder
 from edgewater.tls.enrollment_messages import CA_SERVICE
 from edgewater.tls.identity_files import CERTIFICATE, KEY, replace_file
 
-from .authority import Authority
-from .rotation import RENEWED_AT
-from .x509 import new_key, public_key_of
+from .authority import CertificateAuthority
+from .rotation import RENEWAL_FRACTION
+from .x509 import derive_public_key, generate_key
 
-__all__ = ["ServerIdentity"]
+__all__ = ["CaServerCertificate"]
 
-LOOK_S = 0.5
+CHECK_INTERVAL_S = 0.5
 LIFE_S = 30 * 24 * 3600
 
 
-class ServerIdentity:
+class CaServerCertificate:
     """Provides the TLS context of a server that is reachable under the names that `hosts` returns. Thread-safe."""
 
-    def __init__(self, authority: Authority, hosts: Callable[[], Sequence[str]]) -> None:
+    def __init__(self, authority: CertificateAuthority, hosts: Callable[[], Sequence[str]]) -> None:
         self._authority = authority
         self._hosts = hosts
         self._folder = authority.directory / "server"
         self._lock = threading.Lock()
         self._context: ssl.SSLContext | None = None
-        self._made_for: tuple[list[int], Sequence[str]] = ([], ())
-        self._look_at_s = self._due_s = 0.0
+        self._issued_for: tuple[list[int], Sequence[str]] = ([], ())
+        self._next_check_s = self._due_s = 0.0
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for the next connection, renewing the certificate first if necessary."""
         with self._lock:
             now_s = time.monotonic()
-            if self._context is None or now_s >= self._look_at_s:
-                self._look_at_s = now_s + LOOK_S
+            if self._context is None or now_s >= self._next_check_s:
+                self._next_check_s = now_s + CHECK_INTERVAL_S
                 current = (self._authority.trusted, self._hosts())
-                if self._context is None or current != self._made_for or time.time() >= self._due_s:
-                    self._context = self._make(*current)
-                    self._made_for = current
+                if self._context is None or current != self._issued_for or time.time() >= self._due_s:
+                    self._context = self._create_context(*current)
+                    self._issued_for = current
             return self._context
 
-    def _make(self, trusted: Sequence[int], hosts: Sequence[str]) -> ssl.SSLContext:
+    def _create_context(self, trusted: Sequence[int], hosts: Sequence[str]) -> ssl.SSLContext:
         make_folder(self._folder)
-        key = new_key()
+        key = generate_key()
         now_s = int(time.time())
-        issued = self._authority.signer(trusted[0]).issue(CA_SERVICE, hosts, public_key_of(key), now_s, LIFE_S)
-        self._due_s = issued.from_s + RENEWED_AT * (issued.until_s - issued.from_s)
+        issued = self._authority.signer(trusted[0]).issue(CA_SERVICE, hosts, derive_public_key(key), now_s, LIFE_S)
+        self._due_s = issued.from_s + RENEWAL_FRACTION * (issued.until_s - issued.from_s)
         replace_file(self._folder / KEY, key)
         replace_file(self._folder / CERTIFICATE, issued.pem)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

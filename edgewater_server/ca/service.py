@@ -15,59 +15,63 @@ import time
 from pathlib import Path
 
 from edgewater.errors import RejectError
-from edgewater.system.listen_addresses import cannot_listen
+from edgewater.system.listen_addresses import listen_error
 from edgewater.system.status_file import StatusFile
-from edgewater.tls.enrollment_messages import host_and_port
+from edgewater.tls.enrollment_messages import parse_ca_url
 
-from .authority import Authority
-from .https_server import Server
-from .local_certificates import Folders
+from .authority import CertificateAuthority
+from .https_server import CaServer
+from .local_certificates import CertificateFolders
 from .machine_addresses import machine_addresses, machine_names
-from .server_certificate import ServerIdentity
+from .server_certificate import CaServerCertificate
 from .settings import CaSettings
 from .subject_names import check_host
 
 __all__ = ["run"]
 
-LOOK_S = 60.0
-_STATUS_S = 0.5
-_ANY = ("0.0.0.0", "::", "")  # noqa: S104 - compared with, not bound to
+REFRESH_INTERVAL_S = 60.0
+_STATUS_INTERVAL_S = 0.5
+_WILDCARD_ADDRESSES = ("0.0.0.0", "::", "")  # noqa: S104 - compared with, not bound to
 
 log = logging.getLogger("edgewater.ca")
 
 
 def run(directory: Path, run_dir: Path | None, settings: CaSettings) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status."""
-    authority = Authority(directory)
-    configured_hosts = [host_and_port(settings.url)[0]] if settings.url else []
+    authority = CertificateAuthority(directory)
+    configured_hosts = [parse_ca_url(settings.url)[0]] if settings.url else []
     stopping = threading.Event()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(signal_number, lambda *_: stopping.set())
     try:
-        server = Server(authority, ServerIdentity(authority, lambda: _hosts(settings.host, configured_hosts)), settings)
+        server = CaServer(
+            authority, CaServerCertificate(authority, lambda: _server_hosts(settings.host, configured_hosts)), settings
+        )
     except OSError as error:
-        raise cannot_listen(settings.host, settings.port, error) from None
+        raise listen_error(settings.host, settings.port, error) from None
     with server:
         thread = threading.Thread(
             target=server.serve_forever, kwargs={"poll_interval": 0.1}, name="server", daemon=True
         )
         thread.start()
-        url = settings.url or _url(settings.host, server.port)
-        with authority.store.change():
-            authority.store.keep(url=url)
+        url = settings.url or _default_url(settings.host, server.port)
+        with authority.store.transaction():
+            authority.store.set_settings(url=url)
         log.info("the CA in %s is listening at %s", directory, url)
-        _look_after(authority, StatusFile(run_dir, "ca"), url, stopping)
+        _refresh_until_stopped(authority, StatusFile(run_dir, "ca"), url, stopping)
         server.shutdown()
     authority.close()
     return 0
 
 
-def _look_after(authority: Authority, status: StatusFile, url: str, stopping: threading.Event) -> None:
-    folders = Folders(authority)
-    interval_s = min(LOOK_S, int(authority.store.setting("life_s")) / 20)
+def _refresh_until_stopped(
+    authority: CertificateAuthority, status: StatusFile, url: str, stopping: threading.Event
+) -> None:
+    folders = CertificateFolders(authority)
+    interval_s = min(REFRESH_INTERVAL_S, int(authority.store.setting("life_s")) / 20)
     next_refresh_s = 0.0
     problems: list[str] = []
-    while not stopping.wait(_STATUS_S):
+    while not stopping.wait(_STATUS_INTERVAL_S):
         if time.monotonic() >= next_refresh_s:
             next_refresh_s = time.monotonic() + interval_s
             previous_problems, problems = problems, folders.refresh(int(time.time()))
@@ -78,18 +82,18 @@ def _look_after(authority: Authority, status: StatusFile, url: str, stopping: th
     status.write(state="stopped", ready=False, url=url, alarms=problems)
 
 
-def _url(host: str, port: int) -> str:
-    host = socket.gethostname() if host in _ANY else host
+def _default_url(host: str, port: int) -> str:
+    host = socket.gethostname() if host in _WILDCARD_ADDRESSES else host
     return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
 
 
-def _hosts(listening: str, configured_hosts: list[str]) -> list[str]:
+def _server_hosts(listening: str, configured_hosts: list[str]) -> list[str]:
     """Return all distinct names and addresses under which this machine can currently be reached."""
     hosts = []
-    addresses = [*machine_addresses(), *machine_addresses(6)][:10] if listening in _ANY else []
+    addresses = [*machine_addresses(), *machine_addresses(6)][:10] if listening in _WILDCARD_ADDRESSES else []
     for host in (*configured_hosts, listening, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"):
         try:
-            hosts += [] if host in _ANY else [check_host(host)]
+            hosts += [] if host in _WILDCARD_ADDRESSES else [check_host(host)]
         except RejectError:
             continue  # A hostname may contain characters that a certificate cannot.
     return list(dict.fromkeys(hosts))

@@ -8,15 +8,15 @@ from __future__ import annotations
 import ipaddress
 import re
 
-from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import check_device
 from edgewater.tls.enrollment_messages import CA_SERVICE
 
-__all__ = ["NAME_CHARACTERS_MAX", "SERVICE", "check_host", "check_identity", "is_service"]
+__all__ = ["NAME_CHARACTERS_MAX", "SERVICE_PREFIX", "check_host", "check_subject_name", "is_service"]
 
 NAME_CHARACTERS_MAX = 64
 HOSTS_MAX = 20
-SERVICE = "service:"
+SERVICE_PREFIX = "service:"
 _ROLE = re.compile(r"[a-z][a-z0-9_.-]*\Z")
 _HOST = re.compile(
     r"(?=.{1,253}\Z)(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*\Z"
@@ -25,10 +25,10 @@ _HOST = re.compile(
 
 def is_service(name: str) -> bool:
     """Return True for a service name. Unlike a device name, it can be shared by several machines."""
-    return name.startswith(SERVICE)
+    return name.startswith(SERVICE_PREFIX)
 
 
-def check_identity(name: str) -> str:
+def check_subject_name(name: str) -> str:
     """Return `name` if a certificate can be issued for it. Raise RejectError otherwise."""
     if len(name) > NAME_CHARACTERS_MAX:
         raise LimitError(
@@ -41,8 +41,10 @@ def check_identity(name: str) -> str:
         return check_device(name)
     if name == CA_SERVICE:
         raise RejectError(f"{CA_SERVICE} is reserved: devices recognize the CA service by it; choose another role")
-    if _ROLE.match(name.removeprefix(SERVICE)) is None:
-        raise RejectError(f"{quoted(name)} names no service; write service: and a role such as bridge, worker or mqtt")
+    if _ROLE.match(name.removeprefix(SERVICE_PREFIX)) is None:
+        raise RejectError(
+            f"{quote_value(name)} names no service; write service: and a role such as bridge, worker or mqtt"
+        )
     return name
 
 
@@ -52,5 +54,5 @@ def check_host(host: str) -> str:
         return str(ipaddress.ip_address(host))
     except ValueError:
         if _HOST.match(host) is None:
-            raise RejectError(f"{quoted(host)} is not a valid host name or address") from None
+            raise RejectError(f"{quote_value(host)} is not a valid host name or address") from None
         return host.lower()

@@ -30,14 +30,14 @@ from edgewater.errors import DecodeError
 
 __all__ = [
     "NAME_CHARACTERS_MAX",
-    "Issued",
-    "Shown",
-    "Signer",
-    "key_in_request",
-    "new_authority",
-    "new_key",
-    "public_key_of",
-    "shown",
+    "CertificateSigner",
+    "IssuedCertificate",
+    "PresentedCertificate",
+    "derive_public_key",
+    "extract_request_key",
+    "generate_ca",
+    "generate_key",
+    "parse_certificate",
 ]
 
 NAME_CHARACTERS_MAX = 64
@@ -46,7 +46,7 @@ _BACKDATED_S_MAX = 300
 
 
 @dataclass(frozen=True, slots=True)
-class Issued:
+class IssuedCertificate:
     """A new certificate and the fields that the CA stores with it. Times are Unix seconds."""
 
     pem: str
@@ -56,7 +56,7 @@ class Issued:
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class PresentedCertificate:
     """The fields of a certificate that a client presented. `key` is its public key (DER)."""
 
     name: str
@@ -68,7 +68,7 @@ class Shown:
     der: bytes
 
 
-def shown(der: bytes) -> Shown:
+def parse_certificate(der: bytes) -> PresentedCertificate:
     """Parse a certificate (DER). Its signature is not checked here, but by TLS or `CertificateSigner.has_signed`."""
     certificate = x509.load_der_x509_certificate(der)
     try:
@@ -76,29 +76,29 @@ def shown(der: bytes) -> Shown:
         hosts = tuple(str(name.value) for name in names)
     except x509.ExtensionNotFound:
         hosts = ()
-    return Shown(
+    return PresentedCertificate(
         str(certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value),
         f"{certificate.serial_number:x}",
         hosts,
-        certificate.public_key().public_bytes(*_PUBLIC),
+        certificate.public_key().public_bytes(*_PUBLIC_KEY_FORMAT),
         int(certificate.not_valid_before_utc.timestamp()),
         int(certificate.not_valid_after_utc.timestamp()),
         der,
     )
 
 
-def new_key() -> str:
+def generate_key() -> str:
     """Generate a private key and return it as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
-def public_key_of(key: str) -> bytes:
+def derive_public_key(key: str) -> bytes:
     """Return the public key (DER) of a private key (PEM)."""
-    return load_pem_private_key(key.encode(), None).public_key().public_bytes(*_PUBLIC)
+    return load_pem_private_key(key.encode(), None).public_key().public_bytes(*_PUBLIC_KEY_FORMAT)
 
 
-def key_in_request(request: str) -> bytes:
+def extract_request_key(request: str) -> bytes:
     """Return the public key (DER) of a certificate signing request.
 
     Raise DecodeError unless the request is valid, is for an EC P-256 key and is signed with that key.
@@ -112,25 +112,25 @@ def key_in_request(request: str) -> bytes:
             raise DecodeError("the signing request is not signed with its own key")
     except (ValueError, UnsupportedAlgorithm):
         raise DecodeError("this is not a signing request (PKCS #10, PEM)") from None
-    return key.public_bytes(*_PUBLIC)
+    return key.public_bytes(*_PUBLIC_KEY_FORMAT)
 
 
-_PUBLIC = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+_PUBLIC_KEY_FORMAT = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
-def new_authority(now_s: int, life_s: int) -> tuple[str, Issued]:
+def generate_ca(now_s: int, life_s: int) -> tuple[str, IssuedCertificate]:
     """Generate a CA's private key (PEM) and self-signed certificate."""
     key = ec.generate_private_key(ec.SECP256R1())
     # Revocation lists are looked up by their issuer's name, so each CA needs a unique name.
-    subject = _name(f"Edgewater authority {secrets.token_hex(4)}")
-    certificate = _builder(subject, subject, key.public_key(), now_s, life_s)
+    subject = _to_x509_name(f"Edgewater authority {secrets.token_hex(4)}")
+    certificate = _certificate_builder(subject, subject, key.public_key(), now_s, life_s)
     certificate = certificate.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-    certificate = certificate.add_extension(_usage(authority=True), critical=True)
+    certificate = certificate.add_extension(_key_usage(authority=True), critical=True)
     signed = certificate.sign(key, hashes.SHA256())
-    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(), _issued(signed)
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode(), _to_issued_certificate(signed)
 
 
-class Signer:
+class CertificateSigner:
     """Signs certificates and revocation lists with one CA's key and certificate (both PEM)."""
 
     def __init__(self, key: str, certificate: str) -> None:
@@ -139,7 +139,7 @@ class Signer:
         self._key = private_key
         self._certificate = x509.load_pem_x509_certificate(certificate.encode())
 
-    def signed(self, certificate: Shown) -> bool:
+    def has_signed(self, certificate: PresentedCertificate) -> bool:
         """Return True if this CA signed `certificate`."""
         try:
             x509.load_der_x509_certificate(certificate.der).verify_directly_issued_by(self._certificate)
@@ -148,38 +148,46 @@ class Signer:
         return True
 
     @property
-    def _end_s(self) -> int:
+    def _expires_at_s(self) -> int:
         return int(self._certificate.not_valid_after_utc.timestamp())
 
-    def issue(self, name: str, hosts: Sequence[str], public_key: bytes, now_s: int, life_s: int) -> Issued:
+    def issue(self, name: str, hosts: Sequence[str], public_key: bytes, now_s: int, life_s: int) -> IssuedCertificate:
         """Issue a client certificate for `name`, also valid for a server at `hosts`. It never outlives this CA."""
-        key = _load_public(public_key)
-        life_s = min(life_s, self._end_s - now_s)
-        certificate = _builder(_name(name), self._certificate.subject, key, now_s, life_s)
+        key = _load_public_key(public_key)
+        life_s = min(life_s, self._expires_at_s - now_s)
+        certificate = _certificate_builder(_to_x509_name(name), self._certificate.subject, key, now_s, life_s)
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if hosts:
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
-            certificate = certificate.add_extension(x509.SubjectAlternativeName(_hosts(hosts)), critical=False)
+            certificate = certificate.add_extension(
+                x509.SubjectAlternativeName(_to_alternative_names(hosts)), critical=False
+            )
         certificate = (
             certificate.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(authority=False), critical=True)
+            .add_extension(_key_usage(authority=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(self._issuer_key(), critical=False)
         )
-        return _issued(certificate.sign(self._key, hashes.SHA256()))
+        return _to_issued_certificate(certificate.sign(self._key, hashes.SHA256()))
 
-    def revocations(self, revoked: Iterable[tuple[str, int]], number: int, now_s: int) -> str:
+    def sign_revocation_list(self, revoked: Iterable[tuple[str, int]], number: int, now_s: int) -> str:
         """Return a revocation list (PEM) of the given pairs of serial number and revocation time.
 
         The list stays valid as long as this CA. If it expired earlier, servers that missed an update would reject all
         clients.
         """
         entries = [
-            x509.RevokedCertificateBuilder().serial_number(int(serial, 16)).revocation_date(_time(since_s)).build()
+            x509.RevokedCertificateBuilder()
+            .serial_number(int(serial, 16))
+            .revocation_date(_to_datetime(since_s))
+            .build()
             for serial, since_s in revoked
         ]
         builder = x509.CertificateRevocationListBuilder(
-            self._certificate.subject, _time(now_s), _time(max(self._end_s, now_s + 1)), revoked_certificates=entries
+            self._certificate.subject,
+            _to_datetime(now_s),
+            _to_datetime(max(self._expires_at_s, now_s + 1)),
+            revoked_certificates=entries,
         )
         builder = builder.add_extension(x509.CRLNumber(number), critical=False)
         signed = builder.add_extension(self._issuer_key(), critical=False).sign(self._key, hashes.SHA256())
@@ -189,20 +197,20 @@ class Signer:
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
 
 
-def _builder(
+def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now_s: int, life_s: int
 ) -> x509.CertificateBuilder:
     backdated_s = min(_BACKDATED_S_MAX, life_s // 10)
     return (
         x509.CertificateBuilder(issuer, subject, key, x509.random_serial_number())
-        .not_valid_before(_time(now_s - backdated_s))
-        .not_valid_after(_time(now_s + life_s))
+        .not_valid_before(_to_datetime(now_s - backdated_s))
+        .not_valid_after(_to_datetime(now_s + life_s))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 
-def _issued(certificate: x509.Certificate) -> Issued:
-    return Issued(
+def _to_issued_certificate(certificate: x509.Certificate) -> IssuedCertificate:
+    return IssuedCertificate(
         certificate.public_bytes(Encoding.PEM).decode(),
         f"{certificate.serial_number:x}",
         int(certificate.not_valid_before_utc.timestamp()),
@@ -210,7 +218,7 @@ def _issued(certificate: x509.Certificate) -> Issued:
     )
 
 
-def _usage(*, authority: bool) -> x509.KeyUsage:
+def _key_usage(*, authority: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not authority,
         key_cert_sign=authority,
@@ -224,11 +232,11 @@ def _usage(*, authority: bool) -> x509.KeyUsage:
     )
 
 
-def _name(name: str) -> x509.Name:
+def _to_x509_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-def _hosts(hosts: Sequence[str]) -> list[x509.GeneralName]:
+def _to_alternative_names(hosts: Sequence[str]) -> list[x509.GeneralName]:
     names: list[x509.GeneralName] = []
     for host in hosts:
         try:
@@ -238,11 +246,11 @@ def _hosts(hosts: Sequence[str]) -> list[x509.GeneralName]:
     return names
 
 
-def _load_public(key: bytes) -> ec.EllipticCurvePublicKey:
+def _load_public_key(key: bytes) -> ec.EllipticCurvePublicKey:
     public_key = load_der_public_key(key)
     assert isinstance(public_key, ec.EllipticCurvePublicKey), "only EC keys are accepted"
     return public_key
 
 
-def _time(seconds: int) -> datetime:
+def _to_datetime(seconds: int) -> datetime:
     return datetime.fromtimestamp(seconds, UTC)

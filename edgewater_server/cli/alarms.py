@@ -14,31 +14,33 @@ from typing import Any, cast
 from edgewater.errors import RejectError, SettingsError, StopError
 from edgewater.text.plurals import count_of
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
-from edgewater_server.status.reader import opened_lake
+from edgewater_server.status.reader import open_stack_lake
 
 __all__ = ["add_alarms_commands"]
 
 _CONFIG = Path("edgewater.toml")
-_SHOWN_MAX = 100
+_BACKTEST_ROWS_MAX = 100
 
 
 def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
     """Add the subcommands of `edgewater alarms`."""
     commands = parser.add_subparsers(dest="alarms_command", metavar="COMMAND", required=True)
-    _command(commands, "check", _check, "validate the alarm rules in a settings file, and list them", "")
-    backtest = _command(
+    _add_subcommand(commands, "check", _check_rules, "validate the alarm rules in a settings file, and list them", "")
+    backtest = _add_subcommand(
         commands,
         "test",
-        _test,
+        _run_backtest,
         "backtest the rules on the rows in the lake, without notifying anyone",
         " --since '7 days'",
     )
     backtest.add_argument(
         "--since", default="1 day", metavar="TIME", help="'3 h', '7 days', yesterday or 2026-01-01 (default: 1 day)"
     )
-    try_parser = _command(commands, "try", _try, "send a test notification to a receiver", " shift")
+    try_parser = _add_subcommand(
+        commands, "try", _send_test_notification, "send a test notification to a receiver", " shift"
+    )
     try_parser.add_argument("receiver", help="the NAME in [to.NAME]")
-    run = _command(
+    run = _add_subcommand(
         commands,
         "run",
         _run,
@@ -46,14 +48,19 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         " --config plant.toml --dir edgewater-data",
     )
     run.add_argument("--run-dir", type=Path, help="directory for the status file")
-    list_parser = _command(
-        commands, "list", _list, "list open alarms and those of the last day, and who was notified", "", config=False
+    list_parser = _add_subcommand(
+        commands,
+        "list",
+        _list_alarms,
+        "list open alarms and those of the last day, and who was notified",
+        "",
+        config=False,
     )
-    ack = _command(commands, "ack", _confirm, "acknowledge an alarm", " 17 --note 'on my way'", config=False)
+    ack = _add_subcommand(commands, "ack", _acknowledge, "acknowledge an alarm", " 17 --note 'on my way'", config=False)
     # The former name still works. argparse's `aliases` would list it in --help.
     cast("dict[str, Any]", commands.choices)["confirm"] = ack
     ack.add_argument("--note", default="", help="a note for other users")
-    mute = _command(
+    mute = _add_subcommand(
         commands, "mute", _mute, "pause mail and chat notifications for an alarm", " 17 --for 8h", config=False
     )
     mute.add_argument("--for", dest="time", default="8h", help="how long (default: %(default)s); 0s unmutes")
@@ -63,7 +70,7 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         command.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
 
 
-def _command(
+def _add_subcommand(
     commands: Any, name: str, run: Any, summary: str, example: str, *, config: bool = True
 ) -> argparse.ArgumentParser:
     parser: argparse.ArgumentParser = commands.add_parser(
@@ -79,10 +86,10 @@ def _command(
     return parser
 
 
-def _check(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.config import Rules
+def _check_rules(arguments: argparse.Namespace) -> int:
+    from edgewater_server.alarms.config import AlarmConfig
 
-    rules = Rules(arguments.config)
+    rules = AlarmConfig(arguments.config)
     print(f"{count_of(len(rules.alarms), 'alarm')}, {count_of(len(rules.receivers), 'receiver')}")
     for alarm in rules.alarms.values():
         print(f"  {alarm.name}: {alarm.condition}, notifies {', '.join(alarm.to) or 'nobody'}")
@@ -91,29 +98,29 @@ def _check(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _test(arguments: argparse.Namespace) -> int:
-    from edgewater.text.escaping import escaped
-    from edgewater_server.alarms.backtest import past_alarms
-    from edgewater_server.alarms.config import Rules
+def _run_backtest(arguments: argparse.Namespace) -> int:
+    from edgewater.text.escaping import escape_text
+    from edgewater_server.alarms.backtest import backtest_rules
+    from edgewater_server.alarms.config import AlarmConfig
     from edgewater_server.alarms.rule_names import list_rule_references
     from lake.cli.shared_options import print_table
-    from lake.devices.registry import known_devices, registered
+    from lake.devices.registry import make_metadata_lookup, read_registry
     from lake.names.checker import check_names
 
-    rules = Rules(arguments.config)
-    with opened_lake(arguments.dir) as lake:
-        device_details = known_devices(registered(lake.snapshot()))
+    rules = AlarmConfig(arguments.config)
+    with open_stack_lake(arguments.dir) as lake:
+        device_details = make_metadata_lookup(read_registry(lake.snapshot()))
         for warning in check_names(lake.snapshot(), list_rule_references(rules)):
-            print(f"warning: {escaped(str(warning))}", file=sys.stderr)
-        occurrences = past_alarms(lake, rules, device_details, _since(arguments.since))
+            print(f"warning: {escape_text(str(warning))}", file=sys.stderr)
+        occurrences = backtest_rules(lake, rules, device_details, _parse_start_time(arguments.since))
     rows = [
         {
             "since": occurrence.since,
             "until": occurrence.until,
-            "text": occurrence.words(device_details(occurrence.device), rules.zone)[0],
+            "text": occurrence.format_texts(device_details(occurrence.device), rules.zone)[0],
             "to": ", ".join(occurrence.alarm.to),
         }
-        for occurrence in occurrences[:_SHOWN_MAX]
+        for occurrence in occurrences[:_BACKTEST_ROWS_MAX]
     ]
     print_table(rows, "no alarm would have been raised")
     counts = Counter(occurrence.alarm.name for occurrence in occurrences)
@@ -124,31 +131,31 @@ def _test(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _since(text: str) -> datetime:
-    from lake.cli.since_option import parsed_since
-    from stream_jobs.jobs.keyed_state import seconds_of
+def _parse_start_time(text: str) -> datetime:
+    from lake.cli.since_option import parse_since
+    from stream_jobs.jobs.keyed_state import parse_duration_seconds
 
     try:
-        return datetime.now(UTC) - timedelta(seconds=seconds_of(text))
+        return datetime.now(UTC) - timedelta(seconds=parse_duration_seconds(text))
     except RejectError:
-        return parsed_since(text, datetime.now(UTC))
+        return parse_since(text, datetime.now(UTC))
 
 
-def _try(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.config import Rules
-    from edgewater_server.alarms.outbox import FIELDS, Message
-    from edgewater_server.alarms.receivers import deliver, reason_of
+def _send_test_notification(arguments: argparse.Namespace) -> int:
+    from edgewater_server.alarms.config import AlarmConfig
+    from edgewater_server.alarms.outbox import FIELDS, Notification
+    from edgewater_server.alarms.receivers import deliver, describe_delivery_error
 
-    rules = Rules(arguments.config)
+    rules = AlarmConfig(arguments.config)
     if arguments.receiver not in rules.receivers:
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {', '.join(rules.receivers) or 'none'}")
     fields = dict.fromkeys(FIELDS, "")
     fields |= {"alarm": "try", "event": "try", "text": "Edgewater can reach you: alarms will arrive like this."}
-    message = Message(f"try-{secrets.token_hex(8)}", arguments.receiver, datetime.now(UTC), fields)
+    message = Notification(f"try-{secrets.token_hex(8)}", arguments.receiver, datetime.now(UTC), fields)
     try:
         [outcome] = deliver(rules, rules.receivers[arguments.receiver], [message])
     except Exception as error:  # noqa: BLE001 - any error of a client library is a failed delivery
-        raise StopError(f"[to.{arguments.receiver}]: {reason_of(error)}") from None
+        raise StopError(f"[to.{arguments.receiver}]: {describe_delivery_error(error)}") from None
     print(f"{outcome} to {arguments.receiver}" if outcome == "sent" else f"{arguments.receiver}: {outcome}")
     return 0
 
@@ -159,31 +166,31 @@ def _run(arguments: argparse.Namespace) -> int:
     return run_alarms(arguments.config, arguments.dir, arguments.run_dir)
 
 
-def _list(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.table import listed
+def _list_alarms(arguments: argparse.Namespace) -> int:
+    from edgewater_server.alarms.table import list_alarms
     from lake.cli.shared_options import print_table
 
-    with opened_lake(arguments.dir) as lake:
-        rows = listed(lake.snapshot(), datetime.now(UTC) - timedelta(days=1))
+    with open_stack_lake(arguments.dir) as lake:
+        rows = list_alarms(lake.snapshot(), datetime.now(UTC) - timedelta(days=1))
     columns = ("alarm", "state", "since", "text", "told", "confirmed_by")
     print_table([{name: row[name] for name in columns} for row in rows], "no alarm is open or changed in the last day")
     return 0
 
 
-def _confirm(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.table import confirm
+def _acknowledge(arguments: argparse.Namespace) -> int:
+    from edgewater_server.alarms.table import acknowledge_alarm
 
-    with opened_lake(arguments.dir) as lake:
-        confirm(lake, arguments.number, getpass.getuser(), arguments.note)
+    with open_stack_lake(arguments.dir) as lake:
+        acknowledge_alarm(lake, arguments.number, getpass.getuser(), arguments.note)
     print(f"alarm {arguments.number} is acknowledged")
     return 0
 
 
 def _mute(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.table import mute
-    from stream_jobs.jobs.keyed_state import seconds_of
+    from edgewater_server.alarms.table import mute_alarm
+    from stream_jobs.jobs.keyed_state import parse_duration_seconds
 
-    with opened_lake(arguments.dir) as lake:
-        mute(lake, arguments.number, seconds_of(arguments.time))
+    with open_stack_lake(arguments.dir) as lake:
+        mute_alarm(lake, arguments.number, parse_duration_seconds(arguments.time))
     print(f"alarm {arguments.number} is muted for {arguments.time}")
     return 0

@@ -7,7 +7,7 @@ import sys
 import time
 from pathlib import Path
 
-from edgewater.cli.error_messages import printable
+from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
@@ -73,19 +73,19 @@ def _count(text: str) -> int:
 
 
 def _warn(text: str) -> None:
-    print(printable(text), file=sys.stderr)
+    print(make_printable(text), file=sys.stderr)
 
 
 def _back_up(arguments: argparse.Namespace) -> int:
     from edgewater_server.backup.create import back_up, delete_older_backups
     from edgewater_server.status.data_directory import check_not_restoring
-    from edgewater_server.status.reader import lake_of, look
+    from edgewater_server.status.reader import get_lake_location, observe_stack
 
     if arguments.verify:
         return _verify(arguments)
     started_s = time.monotonic()
     check_not_restoring(arguments.dir)
-    lake = lake_of(arguments.dir, look(arguments.dir, dict))
+    lake = get_lake_location(arguments.dir, observe_stack(arguments.dir, dict))
     backup = back_up(arguments.dir, lake, arguments.folder, _warn)
     print(
         f"{backup.path}: the tables as of transaction {backup.transaction}, {backup.table_bytes / 1e6:,.1f} MB, "

@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.kafka.cluster import KafkaSettings
 from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings
 from edgewater_server.mqtt_broker.settings import MqttSettings
 
 if TYPE_CHECKING:
-    from edgewater_server.ca.sensor_passwords import Sensor
+    from edgewater_server.ca.sensor_passwords import PasswordHashes
 
 __all__ = ["add_kafka_commands", "add_mqtt_commands"]
 
@@ -35,7 +35,7 @@ def add_mqtt_commands(parser: argparse.ArgumentParser) -> None:
         "use Mosquitto: `edgewater mqtt config` prints its configuration.",
         epilog="examples:\n  edgewater mqtt run\n  edgewater mqtt run --host 0.0.0.0 --port 8883 --identity broker\n",
     )
-    _add_places(run, "mqtt")
+    _add_config_and_run_dir(run, "mqtt")
     add_options(run, MqttSettings)
     run.set_defaults(run=_run_mqtt)
     config = commands.add_parser(
@@ -92,7 +92,7 @@ def add_kafka_commands(parser: argparse.ArgumentParser) -> None:
         "  edgewater kafka run --dir kafka-data --nodes 3\n",
     )
     run.add_argument("--dir", type=Path, required=True, metavar="DIR", help="directory of the cluster's data")
-    _add_places(run, "kafka")
+    _add_config_and_run_dir(run, "kafka")
     add_options(run, KafkaSettings)
     run.set_defaults(run=_run_kafka)
     fetch = commands.add_parser(
@@ -137,7 +137,7 @@ def _add_kafka_background(commands: argparse._SubParsersAction[argparse.Argument
     status.add_argument("--json", action="store_true", help="print the status as one JSON document")
 
 
-def _add_places(parser: argparse.ArgumentParser, section: str) -> None:
+def _add_config_and_run_dir(parser: argparse.ArgumentParser, section: str) -> None:
     parser.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help=_CONFIG_HELP.format(section))
     parser.add_argument("--run-dir", type=Path, default=None, metavar="DIR", help="directory for the status file")
 
@@ -145,11 +145,11 @@ def _add_places(parser: argparse.ArgumentParser, section: str) -> None:
 def _run_mqtt(arguments: argparse.Namespace) -> int:
     from edgewater_server.mqtt_broker.service import run
 
-    settings = load(MqttSettings, "mqtt", file=arguments.config, flags=flags_from(arguments, MqttSettings))
-    return run(arguments.run_dir, settings, _mapped(arguments.config) if settings.identity else ())
+    settings = load_settings(MqttSettings, "mqtt", file=arguments.config, flags=flags_from(arguments, MqttSettings))
+    return run(arguments.run_dir, settings, _list_mapping_topics(arguments.config) if settings.identity else ())
 
 
-def _mapped(file: Path | None) -> list[str]:
+def _list_mapping_topics(file: Path | None) -> list[str]:
     """Return the MQTT topic filters that the file's mappings subscribe to."""
     if file is None or "mappings" not in TomlFile.read(file).tables:
         return []
@@ -159,27 +159,29 @@ def _mapped(file: Path | None) -> list[str]:
 
 
 def _print_mosquitto_configuration(arguments: argparse.Namespace) -> int:
-    from edgewater_server.mqtt_broker.mosquitto_config import mosquitto_configuration
+    from edgewater_server.mqtt_broker.mosquitto_config import render_mosquitto_config
 
     flags = flags_from(arguments, MosquittoSettings)
-    settings = load(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
-    sys.stdout.write(mosquitto_configuration(settings))
+    settings = load_settings(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
+    sys.stdout.write(render_mosquitto_config(settings))
     return 0
 
 
 def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
-    from edgewater_server.mqtt_broker.acl import Access, granted, rules
+    from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules, parse_grants
     from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
 
     flags = {"grants": arguments.grants, "passwords": arguments.passwords}
-    settings = load(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
-    base_rules = rules(mapped=_mapped(arguments.config), grants=granted(settings.grants))
-    sensors = _sensors(settings.passwords) if settings.passwords else {}
-    sys.stdout.write(Access([*base_rules, *(rule for name in sensors for rule in sensor_rules(name))]).text())
+    settings = load_settings(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
+    base_rules = build_rules(mapped=_list_mapping_topics(arguments.config), grants=parse_grants(settings.grants))
+    sensors = _load_password_users(settings.passwords) if settings.passwords else {}
+    sys.stdout.write(
+        AccessControlList([*base_rules, *(rule for name in sensors for rule in sensor_rules(name))]).render_acl_file()
+    )
     return 0
 
 
-def _sensors(file: str) -> dict[str, Sensor]:
+def _load_password_users(file: str) -> dict[str, PasswordHashes]:
     """Return the users that have a password. Raise StopError if the file does not exist."""
     from edgewater_server.ca.sensor_passwords import read_sensors
 
@@ -189,31 +191,31 @@ def _sensors(file: str) -> dict[str, Sensor]:
 
 
 def _print_mosquitto_passwords(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.sensor_passwords import mosquitto_passwords
+    from edgewater_server.ca.sensor_passwords import render_mosquitto_passwords
 
     flags = {"passwords": arguments.passwords}
-    settings = load(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
+    settings = load_settings(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
     if not settings.passwords:
         raise SettingsError("--passwords is missing, the file of `edgewater enroll NAME --password` in the CA's folder")
-    sys.stdout.write(mosquitto_passwords(_sensors(settings.passwords)))
+    sys.stdout.write(render_mosquitto_passwords(_load_password_users(settings.passwords)))
     return 0
 
 
 def _run_kafka(arguments: argparse.Namespace) -> int:
     from edgewater_server.kafka.cluster import run
 
-    settings = load(KafkaSettings, "kafka", file=arguments.config, flags=flags_from(arguments, KafkaSettings))
+    settings = load_settings(KafkaSettings, "kafka", file=arguments.config, flags=flags_from(arguments, KafkaSettings))
     return run(arguments.dir, arguments.run_dir, settings)
 
 
 def _kafka_up(arguments: argparse.Namespace) -> int:
     from edgewater.system.own_command import edgewater_command
-    from edgewater_server.kafka.daemon import up
+    from edgewater_server.kafka.daemon import start_cluster
 
     flags = flags_from(arguments, KafkaSettings)
     if flags["identity"]:
         flags["identity"] = str(Path(str(flags["identity"])).expanduser().resolve())
-    settings = load(KafkaSettings, "kafka", file=arguments.config, flags=flags)
+    settings = load_settings(KafkaSettings, "kafka", file=arguments.config, flags=flags)
     directory = arguments.dir.resolve()
     options = [] if arguments.config is None else ["--config", str(arguments.config.resolve())]
     for name, value in flags.items():
@@ -222,7 +224,7 @@ def _kafka_up(arguments: argparse.Namespace) -> int:
         options += [f"--{name.replace('_', '-')}", str(value).lower() if isinstance(value, bool) else str(value)]
     command = edgewater_command("kafka", "run", "--dir", directory, "--run-dir", directory / "run", *options)
     given_flags = {name: value for name, value in flags.items() if value is not None}
-    cluster, started = up(directory, settings, command, given_flags)
+    cluster, started = start_cluster(directory, settings, command, given_flags)
     already = "" if started else "already, "
     print(f"Kafka serves clients at {cluster['bootstrap_servers']} ({already}process {cluster['pid']})")
     print(f"logs: {directory / 'kafka.log'} and {directory}/node-*/log")
@@ -231,16 +233,16 @@ def _kafka_up(arguments: argparse.Namespace) -> int:
 
 
 def _kafka_down(arguments: argparse.Namespace) -> int:
-    from edgewater_server.kafka.daemon import down
+    from edgewater_server.kafka.daemon import stop_cluster
 
-    print("Kafka has stopped" if down(arguments.dir.resolve()) else f"no Kafka runs in {arguments.dir}")
+    print("Kafka has stopped" if stop_cluster(arguments.dir.resolve()) else f"no Kafka runs in {arguments.dir}")
     return 0
 
 
 def _kafka_status(arguments: argparse.Namespace) -> int:
-    from edgewater_server.kafka.daemon import show
+    from edgewater_server.kafka.daemon import print_cluster_status
 
-    return show(arguments.dir.resolve(), as_json=arguments.json)
+    return print_cluster_status(arguments.dir.resolve(), as_json=arguments.json)
 
 
 def _fetch_kafka(_: argparse.Namespace) -> int:

@@ -13,23 +13,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import SettingsError
-from edgewater.settings.loading import add_options, flags_from, load
-from edgewater.settings.values import convert
-from edgewater.system.clock import moment
+from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater.settings.values import convert_setting
+from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
-from edgewater.tls.enrollment_messages import host_and_port
+from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater_server.ca.settings import CaSettings
 
 if TYPE_CHECKING:
-    from edgewater_server.ca.authority import Authority
+    from edgewater_server.ca.authority import CertificateAuthority
 
 __all__ = ["add_ca_commands", "add_enroll_command"]
 
 DIRECTORY_DEFAULT = Path("edgewater-ca")
-OF_UP = Path("edgewater-data") / "ca"
+STACK_CA_DIRECTORY = Path("edgewater-data") / "ca"
 """The CA that `edgewater up --host` creates. It is the default if DIRECTORY_DEFAULT does not exist."""
 CERTIFICATE_LIFE = "90d"
-LIFE_OF_TOKENS, LIFE_OF_LINES = "1h", "1d"
+TOKEN_LIFETIME, JOIN_COMMAND_LIFETIME = "1h", "1d"
 _THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
 _CERTIFICATE_LIFE_MIN_S = 10
 _CERTIFICATE_LIFE_MAX_S = 5 * 365 * 24 * 3600
@@ -132,7 +132,9 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     _add_directory(parser, "--ca")
     _add_hosts(parser)
     parser.add_argument(
-        "--life", metavar="TIME", help=f"token lifetime (default: {LIFE_OF_TOKENS}; without a name: {LIFE_OF_LINES})"
+        "--life",
+        metavar="TIME",
+        help=f"token lifetime (default: {TOKEN_LIFETIME}; without a name: {JOIN_COMMAND_LIFETIME})",
     )
     parser.add_argument(
         "--url", default="", metavar="URL", help="URL of `ca serve` for the device (default: the one it reported)"
@@ -141,14 +143,14 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_directory(parser: argparse.ArgumentParser, option: str, *, new: bool = False) -> None:
-    use_stack_ca = not new and OF_UP.exists() and not DIRECTORY_DEFAULT.exists()
+    use_stack_ca = not new and STACK_CA_DIRECTORY.exists() and not DIRECTORY_DEFAULT.exists()
     parser.add_argument(
         option,
         dest="dir",
         type=Path,
-        default=OF_UP if use_stack_ca else DIRECTORY_DEFAULT,
+        default=STACK_CA_DIRECTORY if use_stack_ca else DIRECTORY_DEFAULT,
         metavar="DIR",
-        help=f"the CA's directory (default: {DIRECTORY_DEFAULT}{'' if new else f', else {OF_UP}'})",
+        help=f"the CA's directory (default: {DIRECTORY_DEFAULT}{'' if new else f', else {STACK_CA_DIRECTORY}'})",
     )
 
 
@@ -158,8 +160,8 @@ def _add_hosts(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _seconds(option: str, text: str, minimum: int, maximum: int) -> int:
-    seconds: int = convert(int, f"{option}_s", text, f"option --{option}")
+def _parse_lifetime(option: str, text: str, minimum: int, maximum: int) -> int:
+    seconds: int = convert_setting(int, f"{option}_s", text, f"option --{option}")
     if not minimum <= seconds <= maximum:
         raise SettingsError(f"option --{option} is {text}; use {minimum}s to {maximum // 86_400}d")
     return seconds
@@ -170,10 +172,12 @@ def _now_s() -> int:
 
 
 def _init(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import Authority
+    from edgewater_server.ca.authority import CertificateAuthority
 
-    life_s = _seconds("certificate-life", arguments.certificate_life, _CERTIFICATE_LIFE_MIN_S, _CERTIFICATE_LIFE_MAX_S)
-    Authority.create(arguments.dir, life_s, _now_s()).close()
+    life_s = _parse_lifetime(
+        "certificate-life", arguments.certificate_life, _CERTIFICATE_LIFE_MIN_S, _CERTIFICATE_LIFE_MAX_S
+    )
+    CertificateAuthority.create(arguments.dir, life_s, _now_s()).close()
     print(f"the CA is in {arguments.dir}; next: edgewater ca serve --dir {arguments.dir}")
     return 0
 
@@ -181,42 +185,45 @@ def _init(arguments: argparse.Namespace) -> int:
 def _serve(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.service import run
 
-    settings = load(CaSettings, "ca", file=arguments.config, flags=flags_from(arguments, CaSettings))
+    settings = load_settings(CaSettings, "ca", file=arguments.config, flags=flags_from(arguments, CaSettings))
     return run(arguments.dir, arguments.run_dir, settings)
 
 
 def _issue(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import Authority
-    from edgewater_server.ca.local_certificates import Folders, check_reload
+    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.ca.local_certificates import CertificateFolders, check_reload
 
     reload = check_reload(arguments.reload)
-    Folders(Authority(arguments.dir)).issue(arguments.name, arguments.host, arguments.out, reload, _now_s())
+    CertificateFolders(CertificateAuthority(arguments.dir)).issue(
+        arguments.name, arguments.host, arguments.out, reload, _now_s()
+    )
     print(f"{arguments.out} has the key and certificate of {arguments.name}")
     return 0
 
 
 def _enroll(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import Authority
+    from edgewater_server.ca.authority import CertificateAuthority
 
-    life = arguments.life or (LIFE_OF_TOKENS if arguments.name else LIFE_OF_LINES)
-    life_s = _seconds("life", life, 1, _TOKEN_LIFE_MAX_S)
-    authority = Authority(arguments.dir)
+    life = arguments.life or (TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME)
+    life_s = _parse_lifetime("life", life, 1, _TOKEN_LIFE_MAX_S)
+    authority = CertificateAuthority(arguments.dir)
     if arguments.password:
-        return _give_password(authority, arguments.name)
+        return _create_password(authority, arguments.name)
     if not arguments.name:
-        return _invite(authority, life_s)
+        return _print_join_command(authority, life_s)
     url = arguments.url or authority.store.setting("url")
     if not url:
         raise SettingsError(
             f"the CA's URL is not known yet; start `edgewater ca serve --dir {arguments.dir}`, or "
             "give --url https://host:port"
         )
-    host, _ = host_and_port(url)
+    host, _ = parse_ca_url(url)
     now_s = _now_s()
-    token = authority.token(arguments.name, arguments.host, url, life_s, now_s)
+    token = authority.create_token(arguments.name, arguments.host, url, life_s, now_s)
     print(token.text(), flush=True)
     print(
-        f"valid once, until {moment(now_s + life_s)}; on the device: edgewater agent enroll TOKEN --identity DIR",
+        f"valid once, until {format_utc_minute(now_s + life_s)}; on the device: "
+        "edgewater agent enroll TOKEN --identity DIR",
         file=sys.stderr,
     )
     if host in _THIS_MACHINE:
@@ -228,13 +235,13 @@ def _enroll(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _give_password(authority: Authority, name: str) -> int:
-    from edgewater_server.ca.sensor_enrollment import enrol_sensor
-    from edgewater_server.mqtt_broker.sensor_acl import check_sensor
+def _create_password(authority: CertificateAuthority, name: str) -> int:
+    from edgewater_server.ca.sensor_enrollment import enroll_sensor
+    from edgewater_server.mqtt_broker.sensor_acl import check_sensor_name
 
     if not name:
         raise SettingsError("the name is missing: edgewater enroll NAME --password")
-    print(enrol_sensor(authority, check_sensor(name), _now_s()), flush=True)
+    print(enroll_sensor(authority, check_sensor_name(name), _now_s()), flush=True)
     print(f"the password is shown only once; `edgewater ca revoke {name}` revokes it", file=sys.stderr)
     if authority.store.setting("mapped") == 0:
         print(
@@ -247,29 +254,31 @@ def _give_password(authority: Authority, name: str) -> int:
     return 0
 
 
-def _invite(authority: Authority, life_s: int) -> int:
-    from edgewater_server.ca.join_token import invitation
+def _print_join_command(authority: CertificateAuthority, life_s: int) -> int:
+    from edgewater_server.ca.join_token import create_join_command
 
     now_s = _now_s()
-    print(invitation(authority, life_s, now_s), flush=True)
-    print(f"for other machines, until {moment(now_s + life_s)}", file=sys.stderr)
+    print(create_join_command(authority, life_s, now_s), flush=True)
+    print(f"for other machines, until {format_utc_minute(now_s + life_s)}", file=sys.stderr)
     return 0
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import Authority
-    from edgewater_server.ca.reports import listed, shown_list
+    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.ca.reports import describe_ca, format_ca_description
 
-    document = listed(Authority(arguments.dir), _now_s())
-    sys.stdout.write(json.dumps(document, indent=2) + "\n" if arguments.json else shown_list(document, time.time()))
+    document = describe_ca(CertificateAuthority(arguments.dir), _now_s())
+    sys.stdout.write(
+        json.dumps(document, indent=2) + "\n" if arguments.json else format_ca_description(document, time.time())
+    )
     return 0
 
 
 def _revoke(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import Authority
+    from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.ca.sensor_passwords import PASSWORDS, remove_sensor
 
-    authority = Authority(arguments.dir)
+    authority = CertificateAuthority(arguments.dir)
     if remove_sensor(arguments.dir / PASSWORDS, arguments.name):
         print(f"revoked the password of {arguments.name}")
         return 0
@@ -279,25 +288,25 @@ def _revoke(arguments: argparse.Namespace) -> int:
         "they renew, within a day"
     )
     print("the join commands for other machines were revoked too: `edgewater enroll` prints a new one")
-    return _refresh(authority)
+    return _refresh_local_identities(authority)
 
 
 def _rotate(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import Authority
-    from edgewater_server.ca.reports import NEXT_STEPS
+    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.ca.reports import ROTATION_MESSAGES
 
-    authority = Authority(arguments.dir)
-    print(NEXT_STEPS[authority.rotate(_now_s(), force=arguments.force)])
-    return _refresh(authority)
+    authority = CertificateAuthority(arguments.dir)
+    print(ROTATION_MESSAGES[authority.rotate(_now_s(), force=arguments.force)])
+    return _refresh_local_identities(authority)
 
 
-def _refresh(authority: object) -> int:
+def _refresh_local_identities(authority: object) -> int:
     """Update the identity folders on this machine. Return the exit code 1 if one of them could not be updated."""
-    from edgewater_server.ca.authority import Authority
-    from edgewater_server.ca.local_certificates import Folders
+    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.ca.local_certificates import CertificateFolders
 
-    assert isinstance(authority, Authority)
-    problems = Folders(authority).refresh(_now_s())
+    assert isinstance(authority, CertificateAuthority)
+    problems = CertificateFolders(authority).refresh(_now_s())
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

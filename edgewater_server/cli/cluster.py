@@ -16,17 +16,17 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
-from stream_jobs.log_address import add_log_options, servers_of
+from stream_jobs.log_address import add_log_options, resolve_bootstrap_servers
 
 if TYPE_CHECKING:
-    from edgewater.protocol.shard_tables import Table
+    from edgewater.protocol.shard_tables import ShardTable
     from stream_jobs.kafka_client.cluster_health import PartitionState
 
-__all__ = ["add_cluster_commands", "look", "output"]
+__all__ = ["add_cluster_commands", "fetch_cluster_status", "output"]
 
 _TOPICS = (LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, LOG_SHARDS)
 _TIMEOUT_S = 10.0
-_AGAIN_S = 0.2
+_RETRY_DELAY_S = 0.2
 _EXAMPLES = """\
 examples:
   edgewater cluster status --bootstrap-servers 10.0.0.1:9092,10.0.0.2:9092
@@ -54,12 +54,12 @@ def add_cluster_commands(parser: argparse.ArgumentParser) -> None:
     status.set_defaults(run=_run)
 
 
-def look(bootstrap_servers: str, identity: str = "") -> dict[str, Any]:
+def fetch_cluster_status(bootstrap_servers: str, identity: str = "") -> dict[str, Any]:
     """Return the cluster's status document (see `status/cluster.py`). Raise StopError if no node responds in time."""
     deadline_s = time.monotonic() + _TIMEOUT_S
     while True:
         try:
-            return _look(bootstrap_servers, identity)
+            return _fetch_status_once(bootstrap_servers, identity)
         except RetryError as error:
             # kafka-python picks any node that it knows, including one that has just stopped.
             if time.monotonic() > deadline_s:
@@ -68,32 +68,34 @@ def look(bootstrap_servers: str, identity: str = "") -> dict[str, Any]:
                     f"the log at {bootstrap_servers} does not answer: {reason}; start enough of its nodes, or give "
                     "--bootstrap-servers or --dir of another cluster"
                 ) from None
-            time.sleep(_AGAIN_S)
+            time.sleep(_RETRY_DELAY_S)
 
 
-def _look(bootstrap_servers: str, identity: str) -> dict[str, Any]:
-    from edgewater_server.status.cluster import WORKERS, document
+def _fetch_status_once(bootstrap_servers: str, identity: str) -> dict[str, Any]:
+    from edgewater_server.status.cluster import WORKER_GROUP_PREFIX, build_cluster_report
     from stream_jobs.bridge.shard_assignment import GROUP
     from stream_jobs.kafka_client.cluster_health import ClusterClient
 
     with contextlib.closing(ClusterClient(bootstrap_servers, timeout_s=_TIMEOUT_S, identity=identity)) as client:
-        partitions = client.partitions(_TOPICS)
-        names = [name for name in client.group_names() if name.startswith(WORKERS) and name != GROUP]
-        return document(
-            nodes=client.nodes(),
-            quorum=client.quorum(),
+        partitions = client.describe_partitions(_TOPICS)
+        names = [name for name in client.list_group_names() if name.startswith(WORKER_GROUP_PREFIX) and name != GROUP]
+        return build_cluster_report(
+            nodes=client.list_nodes(),
+            quorum=client.describe_quorum(),
             partitions=partitions,
-            groups=client.groups([GROUP, *names]),
-            table=_table(bootstrap_servers, identity) if any(_readable(state) for state in partitions) else None,
+            groups=client.describe_groups([GROUP, *names]),
+            table=_read_shard_table(bootstrap_servers, identity)
+            if any(_is_readable_shard_topic(state) for state in partitions)
+            else None,
             now_s=time.time(),
         )
 
 
-def _readable(state: PartitionState) -> bool:
+def _is_readable_shard_topic(state: PartitionState) -> bool:
     return state.topic == LOG_TABLES and state.leader >= 0
 
 
-def _table(bootstrap_servers: str, identity: str) -> Table | None:
+def _read_shard_table(bootstrap_servers: str, identity: str) -> ShardTable | None:
     """Return the current shard table, or None if none has been written."""
     from stream_jobs.kafka_client import LogClient
 
@@ -105,15 +107,17 @@ def _table(bootstrap_servers: str, identity: str) -> Table | None:
 
 def output(document: dict[str, Any], *, verbose: bool = False) -> None:
     """Print a cluster status document as text."""
-    from edgewater_server.status.cluster_text import lines
+    from edgewater_server.status.cluster_text import format_cluster_report
 
     colour = sys.stdout.isatty() and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb"
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-    print("\n".join(lines(document, verbose=verbose, colour=colour, width=width, now_s=time.time())))
+    print("\n".join(format_cluster_report(document, verbose=verbose, colour=colour, width=width, now_s=time.time())))
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    document = look(servers_of(arguments.bootstrap_servers, arguments.dir), arguments.identity)
+    document = fetch_cluster_status(
+        resolve_bootstrap_servers(arguments.bootstrap_servers, arguments.dir), arguments.identity
+    )
     if arguments.json:
         print(json.dumps(document, indent=2))
     else:

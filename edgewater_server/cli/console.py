@@ -71,23 +71,27 @@ def add_console_command(parser: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     if arguments.what:
-        return _change(arguments)
+        return _manage_user(arguments)
     if not arguments.dir.is_dir():
         raise StopError(f"the directory {arguments.dir} does not exist; choose another with --dir")
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
         raise StopError(f"the console needs {', '.join(missing)}, not installed: pip install 'edgewater[console]'")
-    from edgewater_server.console.addresses import how_to_open
-    from edgewater_server.console.service import run
+    from edgewater_server.console.addresses import format_remote_access_hint
+    from edgewater_server.console.service import run_console
 
     def ready(url: str) -> None:
-        hint = "" if is_loopback(arguments.host) or url.startswith("https") else f"{how_to_open(arguments.dir)}; "
+        hint = (
+            ""
+            if is_loopback(arguments.host) or url.startswith("https")
+            else f"{format_remote_access_hint(arguments.dir)}; "
+        )
         print(f"console {url}   ({hint}Ctrl-C ends)", flush=True)
 
-    return run(arguments.dir, arguments.host, arguments.port, arguments.run_dir, ready)
+    return run_console(arguments.dir, arguments.host, arguments.port, arguments.run_dir, ready)
 
 
-def _change(arguments: argparse.Namespace) -> int:
+def _manage_user(arguments: argparse.Namespace) -> int:
     """Run `console password` or `console revoke`."""
     name = arguments.name
     if not name:
@@ -97,12 +101,12 @@ def _change(arguments: argparse.Namespace) -> int:
         print(f"removed the user {name}")
         return 0
     make_folder(arguments.dir)
-    user = set_password(arguments.dir, name, _password(name), _STORED_ROLES.get(arguments.role, ""))
+    user = set_password(arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""))
     print(f"{name} has the role {_ROLE_NAMES[user.role]}, and can sign in with the new password")
     return 0
 
 
-def _password(name: str) -> str:
+def _read_password(name: str) -> str:
     """Prompt for the password twice. If standard input is not a terminal, read its first line instead."""
     if not sys.stdin.isatty():
         return sys.stdin.readline().rstrip("\r\n")

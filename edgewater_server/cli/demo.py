@@ -10,7 +10,7 @@ from pathlib import Path
 __all__ = ["add_demo_command"]
 
 
-def _seconds(text: str) -> float:
+def _parse_duration(text: str) -> float:
     try:
         seconds = float(text)
     except ValueError:
@@ -31,7 +31,7 @@ def add_demo_command(parser: argparse.ArgumentParser) -> None:
         "  edgewater demo                                 for 30 seconds, in a temporary directory\n"
         "  edgewater demo --keep-running --dir demo-data  until Ctrl-C; the data stays in demo-data\n"
     )
-    parser.add_argument("--seconds", type=_seconds, default=30.0, help="how long to measure (default: 30)")
+    parser.add_argument("--seconds", type=_parse_duration, default=30.0, help="how long to measure (default: 30)")
     parser.add_argument("--dir", type=Path, default=None, help="data directory (default: a new temporary one)")
     parser.add_argument("--keep-running", action="store_true", help="run until Ctrl-C instead of --seconds")
     parser.set_defaults(run=_run)

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from edgewater_server.cli.device_registry import add_register_commands
+from edgewater_server.cli.device_registry import add_registry_commands
 from edgewater_server.cli.gateway import add_support_command
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
@@ -42,21 +42,21 @@ def add_devices_command(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print one JSON object per line")
     parser.set_defaults(run=_run)
     commands = parser.add_subparsers(dest="devices_command", metavar="COMMAND")
-    add_register_commands(commands)
+    add_registry_commands(commands)
     add_support_command(commands)
 
 
 def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.device_list import device_list
     from lake.cli.shared_options import print_json
-    from lake.lazy_imports.fast_startup import quick_start
+    from lake.lazy_imports.fast_startup import fast_imports
 
-    with quick_start():
+    with fast_imports():
         devices, since = device_list(arguments.dir, None if arguments.json else DEVICES_SHOWN)
     if arguments.json:
         print_json(devices)
         return 0
-    _print(devices, time.time())
+    _print_device_table(devices, time.time())
     if len(devices) > DEVICES_SHOWN:
         print(f"({DEVICES_SHOWN} of {len(devices):,} devices; --json lists all)")
     if since is not None:
@@ -64,42 +64,42 @@ def _run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _print(devices: list[dict[str, Any]], now_s: float) -> None:
-    from edgewater.text.tables import escaped, table_lines
-    from edgewater.text.units import age
-    from lake.cli.shared_options import ellipsis, terminal_width
+def _print_device_table(devices: list[dict[str, Any]], now_s: float) -> None:
+    from edgewater.text.tables import escape_text, format_table
+    from edgewater.text.units import format_age
+    from lake.cli.shared_options import get_ellipsis, get_terminal_width
 
     if not devices:
         print("no device has sent anything yet; `edgewater up FILE.py` runs a function, `edgewater import` loads files")
         return
     rows = [["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]]
     for device in devices[:DEVICES_SHOWN]:
-        seen = "not known" if device["seen_at"] is None else f"{age(now_s - device['seen_at'])} ago"
+        seen = "not known" if device["seen_at"] is None else f"{format_age(now_s - device['seen_at'])} ago"
         rows.append(
             [
-                escaped(device["device"]),
+                escape_text(device["device"]),
                 seen,
                 f"{device['rows']:,}",
-                _names(device["readings"]),
-                escaped(device["trouble"]),
+                _format_reading_names(device["readings"]),
+                escape_text(device["trouble"]),
             ]
         )
     if not any(row[-1] for row in rows[1:]):
         rows = [row[:-1] for row in rows]
     for key in ("site", "name"):
-        cells = [escaped(device.get("register", {}).get(key, "")) for device in devices[:DEVICES_SHOWN]]
+        cells = [escape_text(device.get("register", {}).get(key, "")) for device in devices[:DEVICES_SHOWN]]
         if any(cells):
             rows = [[row[0], cell, *row[1:]] for row, cell in zip(rows, [key.upper(), *cells], strict=True)]
     whole = [head in ("DEVICE", "SEEN", "ROWS") for head in rows[0]]
-    text = table_lines(
-        rows, [head == "ROWS" for head in rows[0]], width=terminal_width(), whole=whole, ellipsis=ellipsis()
+    text = format_table(
+        rows, [head == "ROWS" for head in rows[0]], width=get_terminal_width(), whole=whole, ellipsis=get_ellipsis()
     )
     print("\n".join(text.lines))
 
 
-def _names(readings: list[str]) -> str:
-    from edgewater.text.tables import escaped
+def _format_reading_names(readings: list[str]) -> str:
+    from edgewater.text.tables import escape_text
 
     more = len(readings) - _NAMES_SHOWN
     names = readings if more <= 1 else readings[:_NAMES_SHOWN]
-    return escaped(", ".join(names)) + (f" and {more} more" if more > 1 else "")
+    return escape_text(", ".join(names)) + (f" and {more} more" if more > 1 else "")

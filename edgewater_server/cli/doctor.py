@@ -12,7 +12,7 @@ from pathlib import Path
 from textwrap import indent
 
 from edgewater.errors import StopError
-from edgewater.text.escaping import escaped
+from edgewater.text.escaping import escape_text
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
 __all__ = ["add_doctor_command"]
@@ -51,16 +51,16 @@ def add_doctor_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    return _security(arguments) if arguments.security else _health(arguments)
+    return _report_security(arguments) if arguments.security else _report_health(arguments)
 
 
-def _health(arguments: argparse.Namespace) -> int:
+def _report_health(arguments: argparse.Namespace) -> int:
     """Print a short summary. `status` and `agent doctor` have the details."""
-    from edgewater_server.status.reader import look
-    from edgewater_server.status.report import observe
+    from edgewater_server.status.reader import observe_stack
+    from edgewater_server.status.report import build_status_report
 
     try:
-        document = observe(look(arguments.dir, dict), None)
+        document = build_status_report(observe_stack(arguments.dir, dict), None)
         problems, warnings = document["problems"], document["warnings"]
     except StopError as error:
         problems, warnings = [str(error)], []
@@ -69,25 +69,35 @@ def _health(arguments: argparse.Namespace) -> int:
         return 1 if problems else 0
     print("\n".join(problems) if problems else f"all services in {arguments.dir} are healthy")
     for warning in warnings:
-        print(f"warning: {escaped(warning['text'])}")
+        print(f"warning: {escape_text(warning['text'])}")
     print("more: edgewater status (services), edgewater agent doctor (this device), edgewater doctor --security")
     return 1 if problems else 0
 
 
-def _security(arguments: argparse.Namespace) -> int:
-    from edgewater.text.doctor_findings import shown
-    from edgewater_server.doctor.collect import gather
-    from edgewater_server.doctor.owasp_grades import CATEGORIES, FAILED, OK, UNCHECKED, WEAK, grade, worst
-    from edgewater_server.status.reader import read_parts
+def _report_security(arguments: argparse.Namespace) -> int:
+    from edgewater.text.doctor_findings import format_findings
+    from edgewater_server.doctor.collect import collect_security_evidence
+    from edgewater_server.doctor.owasp_grades import (
+        CATEGORIES,
+        FAILED,
+        OK,
+        UNCHECKED,
+        WEAK,
+        grade_deployment,
+        worst_grade,
+    )
+    from edgewater_server.status.reader import read_status_files
 
-    files, alive = read_parts(arguments.dir)
+    files, alive = read_status_files(arguments.dir)
     if not any(alive.values()) and not arguments.mqtt and not arguments.identity:
         raise StopError(
             f"nothing runs in {arguments.dir}; give another --dir, or specify what to check with --mqtt or --identity"
         )
-    findings = grade(gather(arguments.dir, files, alive, arguments.mqtt, arguments.identity))
-    overall = worst(findings)
-    grades = {name: worst(finding for finding in findings if finding.check == name) for name in CATEGORIES}
+    findings = grade_deployment(
+        collect_security_evidence(arguments.dir, files, alive, arguments.mqtt, arguments.identity)
+    )
+    overall = worst_grade(findings)
+    grades = {name: worst_grade(finding for finding in findings if finding.check == name) for name in CATEGORIES}
     if arguments.json:
         numbers = {name: number for number, name in enumerate(CATEGORIES, 1)}
         document = [
@@ -101,7 +111,7 @@ def _security(arguments: argparse.Namespace) -> int:
         ]
         print(json.dumps({"grade": overall, "categories": grades, "findings": document}, indent=2))
         return 1 if overall == FAILED else 0
-    texts = shown(findings, with_checks=False)
+    texts = format_findings(findings, with_checks=False)
     for number, name in enumerate(CATEGORIES, 1):
         print(f"{number:>2}  {name:<36} {grades[name]}")
         category_texts = [text for finding, text in zip(findings, texts, strict=True) if finding.check == name]

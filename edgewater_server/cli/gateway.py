@@ -11,14 +11,21 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import SettingsError, StopError, quoted, redacted
+from edgewater.errors import SettingsError, StopError, quote_value, redact_url
 from edgewater.protocol.names import check_device
-from edgewater.settings.loading import add_options, flags_from, load
-from edgewater.text.escaping import escaped
+from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater.text.escaping import escape_text
 from edgewater_server.gateway.settings import GatewaySettings
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
-__all__ = ["add_gateway_command", "add_gateway_options", "add_support_command", "add_trace_command", "asked", "moment"]
+__all__ = [
+    "add_gateway_command",
+    "add_gateway_options",
+    "add_support_command",
+    "add_trace_command",
+    "fetch_from_gateway",
+    "format_local_time",
+]
 
 _ROWS_SHOWN = 20
 _TIMEOUT_S = 30
@@ -45,12 +52,16 @@ def add_gateway_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
-    settings = load(GatewaySettings, "gateway", file=arguments.config, flags=flags_from(arguments, GatewaySettings))
+    settings = load_settings(
+        GatewaySettings, "gateway", file=arguments.config, flags=flags_from(arguments, GatewaySettings)
+    )
     if importlib.util.find_spec("uvicorn") is None:
         raise StopError("the gateway needs uvicorn, not installed: pip install 'edgewater[console]'")
-    from edgewater_server.gateway.service import run
+    from edgewater_server.gateway.service import run_gateway
 
-    return run(settings, arguments.config, lambda url: print(f"calls {url}/f/NAME/   (Ctrl-C ends)", flush=True))
+    return run_gateway(
+        settings, arguments.config, lambda url: print(f"calls {url}/f/NAME/   (Ctrl-C ends)", flush=True)
+    )
 
 
 def add_gateway_options(parser: argparse.ArgumentParser) -> None:
@@ -62,20 +73,20 @@ def add_gateway_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--identity", type=Path, metavar="DIR", help="your client certificate, if one is required")
 
 
-def asked(arguments: argparse.Namespace, path: str) -> Any:
+def fetch_from_gateway(arguments: argparse.Namespace, path: str) -> Any:
     """Return the gateway's JSON response for `path`. Raise StopError with the reason if the request fails."""
     import http.client
 
     from edgewater.tls.identity import client_context
-    from edgewater_server.status.reader import read_parts
+    from edgewater_server.status.reader import read_status_files
 
-    files, alive = read_parts(arguments.dir)
+    files, alive = read_status_files(arguments.dir)
     url = arguments.gateway or (alive.get("gateway") and files["gateway"]["url"])
     if not url:
         raise StopError(f"no gateway runs in {arguments.dir}; start `edgewater up`, or name one with --gateway")
     scheme, _, address = url.rstrip("/").rpartition("://")
     if scheme == "https" and not arguments.identity:
-        raise StopError(f"the gateway {redacted(url)} requires a client certificate; name its folder with --identity")
+        raise StopError(f"the gateway {redact_url(url)} requires a client certificate; name its folder with --identity")
     try:
         connection = (
             http.client.HTTPSConnection(address, timeout=_TIMEOUT_S, context=client_context(arguments.identity))
@@ -86,13 +97,13 @@ def asked(arguments: argparse.Namespace, path: str) -> Any:
         with connection.getresponse() as response:
             document = json.load(response)
         if response.status != 200:
-            raise StopError(escaped(document["error"]))
+            raise StopError(escape_text(document["error"]))
     except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
-        raise StopError(f"the request to the gateway {redacted(url)} failed: {error}") from None
+        raise StopError(f"the request to the gateway {redact_url(url)} failed: {error}") from None
     return document
 
 
-def moment(at_s: float) -> str:
+def format_local_time(at_s: float) -> str:
     """Format a Unix time in this machine's time zone."""
     return f"{datetime.fromtimestamp(at_s, UTC).astimezone():%Y-%m-%d %H:%M:%S}"
 
@@ -108,11 +119,11 @@ def add_support_command(commands: Any) -> None:
     parser.add_argument("device", help="the device's id")
     parser.add_argument("--out", type=Path, metavar="FILE.json", help="output file (default: DEVICE-support.json)")
     add_gateway_options(parser)
-    parser.set_defaults(run=_support)
+    parser.set_defaults(run=_save_support_file)
 
 
-def _support(arguments: argparse.Namespace) -> int:
-    report = asked(arguments, f"/d/{check_device(arguments.device)}/f/@support")
+def _save_support_file(arguments: argparse.Namespace) -> int:
+    report = fetch_from_gateway(arguments, f"/d/{check_device(arguments.device)}/f/@support")
     path = arguments.out or Path(f"{arguments.device}-support.json")
     path.write_text(json.dumps(report, indent=2) + "\n", "utf-8")
     print(f"wrote {path}; it contains the error messages of functions, so review it before you share it")
@@ -134,32 +145,34 @@ def add_trace_command(parser: argparse.ArgumentParser) -> None:
 def _trace(arguments: argparse.Namespace) -> int:
     match = re.fullmatch(r"(?:00-)?([0-9a-f]{32})(?:-.*)?", arguments.id.strip().lower())
     if match is None:
-        raise SettingsError(f"{quoted(arguments.id)} is not a trace id; use 32 hexadecimal digits")
+        raise SettingsError(f"{quote_value(arguments.id)} is not a trace id; use 32 hexadecimal digits")
     lines = []
-    for source in (_calls, _rows):
+    for source in (_describe_calls, _describe_rows):
         try:
             lines += source(arguments, match[1])
         except StopError as error:
             print(f"({error})", file=sys.stderr)
     if not lines:
         raise StopError(f"neither a recent call nor a row has the trace {match[1]}")
-    print("\n".join(map(escaped, lines)))
+    print("\n".join(map(escape_text, lines)))
     return 0
 
 
-def _calls(arguments: argparse.Namespace, trace: str) -> list[str]:
+def _describe_calls(arguments: argparse.Namespace, trace: str) -> list[str]:
     lines = []
-    for call in asked(arguments, f"/calls/{trace}"):
-        lines.append(f"call    {moment(call['at'])}  " + "{request}: {outcome} {status}, {ms} ms".format_map(call))
+    for call in fetch_from_gateway(arguments, f"/calls/{trace}"):
+        lines.append(
+            f"call    {format_local_time(call['at'])}  " + "{request}: {outcome} {status}, {ms} ms".format_map(call)
+        )
         lines += [f"device  {device}: {outcome}, {ms} ms" for device, outcome, ms in call["route"]]
     return lines
 
 
-def _rows(arguments: argparse.Namespace, trace: str) -> list[str]:
-    from edgewater_server.status.reader import opened_lake
+def _describe_rows(arguments: argparse.Namespace, trace: str) -> list[str]:
+    from edgewater_server.status.reader import open_stack_lake
     from stream_jobs.jobs.arrow_columns import PROVENANCE
 
-    snapshot = opened_lake(arguments.dir).snapshot()
+    snapshot = open_stack_lake(arguments.dir).snapshot()
     lines = []
     for table in snapshot.tables:
         if "trace" not in snapshot.query(f'FROM "{table}" LIMIT 0').arrow().column_names:
@@ -168,7 +181,8 @@ def _rows(arguments: argparse.Namespace, trace: str) -> list[str]:
         for row in rows.slice(0, _ROWS_SHOWN).to_pylist():
             if row.get("row") == 0 and row.get("received_at"):
                 lines.append(
-                    f"log     {moment(row['received_at'].timestamp())}  batch {row.get('seq')} of {row.get('device')}"
+                    f"log     {format_local_time(row['received_at'].timestamp())}  batch {row.get('seq')} "
+                    f"of {row.get('device')}"
                 )
             values = (f"{name}={value}" for name, value in row.items() if name not in PROVENANCE and value is not None)
             lines.append(f"lake    {table}: {', '.join(values)}")

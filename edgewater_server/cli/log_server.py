@@ -6,7 +6,7 @@ import argparse
 import logging
 from pathlib import Path
 
-from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.text.escaping import log_to_stderr
 from edgewater_server.log_server.settings import LogSettings
 
@@ -25,7 +25,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
     # Logging is not set up yet when this runs as `python -m edgewater_server.log_server`.
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s: %(message)s")
-    settings = load(LogSettings, "log", file=arguments.config, flags=flags_from(arguments, LogSettings))
+    settings = load_settings(LogSettings, "log", file=arguments.config, flags=flags_from(arguments, LogSettings))
     try:
         return server.run(settings)
     except OSError as error:

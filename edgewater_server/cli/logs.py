@@ -12,17 +12,17 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from edgewater.errors import StopError, quoted
+from edgewater.errors import StopError, quote_value
 from edgewater.protocol.names import check_device
-from edgewater_server.cli.gateway import add_gateway_options, asked, moment
+from edgewater_server.cli.gateway import add_gateway_options, fetch_from_gateway, format_local_time
 
 if TYPE_CHECKING:
-    from edgewater_server.status.service_logs import Line
+    from edgewater_server.status.service_logs import ServiceLogLine
 
 __all__ = ["add_logs_command"]
 
 LINES_SHOWN = 200
-_PAUSE_S = 0.3
+_POLL_INTERVAL_S = 0.3
 _EXAMPLES = """\
 examples:
   edgewater logs
@@ -50,14 +50,19 @@ def add_logs_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.status.service_logs import Follower, last, parts_of, since
+    from edgewater_server.status.service_logs import (
+        ServiceLogFollower,
+        list_logged_services,
+        read_last_lines,
+        read_lines_since,
+    )
 
     run_dir = arguments.dir / "run"
-    available = parts_of(run_dir)
+    available = list_logged_services(run_dir)
     device_error = ""
     if len(arguments.parts) == 1 and arguments.parts[0] not in available:
         try:
-            return _of_device(arguments, check_device(arguments.parts[0]))
+            return _print_device_log(arguments, check_device(arguments.parts[0]))
         except StopError as error:
             if arguments.gateway:
                 raise
@@ -67,58 +72,58 @@ def _run(arguments: argparse.Namespace) -> int:
     for service in arguments.parts:
         if service not in available:
             raise StopError(
-                f"there is no log of a service {quoted(service)}; there are {', '.join(available)}{device_error}"
+                f"there is no log of a service {quote_value(service)}; there are {', '.join(available)}{device_error}"
             )
     services = arguments.parts or available
     width = max(map(len, services))
-    follower = Follower(run_dir, arguments.parts)
+    follower = ServiceLogFollower(run_dir, arguments.parts)
     if arguments.since is None:
-        _print(last(run_dir, services, LINES_SHOWN), width)
+        _print_lines(read_last_lines(run_dir, services, LINES_SHOWN), width)
     else:
-        from lake.cli.since_option import parsed_since
+        from lake.cli.since_option import parse_since
 
-        start = parsed_since(arguments.since, datetime.now(UTC)).astimezone()
-        _print(since(run_dir, services, f"{start:%Y-%m-%d %H:%M:%S}"), width)
+        start = parse_since(arguments.since, datetime.now(UTC)).astimezone()
+        _print_lines(read_lines_since(run_dir, services, f"{start:%Y-%m-%d %H:%M:%S}"), width)
     while arguments.follow:
-        _print(follower.new(), width)
-        time.sleep(_PAUSE_S)
+        _print_lines(follower.poll(), width)
+        time.sleep(_POLL_INTERVAL_S)
     return 0
 
 
-def _of_device(arguments: argparse.Namespace, device: str) -> int:
+def _print_device_log(arguments: argparse.Namespace, device: str) -> int:
     """Print a device's log through the gateway. With `--follow`, keep polling while the device is offline."""
-    from edgewater.text.escaping import escaped
-    from lake.cli.since_option import parsed_since
+    from edgewater.text.escaping import escape_text
+    from lake.cli.since_option import parse_since
 
-    since_s = parsed_since(arguments.since, datetime.now(UTC)).timestamp() if arguments.since else 0.0
+    since_s = parse_since(arguments.since, datetime.now(UTC)).timestamp() if arguments.since else 0.0
     path = f"/d/{device}/f/@logs?"
     last_id = ""
     is_offline = False
-    lines = asked(arguments, path)["log"]
+    lines = fetch_from_gateway(arguments, path)["log"]
     while True:
         for line in lines:
             last_id = line["id"]
             if line["at"] >= since_s:
-                print(f"{moment(line['at'])}  {device}  {escaped(line['text'])}", flush=True)
+                print(f"{format_local_time(line['at'])}  {device}  {escape_text(line['text'])}", flush=True)
         if not arguments.follow:
             return 0
         time.sleep(1)
         try:
-            lines, is_offline = asked(arguments, path + last_id)["log"], False
+            lines, is_offline = fetch_from_gateway(arguments, path + last_id)["log"], False
         except StopError as error:
             if not is_offline:
                 print(f"({error})", file=sys.stderr)
             lines, is_offline = [], True
 
 
-def _print(lines: Iterable[Line], width: int) -> None:
+def _print_lines(lines: Iterable[ServiceLogLine], width: int) -> None:
     """Print each line as its time (without milliseconds), its service and its message."""
-    from edgewater.text.escaping import escaped
+    from edgewater.text.escaping import escape_text
 
     has_printed = False
     for line in lines:
         has_printed = True
         text = line.text[24:] if line.begins else f"  {line.text}"
-        print(f"{line.time[:19]:<19}  {line.part:<{width}}  {escaped(text)}")
+        print(f"{line.time[:19]:<19}  {line.part:<{width}}  {escape_text(text)}")
     if has_printed:
         print(end="", flush=True)

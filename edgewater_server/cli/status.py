@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
-from edgewater_server.status.reader import LakeFigures, lake_of, look
-from edgewater_server.status.report import observe
-from lake.lazy_imports.fast_startup import quick_start
+from edgewater_server.status.reader import LakeStatsReader, get_lake_location, observe_stack
+from edgewater_server.status.report import build_status_report
+from lake.lazy_imports.fast_startup import fast_imports
 
 __all__ = ["add_status_command"]
 
@@ -48,30 +48,30 @@ def add_status_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    before = look(arguments.dir, dict)
-    lake = LakeFigures(lake_of(arguments.dir, before))
+    before = observe_stack(arguments.dir, dict)
+    lake = LakeStatsReader(get_lake_location(arguments.dir, before))
     if any(before.alive.values()):
         time.sleep(SAMPLE_S)
     while True:
-        with quick_start():
-            now = look(arguments.dir, lake)
-        document = observe(now, before)
-        _show(document, as_json=arguments.json, again=arguments.watch)
+        with fast_imports():
+            now = observe_stack(arguments.dir, lake)
+        document = build_status_report(now, before)
+        _print_status(document, as_json=arguments.json, again=arguments.watch)
         if not arguments.watch:
             return 0 if document["ok"] else 1
         before = now
         time.sleep(WATCH_INTERVAL_S)
 
 
-def _show(document: dict[str, Any], *, as_json: bool, again: bool) -> None:
+def _print_status(document: dict[str, Any], *, as_json: bool, again: bool) -> None:
     terminal = sys.stdout.isatty() and os.environ.get("TERM", "dumb") != "dumb"
     if as_json:
         text = json.dumps(document, indent=None if again else 2, allow_nan=False)
     else:
-        from edgewater_server.status.report_text import View
+        from edgewater_server.status.report_text import StatusRenderer
 
         colour = terminal and "NO_COLOR" not in os.environ
-        text = View(document, colour, shutil.get_terminal_size().columns if terminal else None).render()
+        text = StatusRenderer(document, colour, shutil.get_terminal_size().columns if terminal else None).render()
         if again and terminal:
             text = "\x1b[H\x1b[2J" + text
         elif again:

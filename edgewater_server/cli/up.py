@@ -18,7 +18,7 @@ examples:
 """
 
 
-def _port(text: str) -> int:
+def _parse_port(text: str) -> int:
     if not text.isascii() or not text.isdecimal() or int(text) > 65535:
         raise argparse.ArgumentTypeError(f"{text!r} is not a valid port; use 0 (any free one) to 65535")
     return int(text)
@@ -49,7 +49,7 @@ def add_up_command(parser: argparse.ArgumentParser) -> None:
     for name, default_port in (("mqtt", MQTT_PORT), ("http", 8080)):
         parser.add_argument(
             f"--{name}-port",
-            type=_port,
+            type=_parse_port,
             default=None,
             metavar="PORT",
             help=f"default: the port of the last run, else {default_port} if it is free, else any free port",
@@ -62,7 +62,7 @@ def _add_files(parser: argparse.ArgumentParser, option: str, metavar: str, help:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.stack.up import Up, UpOptions
+    from edgewater_server.stack.up import UpCommand, UpOptions
 
     options = UpOptions(
         directory=arguments.dir,
@@ -75,4 +75,4 @@ def _run(arguments: argparse.Namespace) -> int:
         mqtt_port=arguments.mqtt_port,
         http_port=arguments.http_port,
     )
-    return Up(options).run()
+    return UpCommand(options).run()

@@ -46,161 +46,168 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quoted
-from edgewater_server.status.reader import lake_of, look, read_parts
+from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
+from edgewater_server.status.reader import get_lake_location, observe_stack, read_status_files
 
-from .device_list import KnownDevices
-from .import_api import Imports
-from .monitoring_api import monitoring_routes
-from .security_middleware import Guard
-from .status_poller import LOOK_S, Watch
+from .device_list import DeviceListCache
+from .import_api import ImportManager
+from .monitoring_api import build_monitoring_routes
+from .security_middleware import SecurityMiddleware
+from .status_poller import POLL_INTERVAL_S, StatusPoller
 
 if TYPE_CHECKING:
     from lake import Lake
     from lake.snapshot import Snapshot
 
-__all__ = ["Console"]
+__all__ = ["ConsoleApp"]
 
 STATIC = Path(__file__).with_name("static")
 BODY_BYTES_MAX = 1_000_000
 DEVICES_SHOWN = 100
-_PIECE = 1 << 16
+_CHUNK_CHARACTERS = 1 << 16
 
 
-class Console:
+class ConsoleApp:
     """Builds the ASGI `app` for one stack. Set the `ending` event at shutdown to close the event streams."""
 
-    def __init__(self, watch: Watch) -> None:
+    def __init__(self, watch: StatusPoller) -> None:
         self.ending = asyncio.Event()
-        self._watch = watch
-        self._devices = KnownDevices(watch.directory)
-        self._imports = Imports(watch.directory)
+        self._poller = watch
+        self._devices = DeviceListCache(watch.directory)
+        self._imports = ImportManager(watch.directory)
         self._lake: Lake | None = None
         self._lock = threading.Lock()
         routes = [
-            Route("/api/overview", self._overview),
-            Route("/api/live", self._live),
-            Route("/api/devices", self._found),
-            Route("/api/values", self._values),
-            Route("/api/device", self._device),
-            Route("/api/series", self._series),
-            Route("/api/alarms", self._alarms),
-            *(Route(f"/api/do/{action}", self._change, methods=["POST"]) for action in ("confirm", "mute", "register")),
-            Route("/api/calls", self._calls),
-            Route("/api/jobs", self._jobs),
-            Route("/api/letter", self._letter),
-            Route("/api/tables", self._tables),
-            Route("/api/ask", self._ask, methods=["POST"]),
-            Route("/api/csv", self._csv, methods=["POST"]),
-            *monitoring_routes(self._watch, self._devices, self._snapshot),
-            Route("/api/import/{id}", self._how_far),
-            Route("/api/do/file", self._announce, methods=["POST"]),
-            Route("/api/do/file/{id}", self._take, methods=["POST"]),
-            Route("/api/do/plan/{id}", self._plan, methods=["POST"]),
-            Route("/api/do/import/{id}", self._import, methods=["POST"]),
+            Route("/api/overview", self._get_overview),
+            Route("/api/live", self._stream_overview),
+            Route("/api/devices", self._get_devices),
+            Route("/api/values", self._get_values),
+            Route("/api/device", self._get_device),
+            Route("/api/series", self._get_series),
+            Route("/api/alarms", self._get_alarms),
+            *(
+                Route(f"/api/do/{action}", self._post_change, methods=["POST"])
+                for action in ("confirm", "mute", "register")
+            ),
+            Route("/api/calls", self._get_calls),
+            Route("/api/jobs", self._get_jobs),
+            Route("/api/letter", self._get_dead_letter),
+            Route("/api/tables", self._get_tables),
+            Route("/api/ask", self._post_query, methods=["POST"]),
+            Route("/api/csv", self._post_csv_query, methods=["POST"]),
+            *build_monitoring_routes(self._poller, self._devices, self._get_snapshot),
+            Route("/api/import/{id}", self._get_import_progress),
+            Route("/api/do/file", self._create_upload, methods=["POST"]),
+            Route("/api/do/file/{id}", self._receive_upload, methods=["POST"]),
+            Route("/api/do/plan/{id}", self._update_import_options, methods=["POST"]),
+            Route("/api/do/import/{id}", self._start_import, methods=["POST"]),
             Mount("/", StaticFiles(directory=STATIC, html=True)),
         ]
-        handlers: Any = {EdgewaterError: _failed}
-        self.app = Guard(Starlette(routes=routes, exception_handlers=handlers))
+        handlers: Any = {EdgewaterError: _build_error_response}
+        self.app = SecurityMiddleware(Starlette(routes=routes, exception_handlers=handlers))
 
-    def _snapshot(self) -> Snapshot:
+    def _get_snapshot(self) -> Snapshot:
         """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""
         import lake
-        from lake.lazy_imports.deferred_pandas import pandas_later
+        from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-        directory = self._watch.directory
+        directory = self._poller.directory
         with self._lock:
             if self._lake is None:
                 try:
-                    location = lake_of(directory, look(directory, dict))
+                    location = get_lake_location(directory, observe_stack(directory, dict))
                 except StopError:
                     location = str(directory)
-                pandas_later()
+                defer_pandas_import()
                 self._lake = lake.open(location)
             return self._lake.snapshot()
 
     # Starlette runs the handlers that are not coroutines in a thread pool.
 
-    def _overview(self, _: Request) -> Response:
-        return JSONResponse(self._watch.overview())
+    def _get_overview(self, _: Request) -> Response:
+        return JSONResponse(self._poller.get_overview())
 
-    async def _live(self, request: Request) -> Response:
+    async def _stream_overview(self, request: Request) -> Response:
         async def events() -> AsyncIterator[str]:
             while not self.ending.is_set() and not await request.is_disconnected():
-                yield f"data: {json.dumps(await run_in_threadpool(self._watch.overview), allow_nan=False)}\n\n"
+                yield f"data: {json.dumps(await run_in_threadpool(self._poller.get_overview), allow_nan=False)}\n\n"
                 try:
-                    async with asyncio.timeout(LOOK_S):
+                    async with asyncio.timeout(POLL_INTERVAL_S):
                         await self.ending.wait()
                 except TimeoutError:
                     pass
 
         return StreamingResponse(events(), media_type="text/event-stream")
 
-    def _wanted(self, request: Request) -> dict[str, Any]:
+    def _search_devices(self, request: Request) -> dict[str, Any]:
         params = request.query_params
-        rows = int(_number(request, "rows", DEVICES_SHOWN))
-        return self._devices.found(params.get("q", ""), params.get("state", ""), rows)
+        rows = int(_get_number_param(request, "rows", DEVICES_SHOWN))
+        return self._devices.search(params.get("q", ""), params.get("state", ""), rows)
 
-    def _found(self, request: Request) -> Response:
-        return JSONResponse(self._wanted(request))
+    def _get_devices(self, request: Request) -> Response:
+        return JSONResponse(self._search_devices(request))
 
-    def _values(self, request: Request) -> Response:
-        from .latest_values import latest_values
+    def _get_values(self, request: Request) -> Response:
+        from .latest_values import query_latest_values
 
-        names = [device["device"] for device in self._wanted(request)["devices"] if device["readings"]]
-        return JSONResponse(latest_values(self._snapshot(), names) if names else {})
+        names = [device["device"] for device in self._search_devices(request)["devices"] if device["readings"]]
+        return JSONResponse(query_latest_values(self._get_snapshot(), names) if names else {})
 
-    def _device(self, request: Request) -> Response:
-        from .device_history import last_values
+    def _get_device(self, request: Request) -> Response:
+        from .device_history import query_last_values
 
         name = request.query_params.get("id", "")
-        device = self._devices.one(name)
+        device = self._devices.get_device(name)
         if device is None:
-            return JSONResponse({"error": f"no device called {quoted(name)} has ever sent data"}, 404)
-        document = self._watch.document()
+            return JSONResponse({"error": f"no device called {quote_value(name)} has ever sent data"}, 404)
+        document = self._poller.get_status()
         live_status = [item for item in document.get("devices", {}).get("devices", ()) if item["device"] == name]
         functions = [item for item in document.get("functions", ()) if item["device"] == name]
-        values = last_values(self._snapshot(), name) if device["readings"] else []
+        values = query_last_values(self._get_snapshot(), name) if device["readings"] else []
         return JSONResponse(
             {**device, "heard": live_status[0] if live_status else None, "functions": functions, "values": values}
         )
 
-    def _series(self, request: Request) -> Response:
-        from .device_history import POINTS_MAX, series
+    def _get_series(self, request: Request) -> Response:
+        from .device_history import POINTS_MAX, query_series
 
         params = request.query_params
-        start_s, end_s = _number(request, "from"), _number(request, "to")
-        points = int(_number(request, "points", POINTS_MAX))
-        chart = series(self._snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name"))
-        units = self._devices.units(params.get("device", ""))
+        start_s, end_s = _get_number_param(request, "from"), _get_number_param(request, "to")
+        points = int(_get_number_param(request, "points", POINTS_MAX))
+        chart = query_series(
+            self._get_snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name")
+        )
+        units = self._devices.get_units(params.get("device", ""))
         return JSONResponse({**chart, "units": units} if units else chart)
 
-    def _alarms(self, _: Request) -> Response:
-        from edgewater_server.alarms.table import LISTED_MAX, listed
+    def _get_alarms(self, _: Request) -> Response:
+        from edgewater_server.alarms.table import LISTED_MAX, list_alarms
 
-        files, alive = read_parts(self._watch.directory)
-        alarms = listed(self._snapshot(), datetime.now(UTC) - timedelta(days=30))
+        files, alive = read_status_files(self._poller.directory)
+        alarms = list_alarms(self._get_snapshot(), datetime.now(UTC) - timedelta(days=30))
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": alive.get("alarms", False)}
         content = msgspec.json.encode({**document, "rules": files.get("alarms", {}).get("rules", [])})
         return Response(content, media_type="application/json")
 
-    def _calls(self, _: Request) -> Response:
-        files, alive = read_parts(self._watch.directory)
+    def _get_calls(self, _: Request) -> Response:
+        files, alive = read_status_files(self._poller.directory)
         return JSONResponse(files["gateway"] if alive.get("gateway") else {})
 
-    async def _change(self, request: Request) -> Response:
-        from .write_api import make_change
+    async def _post_change(self, request: Request) -> Response:
+        from .write_api import apply_change
 
         action = request.url.path.rpartition("/")[2]
-        await run_in_threadpool(make_change, self._watch.directory, action, await _body(request), request.scope["user"])
+        await run_in_threadpool(
+            apply_change, self._poller.directory, action, await _read_body(request), request.scope["user"]
+        )
         if action == "register":
-            await run_in_threadpool(self._devices.forget)
+            await run_in_threadpool(self._devices.invalidate)
         return JSONResponse({})
 
-    def _jobs(self, _: Request) -> Response:
-        from .dead_letters import letters_by_reason
+    def _get_jobs(self, _: Request) -> Response:
+        from .dead_letters import group_dead_letters
 
-        document = self._watch.document()
+        document = self._poller.get_status()
         services = {process["name"]: process for process in document.get("processes", ())}
         jobs = [
             {
@@ -210,59 +217,59 @@ class Console:
             | {name: services[process["name"]][name] for name in ("state", "detail")}
             for process in document.get("workers", ())
         ]
-        return JSONResponse({"jobs": jobs, "letters": letters_by_reason(self._snapshot())})
+        return JSONResponse({"jobs": jobs, "letters": group_dead_letters(self._get_snapshot())})
 
-    def _letter(self, request: Request) -> Response:
-        from .dead_letters import letter_text
+    def _get_dead_letter(self, request: Request) -> Response:
+        from .dead_letters import format_dead_letter
 
-        return JSONResponse({"text": letter_text(self._snapshot(), request.query_params.get("id", ""))})
+        return JSONResponse({"text": format_dead_letter(self._get_snapshot(), request.query_params.get("id", ""))})
 
-    def _tables(self, _: Request) -> Response:
-        snapshot = self._snapshot()
+    def _get_tables(self, _: Request) -> Response:
+        snapshot = self._get_snapshot()
         return JSONResponse({name: [column.name for column in snapshot.columns(name)] for name in snapshot.tables})
 
-    async def _ask(self, request: Request) -> Response:
-        from .query_api import answered
+    async def _post_query(self, request: Request) -> Response:
+        from .query_api import preview_query
 
-        sql = await _sql(request)
-        return JSONResponse(await run_in_threadpool(lambda: answered(self._snapshot(), sql)))
+        sql = await _read_sql(request)
+        return JSONResponse(await run_in_threadpool(lambda: preview_query(self._get_snapshot(), sql)))
 
-    async def _csv(self, request: Request) -> Response:
-        from .query_api import as_csv
+    async def _post_csv_query(self, request: Request) -> Response:
+        from .query_api import query_to_csv
 
-        sql = await _sql(request)
-        output = await run_in_threadpool(lambda: as_csv(self._snapshot(), sql))
-        return StreamingResponse(_pieces(output), media_type="text/csv; charset=utf-8")
+        sql = await _read_sql(request)
+        output = await run_in_threadpool(lambda: query_to_csv(self._get_snapshot(), sql))
+        return StreamingResponse(_read_chunks(output), media_type="text/csv; charset=utf-8")
 
-    async def _how_far(self, request: Request) -> Response:
-        return JSONResponse(self._imports.how_far(request.path_params["id"]))
+    async def _get_import_progress(self, request: Request) -> Response:
+        return JSONResponse(self._imports.get_progress(request.path_params["id"]))
 
-    async def _announce(self, request: Request) -> Response:
-        return JSONResponse({"id": self._imports.announce(await _body(request))})
+    async def _create_upload(self, request: Request) -> Response:
+        return JSONResponse({"id": self._imports.create_upload(await _read_body(request))})
 
-    async def _take(self, request: Request) -> Response:
+    async def _receive_upload(self, request: Request) -> Response:
         try:
-            await self._imports.take(request.path_params["id"], request.stream())
+            await self._imports.receive_upload(request.path_params["id"], request.stream())
         except ClientDisconnect:
             raise RejectError("the browser disconnected before the upload was complete") from None
         return JSONResponse({})
 
-    async def _plan(self, request: Request) -> Response:
-        self._imports.plan(request.path_params["id"], await _body(request))
+    async def _update_import_options(self, request: Request) -> Response:
+        self._imports.set_options(request.path_params["id"], await _read_body(request))
         return JSONResponse({})
 
-    async def _import(self, request: Request) -> Response:
-        self._imports.bring(request.path_params["id"])
+    async def _start_import(self, request: Request) -> Response:
+        self._imports.start_import(request.path_params["id"])
         return JSONResponse({})
 
 
-def _pieces(file: IO[str]) -> Iterator[str]:
+def _read_chunks(file: IO[str]) -> Iterator[str]:
     with file:
-        while chunk := file.read(_PIECE):
+        while chunk := file.read(_CHUNK_CHARACTERS):
             yield chunk
 
 
-def _number(request: Request, name: str, default: float | None = None) -> float:
+def _get_number_param(request: Request, name: str, default: float | None = None) -> float:
     text = request.query_params.get(name)
     if text is None and default is not None:
         return default
@@ -271,11 +278,11 @@ def _number(request: Request, name: str, default: float | None = None) -> float:
     except ValueError:
         number = float("nan")
     if not abs(number) < 1e15:
-        raise RejectError(f"{name}={quoted(text or '')} is not a number")
+        raise RejectError(f"{name}={quote_value(text or '')} is not a number")
     return number
 
 
-async def _body(request: Request) -> bytes:
+async def _read_body(request: Request) -> bytes:
     body = b""
     async for chunk in request.stream():
         body += chunk
@@ -284,10 +291,10 @@ async def _body(request: Request) -> bytes:
     return body
 
 
-async def _sql(request: Request) -> str:
+async def _read_sql(request: Request) -> str:
     """Return the SQL from a JSON request body. Pages of other sites are not allowed to send such a request."""
     try:
-        sql = json.loads(await _body(request))["sql"]
+        sql = json.loads(await _read_body(request))["sql"]
     except (ValueError, KeyError, TypeError, RecursionError):
         sql = None
     if not isinstance(sql, str):
@@ -295,5 +302,5 @@ async def _sql(request: Request) -> str:
     return sql
 
 
-async def _failed(_: Request, error: Exception) -> Response:
+async def _build_error_response(_: Request, error: Exception) -> Response:
     return JSONResponse({"error": str(error)}, 503 if isinstance(error, RetryError) else 400)

@@ -30,13 +30,13 @@ from urllib.parse import quote
 import msgspec
 
 from edgewater.errors import EdgewaterError, RejectError, RetryError
-from edgewater.protocol.decode_errors import UNREADABLE
-from edgewater_server.ca.rate_limit import Attempts
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater_server.ca.rate_limit import FailureRateLimiter
 
-from .sessions import LIFE_S, Session, Sessions
-from .users import Users, fits
+from .sessions import LIFETIME_S, ConsoleSession, SessionStore
+from .users import ConsoleUsers, verify_password
 
-__all__ = ["Access", "role_needed"]
+__all__ = ["Authenticator", "get_required_role"]
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -45,23 +45,23 @@ App = Callable[[Message, Receive, Send], Awaitable[None]]
 
 FAILURES_MAX = 10
 WAITING_MAX = 8
-PAUSE_S = 0.5
+FAILURE_DELAY_S = 0.5
 BODY_BYTES_MAX = 4096
 _SIGN_IN = "/signin.html"
-_OPEN = {_SIGN_IN, "/signin.js", "/console.css", "/theme.js", "/icon.svg"}
-_QUESTIONS = {"/api/ask", "/api/csv"}
+_PUBLIC_PATHS = {_SIGN_IN, "/signin.js", "/console.css", "/theme.js", "/icon.svg"}
+_QUERY_PATHS = {"/api/ask", "/api/csv"}
 
 log = logging.getLogger("edgewater.console")
 
 
-def role_needed(method: str, path: str) -> str:
+def get_required_role(method: str, path: str) -> str:
     """Return the role that a request needs: "look", "change", or "" for a public path."""
     if method in ("GET", "HEAD"):
-        return "" if path in _OPEN else "look"
-    return "look" if method == "POST" and path in _QUESTIONS else "change"
+        return "" if path in _PUBLIC_PATHS else "look"
+    return "look" if method == "POST" and path in _QUERY_PATHS else "change"
 
 
-def _for_programs(path: str) -> bool:
+def _allows_basic_auth(path: str) -> bool:
     return path == "/metrics" or path.startswith("/grafana/")
 
 
@@ -70,79 +70,79 @@ class _Credentials(msgspec.Struct):
     password: str
 
 
-class Access:
+class Authenticator:
     """Enforces sign-in and roles. `elsewhere` means that other machines can connect, so sign-in is always required."""
 
-    def __init__(self, users: Users | None = None, *, elsewhere: bool = False) -> None:
-        self._users = users or Users()
+    def __init__(self, users: ConsoleUsers | None = None, *, elsewhere: bool = False) -> None:
+        self._users = users or ConsoleUsers()
         self._elsewhere = elsewhere
-        self._sessions = Sessions()
+        self._sessions = SessionStore()
         self._secret = secrets.token_bytes(32)
-        self._attempts = Attempts(FAILURES_MAX)
+        self._attempts = FailureRateLimiter(FAILURES_MAX)
         self._checking = asyncio.Lock()
         self._waiting = 0
 
     async def __call__(self, app: App, scope: Message, receive: Receive, send: Send) -> None:
         """Pass an authorized request to `app`. Respond directly to rejected requests and to the sign-in routes."""
         path = scope["path"]
-        token = self._token(scope)
+        token = self._get_token(scope)
         try:
             if path == "/api/session":
-                await self._signs(scope, receive, send, token)
+                await self._handle_session_request(scope, receive, send, token)
                 return
-            role = self._role(token) or await self._program(scope, token)
+            role = self._get_role(token) or await self._authenticate_basic(scope, token)
         except EdgewaterError as error:
-            await _refuse(scope, send, 429 if isinstance(error, RetryError) else 401, str(error))
+            await _send_error(scope, send, 429 if isinstance(error, RetryError) else 401, str(error))
             return
-        needed = role_needed(scope["method"], path)
+        needed = get_required_role(scope["method"], path)
         if needed and not role:
             if path == "/" or path.endswith(".html"):
                 target = scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b"")
                 location = f"{_SIGN_IN}?to={quote(target, safe='')}"
-                await _answer(send, 303, {}, ("location", location))
+                await _send_json(send, 303, {}, ("location", location))
             else:
-                await _refuse(scope, send, 401, "sign in first")
+                await _send_error(scope, send, 401, "sign in first")
         elif needed == "change" and role != "change":
-            await _refuse(scope, send, 403, "viewers cannot make changes; ask an editor")
+            await _send_error(scope, send, 403, "viewers cannot make changes; ask an editor")
         elif path == "/api/me":
-            session = self._session(token)
-            await _answer(send, 200, {"user": session and session.name, "role": role})
+            session = self._get_session(token)
+            await _send_json(send, 200, {"user": session and session.name, "role": role})
         else:
-            session = self._session(token)
+            session = self._get_session(token)
             scope["user"] = session.name if session else "somebody at the console"
-            await app(scope, receive, self._while_signed_in(token, send) if needed else send)
+            await app(scope, receive, self._wrap_send(token, send) if needed else send)
 
     # Identifying the user
 
-    def _token(self, scope: Message) -> str:
+    def _get_token(self, scope: Message) -> str:
         """Return the request's session token: its cookie, or an HMAC of its basic authentication header."""
-        credentials = _header(scope, b"authorization")
-        if _for_programs(scope["path"]) and credentials:
+        credentials = _get_header(scope, b"authorization")
+        if _allows_basic_auth(scope["path"]) and credentials:
             return hmac.new(self._secret, credentials.encode("latin-1"), hashlib.sha256).hexdigest()
-        cookies = (cookie.strip().partition("=") for cookie in _header(scope, b"cookie").split(";"))
-        return next((value for name, _, value in cookies if name == _cookie(scope)), "")
+        cookies = (cookie.strip().partition("=") for cookie in _get_header(scope, b"cookie").split(";"))
+        return next((value for name, _, value in cookies if name == _get_cookie_name(scope)), "")
 
-    def _session(self, token: str) -> Session | None:
-        return self._sessions.find(token, self._users.now(), time.monotonic())
+    def _get_session(self, token: str) -> ConsoleSession | None:
+        return self._sessions.find(token, self._users.get_current(), time.monotonic())
 
-    def _role(self, token: str) -> str:
-        if not self._elsewhere and not self._users.now():
+    def _get_role(self, token: str) -> str:
+        if not self._elsewhere and not self._users.get_current():
             return "change"
-        session = self._session(token)
+        session = self._get_session(token)
         return session.user.role if session else ""
 
-    async def _program(self, scope: Message, token: str) -> str:
+    async def _authenticate_basic(self, scope: Message, token: str) -> str:
         """Return the role for the request's basic authentication, or "" if it has none. Raise as `_start_session`."""
-        scheme, _, encoded = _header(scope, b"authorization").partition(" ")
-        if not _for_programs(scope["path"]) or scheme.lower() != "basic":
+        scheme, _, encoded = _get_header(scope, b"authorization").partition(" ")
+        if not _allows_basic_auth(scope["path"]) or scheme.lower() != "basic":
             return ""
         try:
             name, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
         except (binascii.Error, UnicodeDecodeError):
             return ""
-        return (await self._checked(scope, "program", name, password, token)).user.role
+        return (await self._start_session(scope, "program", name, password, token)).user.role
 
-    async def _checked(self, scope: Message, kind: str, name: str, password: str, token: str) -> Session:
+    async def _start_session(self, scope: Message, kind: str, name: str, password: str, token: str) -> ConsoleSession:
         """Verify the password and return a new session.
 
         Raises:
@@ -157,39 +157,39 @@ class Access:
         self._waiting += 1
         try:
             async with self._checking:
-                if not self._attempts.allowed(client, time.monotonic()):
+                if not self._attempts.is_allowed(client, time.monotonic()):
                     raise RetryError("too many wrong passwords came from this address; wait a minute")
-                users = self._users.now()
-                if await asyncio.to_thread(fits, password, users.get(name)):
-                    return self._sessions.begin(token, name, users, time.monotonic())
-                self._attempts.failed(client, time.monotonic())
+                users = self._users.get_current()
+                if await asyncio.to_thread(verify_password, password, users.get(name)):
+                    return self._sessions.create(token, name, users, time.monotonic())
+                self._attempts.record_failure(client, time.monotonic())
                 log.warning("login failed for %s: wrong name or password", client)
-                await asyncio.sleep(PAUSE_S)
+                await asyncio.sleep(FAILURE_DELAY_S)
         finally:
             self._waiting -= 1
         raise RejectError("the name or the password is wrong")
 
     # Signing in and out
 
-    async def _signs(self, scope: Message, receive: Receive, send: Send, token: str) -> None:
+    async def _handle_session_request(self, scope: Message, receive: Receive, send: Send, token: str) -> None:
         if scope["method"] == "DELETE":
             self._sessions.end(token)
-            await _answer(send, 200, {}, ("set-cookie", _set_cookie(scope, "", 0)))
+            await _send_json(send, 200, {}, ("set-cookie", _format_cookie(scope, "", 0)))
             return
         if scope["method"] != "POST":
-            await _answer(send, 405, {"error": "POST signs in, DELETE signs out"})
+            await _send_json(send, 405, {"error": "POST signs in, DELETE signs out"})
             return
-        credentials = await _credentials(receive)
+        credentials = await _read_credentials(receive)
         if credentials is None:
-            await _answer(send, 400, {"error": 'to sign in send JSON: {"name": ..., "password": ...}'})
+            await _send_json(send, 400, {"error": 'to sign in send JSON: {"name": ..., "password": ...}'})
             return
         new_token = secrets.token_urlsafe(32)
-        session = await self._checked(scope, "browser", credentials.name, credentials.password, new_token)
+        session = await self._start_session(scope, "browser", credentials.name, credentials.password, new_token)
         self._sessions.end(token)
-        cookie = _set_cookie(scope, new_token, int(LIFE_S))
-        await _answer(send, 200, {"user": session.name, "role": session.user.role}, ("set-cookie", cookie))
+        cookie = _format_cookie(scope, new_token, int(LIFETIME_S))
+        await _send_json(send, 200, {"user": session.name, "role": session.user.role}, ("set-cookie", cookie))
 
-    def _while_signed_in(self, token: str, send: Send) -> Send:
+    def _wrap_send(self, token: str, send: Send) -> Send:
         """Wrap `send` so that an event stream is closed when its session ends."""
         is_event_stream = is_closed = False
 
@@ -197,7 +197,7 @@ class Access:
             nonlocal is_event_stream, is_closed
             if message["type"] == "http.response.start":
                 is_event_stream = any(value.startswith(b"text/event-stream") for _, value in message.get("headers", ()))
-            elif is_event_stream and not is_closed and not self._role(token):
+            elif is_event_stream and not is_closed and not self._get_role(token):
                 is_closed = True
                 await send({"type": "http.response.body", "body": b""})
             if not is_closed:
@@ -206,21 +206,21 @@ class Access:
         return checked_send
 
 
-def _header(scope: Message, header_name: bytes) -> str:
+def _get_header(scope: Message, header_name: bytes) -> str:
     return next((value.decode("latin-1") for name, value in scope["headers"] if name.lower() == header_name), "")
 
 
-def _cookie(scope: Message) -> str:
+def _get_cookie_name(scope: Message) -> str:
     """Return a cookie name that includes the port, because browsers share cookies between all ports of a host."""
     return f"edgewater-{(scope.get('server') or ('', ''))[1]}"
 
 
-def _set_cookie(scope: Message, token: str, life_s: int) -> str:
+def _format_cookie(scope: Message, token: str, life_s: int) -> str:
     secure = "; Secure" if scope["scheme"] == "https" else ""
-    return f"{_cookie(scope)}={token}; Path=/; Max-Age={life_s}; HttpOnly; SameSite=Strict{secure}"
+    return f"{_get_cookie_name(scope)}={token}; Path=/; Max-Age={life_s}; HttpOnly; SameSite=Strict{secure}"
 
 
-async def _credentials(receive: Receive) -> _Credentials | None:
+async def _read_credentials(receive: Receive) -> _Credentials | None:
     body = b""
     more = True
     while more and len(body) <= BODY_BYTES_MAX:
@@ -229,17 +229,17 @@ async def _credentials(receive: Receive) -> _Credentials | None:
         more = message.get("more_body", False)
     try:
         return None if more else msgspec.json.decode(body, type=_Credentials)
-    except UNREADABLE:
+    except DECODE_ERRORS:
         return None
 
 
-async def _refuse(scope: Message, send: Send, status: int, message: str) -> None:
-    should_challenge = status == 401 and _for_programs(scope["path"])
+async def _send_error(scope: Message, send: Send, status: int, message: str) -> None:
+    should_challenge = status == 401 and _allows_basic_auth(scope["path"])
     headers = [("www-authenticate", 'Basic realm="Edgewater", charset="UTF-8"')] if should_challenge else []
-    await _answer(send, status, {"error": message}, *headers)
+    await _send_json(send, status, {"error": message}, *headers)
 
 
-async def _answer(send: Send, status: int, document: dict[str, Any], *headers: tuple[str, str]) -> None:
+async def _send_json(send: Send, status: int, document: dict[str, Any], *headers: tuple[str, str]) -> None:
     body = json.dumps(document).encode()
     all_headers = [("content-type", "application/json"), ("content-length", str(len(body))), *headers]
     await send(

@@ -18,12 +18,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
-from lake.query.engine import Limits, run_own
-from lake.query.per_file_cache import by_file
-from lake.query.raw_rows import stored_as
+from lake.query.engine import QueryLimits, run_internal_query
+from lake.query.per_file_cache import query_per_file
+from lake.query.raw_rows import raw_rows_source
 from lake.snapshot import Snapshot
 
-__all__ = ["POINTS_MAX", "READINGS_MAX", "last_values", "series", "step_for"]
+__all__ = ["POINTS_MAX", "READINGS_MAX", "choose_step", "query_last_values", "query_series"]
 
 POINTS_MAX = 800
 READINGS_MAX = 30
@@ -33,25 +33,25 @@ _MINUTE_S = 60
 _HOUR_S = 3600
 _DAY_S = 86_400
 _STEPS = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, _DAY_S)
-_LIMITS = Limits(TIMEOUT_S, MEMORY_BYTES)
+_LIMITS = QueryLimits(TIMEOUT_S, MEMORY_BYTES)
 _MINUTES, _ROWS = "readings_1m", "readings"
-_FIGURES = {
+_AGGREGATE_SQL = {
     _MINUTES: ("minute", 'sum("count")::BIGINT', 'sum("sum")', 'min("min")', 'max("max")', '"count" > 0'),
     _ROWS: ("ts", "count(*)", "sum(value)", "min(value)", "max(value)", "NOT isnan(value) AND unset_clock IS NULL"),
 }
 """For each table: its time column, the SQL for a bucket's count, sum, min and max, and the filter for valid rows."""
 
-_PLACE = ("ts", "epoch", "seq", "row")
+_ORDER_COLUMNS = ("ts", "epoch", "seq", "row")
 """The columns that decide which of two readings is the later one."""
 
 
-def step_for(seconds: float, points: int) -> int:
+def choose_step(seconds: float, points: int) -> int:
     """Return the shortest bucket length, in seconds, that divides `seconds` into at most `points` buckets."""
     minimum = seconds / points
     return next((step for step in _STEPS if step >= minimum), math.ceil(minimum / _DAY_S) * _DAY_S)
 
 
-def series(
+def query_series(
     snapshot: Snapshot, device: str, start_s: float, end_s: float, points: int, names: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Return the readings `names` (default: all) of `device`, in buckets. The range is widened to whole minutes.
@@ -62,13 +62,13 @@ def series(
     if not 0 <= start_s < end_s <= datetime(9999, 1, 1, tzinfo=UTC).timestamp():
         raise RejectError("the time range must start before it ends, and lie between the years 1970 and 9999")
     start, end = math.floor(start_s / _MINUTE_S) * _MINUTE_S, math.ceil(end_s / _MINUTE_S) * _MINUTE_S
-    step = step_for(end - start, max(1, min(points, POINTS_MAX)))
+    step = choose_step(end - start, max(1, min(points, POINTS_MAX)))
     if step < _HOUR_S:
-        steps = _steps(snapshot, _MINUTES, (device, start, end), max(step, _MINUTE_S), names)
+        steps = _query_buckets(snapshot, _MINUTES, (device, start, end), max(step, _MINUTE_S), names)
     else:
-        steps = _long_steps(snapshot, (device, start, end), step, names)
+        steps = _query_long_buckets(snapshot, (device, start, end), step, names)
     if step < _MINUTE_S:
-        fine = _steps(snapshot, _ROWS, (device, start, end), step, names)
+        fine = _query_buckets(snapshot, _ROWS, (device, start, end), step, names)
         if pc.sum(fine["count"]) == pc.sum(steps["count"]):
             steps = fine
         else:
@@ -77,7 +77,7 @@ def series(
     for row in steps.to_pylist():
         reading = by_name.setdefault(row["name"] or "", {"at": [], "count": [], "sum": [], "min": [], "max": []})
         for key, values in reading.items():
-            values.append(row[key] if key in ("at", "count") else _finite(row[key]))
+            values.append(row[key] if key in ("at", "count") else _finite_or_none(row[key]))
     readings = [{"name": name, **by_name[name]} for name in sorted(by_name)]
     return {
         "from": start,
@@ -88,34 +88,36 @@ def series(
     }
 
 
-def _steps(
+def _query_buckets(
     snapshot: Snapshot, table: str, device_range: tuple[str, int, int], step: int, names: Sequence[str]
 ) -> pa.Table:
     device, start, end = device_range[0], *(datetime.fromtimestamp(at, UTC) for at in device_range[1:])
-    time, row_filter = _FIGURES[table][0], _FIGURES[table][-1]
+    time, row_filter = _AGGREGATE_SQL[table][0], _AGGREGATE_SQL[table][-1]
     relation = snapshot.relation(table, [("device", "=", device), (time, ">=", start), (time, "<", end)])
     name_filter = f"AND name IN ({', '.join('?' * len(names))})" if names else ""
     sql = (
-        f"SELECT {_columns(table, step)} FROM {stored_as(relation)} "  # noqa: S608 - constants
+        f"SELECT {_build_bucket_columns(table, step)} FROM {raw_rows_source(relation)} "  # noqa: S608 - constants
         f"WHERE device = ? AND {time} >= ? AND {time} < ? AND {row_filter} {name_filter} GROUP BY ALL ORDER BY ALL"
     )
-    return run_own(relation, sql, [device, start, end, *names], _LIMITS).arrow()
+    return run_internal_query(relation, sql, [device, start, end, *names], _LIMITS).arrow()
 
 
-def _columns(table: str, step: int) -> str:
-    time, count, total, low, high, _ = _FIGURES[table]
+def _build_bucket_columns(table: str, step: int) -> str:
+    time, count, total, low, high, _ = _AGGREGATE_SQL[table]
     at = f"(floor(epoch({time}) / {step}) * {step})::BIGINT"
     return f"name, {at} AS at, {count} AS count, {total} AS sum, {low} AS min, {high} AS max"
 
 
-def _long_steps(snapshot: Snapshot, device_range: tuple[str, int, int], step: int, names: Sequence[str]) -> pa.Table:
+def _query_long_buckets(
+    snapshot: Snapshot, device_range: tuple[str, int, int], step: int, names: Sequence[str]
+) -> pa.Table:
     """Return buckets of an hour or more. They are merged from full hours, and from minutes at the range's edges."""
     device, start, end = device_range
     first = min(math.ceil(start / _HOUR_S) * _HOUR_S, end)
     last = max(math.floor(end / _HOUR_S) * _HOUR_S, first)
     ranges = ((start, first, _MINUTE_S), (first, last, _HOUR_S), (last, end, _MINUTE_S))
     rows = pa.concat_tables(
-        [_kept(snapshot, device, *time_range) for time_range in ranges if time_range[0] < time_range[1]]
+        [_query_cached_buckets(snapshot, device, *time_range) for time_range in ranges if time_range[0] < time_range[1]]
     )
     if names:
         rows = rows.filter(pc.is_in(rows["name"], pa.array(names, pa.string())))
@@ -125,40 +127,44 @@ def _long_steps(snapshot: Snapshot, device_range: tuple[str, int, int], step: in
     return merged.rename_columns(rows.column_names).sort_by("at")
 
 
-def _kept(snapshot: Snapshot, device: str, start: int, end: int, step: int) -> pa.Table:
+def _query_cached_buckets(snapshot: Snapshot, device: str, start: int, end: int, step: int) -> pa.Table:
     """Aggregate the minute table through the per-file cache, which holds all hours, or the minutes of one hour."""
     hour = start // _HOUR_S * _HOUR_S
     between = [datetime.fromtimestamp(at, UTC) for at in (hour, end if step == _HOUR_S else hour + _HOUR_S)]
     within = [("minute", ">=", between[0]), ("minute", "<", between[1])]
     relation = snapshot.relation(_MINUTES, [("device", "=", device), *within])
-    where = f"device = ? AND {_FIGURES[_MINUTES][-1]}"
+    where = f"device = ? AND {_AGGREGATE_SQL[_MINUTES][-1]}"
     parameters: list[object] = [device]
     if step < _HOUR_S:
         where += " AND minute >= ? AND minute < ?"
         parameters += between
-    steps = by_file(relation, snapshot.files(_MINUTES), _columns(_MINUTES, step), where, parameters, _LIMITS)
+    steps = query_per_file(
+        relation, snapshot.files(_MINUTES), _build_bucket_columns(_MINUTES, step), where, parameters, _LIMITS
+    )
     return steps.filter(pc.and_(pc.greater_equal(steps["at"], start), pc.less(steps["at"], end)))
 
 
-def last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
+def query_last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
     """Return the latest value (number or text) of each reading of `device`, with its time in Unix seconds."""
     values: list[dict[str, Any]] = []
     for table, prefix, value in ((_MINUTES, "last_", "last"), ("readings_text", "", "value")):
         if table not in snapshot.tables:
             continue
-        order_fields = ", ".join(f"'{name}': {prefix}{name}" for name in _PLACE[1:])
+        order_fields = ", ".join(f"'{name}': {prefix}{name}" for name in _ORDER_COLUMNS[1:])
         columns = f"name, max({{'ts': epoch({prefix}ts), {order_fields}, 'value': {value}}}) AS newest"
         relation = snapshot.relation(table, [("device", "=", device)])
-        newest = by_file(relation, snapshot.files(table), columns, "device = ?", [device], _LIMITS).flatten()
-        newest = newest.rename_columns(["name", *_PLACE, "value"]).sort_by([(name, "ascending") for name in _PLACE])
+        newest = query_per_file(relation, snapshot.files(table), columns, "device = ?", [device], _LIMITS).flatten()
+        newest = newest.rename_columns(["name", *_ORDER_COLUMNS, "value"]).sort_by(
+            [(name, "ascending") for name in _ORDER_COLUMNS]
+        )
         last = {row["name"] or "": row for row in newest.to_pylist()}
         values += [
-            {"name": name, "value": _finite(last[name]["value"]), "at": _finite(last[name]["ts"])}
+            {"name": name, "value": _finite_or_none(last[name]["value"]), "at": _finite_or_none(last[name]["ts"])}
             for name in sorted(last)
         ]
     return values
 
 
-def _finite(value: Any) -> Any:
+def _finite_or_none(value: Any) -> Any:
     """Replace NaN and infinities with None, because JSON cannot represent them."""
     return None if isinstance(value, float) and not math.isfinite(value) else value

@@ -14,14 +14,14 @@ from typing import Any, NamedTuple
 from edgewater.errors import EdgewaterError
 from edgewater_server.status.device_list import device_list
 
-__all__ = ["KnownDevices"]
+__all__ = ["DeviceListCache"]
 
-KEPT_S = 5.0
-OLD_S = 60.0
+CACHE_TTL_S = 5.0
+STALE_MAX_S = 60.0
 ROWS_MAX = 1000
 
 
-class _Known(NamedTuple):
+class _CachedDeviceList(NamedTuple):
     """The devices by name, the search text of each, the time since which rows were counted, and the expiry time."""
 
     devices: dict[str, dict[str, Any]]
@@ -30,37 +30,37 @@ class _Known(NamedTuple):
     until_s: float
 
 
-class KnownDevices:
+class DeviceListCache:
     """The cached device list of the stack in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._known: _Known | None = None
+        self._cached: _CachedDeviceList | None = None
         self._lock = threading.Lock()
 
-    def all(self) -> list[dict[str, Any]]:
+    def list_devices(self) -> list[dict[str, Any]]:
         """Return all devices, in the format of `edgewater devices --json`. Raise StopError if there is no stack."""
-        return [*self._newest().devices.values()]
+        return [*self._get_list().devices.values()]
 
-    def _newest(self) -> _Known:
-        cached = self._known
+    def _get_list(self) -> _CachedDeviceList:
+        cached = self._cached
         now_s = time.monotonic()
-        if cached is None or now_s >= cached.until_s + OLD_S:
-            return self._renewed()
+        if cached is None or now_s >= cached.until_s + STALE_MAX_S:
+            return self._refresh()
         if now_s >= cached.until_s and not self._lock.locked():
-            threading.Thread(target=self._renew, name="console-devices", daemon=True).start()
+            threading.Thread(target=self._refresh_in_background, name="console-devices", daemon=True).start()
         return cached
 
-    def _renew(self) -> None:
+    def _refresh_in_background(self) -> None:
         try:
-            self._renewed()
+            self._refresh()
         except (EdgewaterError, OSError):
-            self._known = None  # The next request rebuilds the list and gets the error.
+            self._cached = None  # The next request rebuilds the list and gets the error.
 
-    def _renewed(self) -> _Known:
+    def _refresh(self) -> _CachedDeviceList:
         """Rebuild the list, unless another thread has just done so, and return it."""
         with self._lock:
-            cached = self._known
+            cached = self._cached
             started_s = time.monotonic()
             if cached is None or started_s >= cached.until_s:
                 devices, since = device_list(self._directory)
@@ -69,21 +69,21 @@ class KnownDevices:
                     for device in devices
                 ]
                 ended_s = time.monotonic()
-                cached = self._known = _Known(
+                cached = self._cached = _CachedDeviceList(
                     {device["device"]: device for device in devices},
                     texts,
                     None if since is None else since.timestamp(),
-                    ended_s + KEPT_S + 10 * (ended_s - started_s),
+                    ended_s + CACHE_TTL_S + 10 * (ended_s - started_s),
                 )
             return cached
 
-    def found(self, text: str, state: str, rows: int) -> dict[str, Any]:
+    def search(self, text: str, state: str, rows: int) -> dict[str, Any]:
         """Return the first `rows` matching devices, and the number of matches in each state.
 
         A device matches if every word of `text` occurs in its name, readings or registry values. `state` is "trouble",
         "silent", or "" for all.
         """
-        cached = self._newest()
+        cached = self._get_list()
         words = text.casefold().split()
         matches = [
             device
@@ -103,16 +103,16 @@ class KnownDevices:
             "since": cached.since,
         }
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         """Discard the cached list, for example after the registry has changed."""
         with self._lock:
-            self._known = None
+            self._cached = None
 
-    def units(self, name: str) -> dict[str, str]:
+    def get_units(self, name: str) -> dict[str, str]:
         """Return the units of a device's readings from the cached list, without refreshing it."""
-        cached = self._known
+        cached = self._cached
         registered = {} if cached is None else cached.devices.get(name, {}).get("register", {})
         return {key.removesuffix(".unit"): value for key, value in registered.items() if key.endswith(".unit")}
 
-    def one(self, name: str) -> dict[str, Any] | None:
-        return self._newest().devices.get(name)
+    def get_device(self, name: str) -> dict[str, Any] | None:
+        return self._get_list().devices.get(name)

@@ -24,44 +24,52 @@ if TYPE_CHECKING:
 
     from lake.snapshot import Snapshot
 
-__all__ = ["Refreshes", "answer_rows", "chart_rows", "device_rows", "figures", "problem_rows", "reading_names"]
+__all__ = [
+    "RefreshSnapshots",
+    "build_chart_rows",
+    "build_device_rows",
+    "build_problem_rows",
+    "build_status_rows",
+    "list_reading_names",
+    "query_as_json",
+]
 
-SNAPSHOT_KEPT_S = 30.0
+SNAPSHOT_TTL_S = 30.0
 SNAPSHOTS_MAX = 16
 DEVICES_MAX = 20
-ANSWER_BYTES_MAX = 10_000_000
-_APART = 3
+RESULT_BYTES_MAX = 10_000_000
+_GAP_FACTOR = 3
 """Values more than this many median intervals apart are drawn with a gap, as in the console's charts."""
 
 
-class Refreshes:
+class RefreshSnapshots:
     """Caches one snapshot for each dashboard refresh id. It is thread-safe."""
 
     def __init__(self, newest: Callable[[], Snapshot]) -> None:
         self._newest = newest
-        self._kept: OrderedDict[str, tuple[float, Snapshot]] = OrderedDict()
+        self._snapshots: OrderedDict[str, tuple[float, Snapshot]] = OrderedDict()
         self._lock = threading.Lock()
 
-    def snapshot(self, refresh: str) -> Snapshot:
+    def get_snapshot(self, refresh: str) -> Snapshot:
         """Return the snapshot that was the latest when `refresh` was first seen. For an empty id, return the latest."""
         if not refresh:
             return self._newest()
         with self._lock:
             now_s = time.monotonic()
-            while self._kept and next(iter(self._kept.values()))[0] <= now_s - SNAPSHOT_KEPT_S:
-                self._kept.popitem(last=False)
-            if refresh not in self._kept:
-                self._kept[refresh] = now_s, self._newest()
-                if len(self._kept) > SNAPSHOTS_MAX:
-                    self._kept.popitem(last=False)
-            return self._kept[refresh][1]
+            while self._snapshots and next(iter(self._snapshots.values()))[0] <= now_s - SNAPSHOT_TTL_S:
+                self._snapshots.popitem(last=False)
+            if refresh not in self._snapshots:
+                self._snapshots[refresh] = now_s, self._newest()
+                if len(self._snapshots) > SNAPSHOTS_MAX:
+                    self._snapshots.popitem(last=False)
+            return self._snapshots[refresh][1]
 
 
-def chart_rows(
+def build_chart_rows(
     snapshot: Snapshot, devices: Sequence[str], start_s: float, end_s: float, points: int, names: Sequence[str]
 ) -> list[dict[str, Any]]:
     """Return the chart points of the devices in time order. A row without values marks the start of each gap."""
-    from .device_history import series
+    from .device_history import query_series
 
     if not devices:
         raise RejectError("the parameter device= is missing")
@@ -70,14 +78,14 @@ def chart_rows(
     rows = [
         {"time": at * 1000, "device": device, "name": reading["name"], **values}
         for device in devices
-        for chart in [series(snapshot, device, start_s, end_s, points, names)]
+        for chart in [query_series(snapshot, device, start_s, end_s, points, names)]
         for reading in chart["readings"]
-        for at, values in _values(reading, chart["step"])
+        for at, values in _iter_points(reading, chart["step"])
     ]
     return sorted(rows, key=lambda row: row["time"])
 
 
-def _values(reading: Mapping[str, Any], step: int) -> Iterator[tuple[int, dict[str, Any]]]:
+def _iter_points(reading: Mapping[str, Any], step: int) -> Iterator[tuple[int, dict[str, Any]]]:
     at = reading["at"]
     intervals = sorted(after - before for before, after in itertools.pairwise(at))
     median_interval = intervals[len(intervals) // 2] if intervals else step
@@ -85,28 +93,28 @@ def _values(reading: Mapping[str, Any], step: int) -> Iterator[tuple[int, dict[s
         count, total = reading["count"][index], reading["sum"][index]
         mean = None if total is None else total / count
         yield start, {"mean": mean, "min": reading["min"][index], "max": reading["max"][index], "count": count}
-        if index + 1 < len(at) and at[index + 1] - start > _APART * median_interval:
+        if index + 1 < len(at) and at[index + 1] - start > _GAP_FACTOR * median_interval:
             yield start + step, {"mean": None, "min": None, "max": None, "count": 0}
 
 
-def answer_rows(snapshot: Snapshot, sql: str) -> str:
+def query_as_json(snapshot: Snapshot, sql: str) -> str:
     """Run a SELECT and return its rows as JSON. Raise RejectError if it is not allowed or the result is too large."""
     import pyarrow as pa
 
     from lake.query.output_formats import write_json
 
-    from .query_api import answering
+    from .query_api import stream_query
 
     lines = io.StringIO()
-    with answering(snapshot, sql) as result:
+    with stream_query(snapshot, sql) as result:
         schema = pa.schema(
             [field.with_type(pa.float64()) if pa.types.is_decimal(field.type) else field for field in result.schema]
         )
-        write_json(schema, _as_numbers(result, schema), lines)
+        write_json(schema, _normalize_floats(result, schema), lines)
     return f"[{','.join(lines.getvalue().splitlines())}]"
 
 
-def _as_numbers(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+def _normalize_floats(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterator[pa.RecordBatch]:
     """Replace NaN and infinities with null, because Infinity cannot mix numbers and strings in one column."""
     import pyarrow as pa
 
@@ -115,9 +123,9 @@ def _as_numbers(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterato
     size = 0
     for batch in batches:
         size += batch.nbytes
-        if size > ANSWER_BYTES_MAX:
+        if size > RESULT_BYTES_MAX:
             remedy = "select fewer rows: aggregate them, or add a LIMIT"
-            raise LimitError("the result's size in bytes", size, ANSWER_BYTES_MAX, remedy)
+            raise LimitError("the result's size in bytes", size, RESULT_BYTES_MAX, remedy)
         columns = []
         for column, field in zip(batch.columns, schema, strict=True):
             if pa.types.is_floating(field.type):
@@ -128,7 +136,7 @@ def _as_numbers(batches: Iterable[pa.RecordBatch], schema: pa.Schema) -> Iterato
         yield pa.RecordBatch.from_arrays(columns, schema=schema)
 
 
-def device_rows(devices: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def build_device_rows(devices: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Convert the device list of `edgewater devices` into rows."""
     return [
         {
@@ -142,13 +150,13 @@ def device_rows(devices: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-def reading_names(devices: Iterable[Mapping[str, Any]], selected: Sequence[str]) -> list[dict[str, str]]:
+def list_reading_names(devices: Iterable[Mapping[str, Any]], selected: Sequence[str]) -> list[dict[str, str]]:
     """Return the reading names of the `selected` devices, or of all devices if none is selected."""
     names = {name for device in devices if not selected or device["device"] in selected for name in device["readings"]}
     return [{"name": name} for name in sorted(names)]
 
 
-def figures(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
+def build_status_rows(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the key numbers of the overview page as a single row."""
     flow, devices = overview["lake"], overview["devices"]
     return [
@@ -165,7 +173,7 @@ def figures(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
-def problem_rows(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
+def build_problem_rows(overview: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the current problems, worst first. `since` is null for those that existed when the console started."""
     return [
         {

@@ -17,84 +17,84 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from edgewater.errors import RejectError, RetryError, StopError
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.names import check_device
 
-from .import_job import BroughtFile, Wanted
-from .uploads import FILES_MAX, Uploads
+from .import_job import UploadedFile, UploadOptions
+from .uploads import FILES_MAX, UploadFolders
 
-__all__ = ["Imports"]
+__all__ = ["ImportManager"]
 
 IDLE_S = 3600.0
-_PIECE_BYTES = 1 << 20
+_WRITE_BUFFER_BYTES = 1 << 20
 
 
 T = TypeVar("T")
 
 
-class _Announced(msgspec.Struct, frozen=True):
+class _UploadRequest(msgspec.Struct, frozen=True):
     name: str
     size: Annotated[int, msgspec.Meta(ge=0)] = msgspec.field(name="bytes")
 
 
-class Imports:
+class ImportManager:
     """The uploaded files of the stack in `directory`, by upload id."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._uploads = Uploads(directory)
-        self._files: dict[str, BroughtFile] = {}
-        weakref.finalize(self, _end, self._files)
+        self._uploads = UploadFolders(directory)
+        self._files: dict[str, UploadedFile] = {}
+        weakref.finalize(self, _stop_all, self._files)
 
     # -- steps -------------------------------------------------------------------------------------------------
 
-    def announce(self, body: bytes) -> str:
+    def create_upload(self, body: bytes) -> str:
         """Reserve space for the file that `{"name": ..., "bytes": ...}` describes, and return its upload id."""
-        file = _decoded(body, _Announced)
-        self._make_room()
+        file = _decode_request(body, _UploadRequest)
+        self._evict_if_full()
         pending_bytes = sum(other.size - other.came for other in self._files.values() if other.state == "coming")
         identifier = secrets.token_hex(8)
-        self._files[identifier] = BroughtFile(
-            self._uploads.place(file.name, file.size, pending_bytes), file.name, file.size
+        self._files[identifier] = UploadedFile(
+            self._uploads.allocate(file.name, file.size, pending_bytes), file.name, file.size
         )
-        asyncio.get_running_loop().call_later(IDLE_S + 1, self._tidy)
+        asyncio.get_running_loop().call_later(IDLE_S + 1, self._remove_idle_files)
         return identifier
 
-    async def take(self, identifier: str, chunks: AsyncIterator[bytes]) -> None:
+    async def receive_upload(self, identifier: str, chunks: AsyncIterator[bytes]) -> None:
         """Save the file's content and start its preview."""
-        file = self._file(identifier)
+        file = self._get_file(identifier)
         if file.state != "coming" or file.came:
             raise RejectError(f"{file.name} has already been uploaded")
         try:
-            await _save(chunks, file)
+            await _save_upload(chunks, file)
         except BaseException:
             self._remove(identifier)
             raise
-        file.read()
+        file.start_preview()
 
-    def plan(self, identifier: str, body: bytes) -> None:
+    def set_options(self, identifier: str, body: bytes) -> None:
         """Apply `{"device": ..., "options": {...}}`, and run the preview again unless it is still valid."""
-        file = self._file(identifier)
+        file = self._get_file(identifier)
         if file.state not in ("reading", "read", "failed"):
             raise RejectError(f"{file.name} is {file.state}")
-        requested = _decoded(body, Wanted)
+        requested = _decode_request(body, UploadOptions)
         if requested.device:
             check_device(requested.device)
         is_preview_current = file.state == "read" and requested.options == file.wanted.options
         file.wanted = requested
         if not is_preview_current:
-            file.read()
+            file.start_preview()
 
-    def bring(self, identifier: str) -> None:
+    def start_import(self, identifier: str) -> None:
         """Import the file with the options of its last preview."""
-        file = self._file(identifier)
+        file = self._get_file(identifier)
         if file.state not in ("read", "failed") or "columns" not in file.found:
             raise RejectError(f"{file.name} cannot be imported until its preview has succeeded")
-        file.bring(self._directory)
+        file.start_import(self._directory)
 
-    def how_far(self, identifier: str) -> dict[str, Any]:
+    def get_progress(self, identifier: str) -> dict[str, Any]:
         """Return the file's state and preview for the import page."""
-        file = self._file(identifier)
+        file = self._get_file(identifier)
         return {
             "name": file.name,
             "bytes": file.size,
@@ -103,26 +103,26 @@ class Imports:
             "found": file.found,
             "share": file.share,
             "said": file.said,
-            "command": file.command(self._directory),
+            "command": file.format_command(self._directory),
             "device": file.wanted.device,
             "options": msgspec.to_builtins(file.wanted.options),
         }
 
     # -- files -------------------------------------------------------------------------------------------------
 
-    def _file(self, identifier: str) -> BroughtFile:
+    def _get_file(self, identifier: str) -> UploadedFile:
         file = self._files.get(identifier)
         if file is None:
             raise RejectError("the upload has expired; choose it again")
         file.used_s = time.monotonic()
         return file
 
-    def _tidy(self) -> None:
+    def _remove_idle_files(self) -> None:
         for identifier, file in list(self._files.items()):
             if file.state != "importing" and file.used_s < time.monotonic() - IDLE_S:
                 self._remove(identifier)
 
-    def _make_room(self) -> None:
+    def _evict_if_full(self) -> None:
         """Delete the least recently used file if there are FILES_MAX. Raise RetryError if all are being imported."""
         if len(self._files) < FILES_MAX:
             return
@@ -137,12 +137,12 @@ class Imports:
             shutil.rmtree(file.folder, ignore_errors=True)
 
 
-def _end(files: dict[str, BroughtFile]) -> None:
+def _stop_all(files: dict[str, UploadedFile]) -> None:
     for file in files.values():
         file.stop()
 
 
-async def _save(chunks: AsyncIterator[bytes], file: BroughtFile) -> None:
+async def _save_upload(chunks: AsyncIterator[bytes], file: UploadedFile) -> None:
     """Write the upload to disk. Raise RejectError if its size is not as announced, or StopError if writing fails."""
     try:
         with (file.folder / file.name).open("wb") as output:
@@ -151,7 +151,7 @@ async def _save(chunks: AsyncIterator[bytes], file: BroughtFile) -> None:
                 buffer += chunk
                 file.came += len(chunk)
                 file.used_s = time.monotonic()
-                if len(buffer) >= _PIECE_BYTES:
+                if len(buffer) >= _WRITE_BUFFER_BYTES:
                     await asyncio.to_thread(output.write, buffer)
                     buffer = b""
                 if file.came > file.size:
@@ -163,8 +163,8 @@ async def _save(chunks: AsyncIterator[bytes], file: BroughtFile) -> None:
         raise RejectError(f"{file.name} changed while it was read; choose it again")
 
 
-def _decoded(body: bytes, kind: type[T]) -> T:
+def _decode_request(body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=kind)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise RejectError(f"invalid import request: {error}") from None

@@ -25,23 +25,23 @@ from typing import Any, TypeAlias
 import msgspec
 
 from edgewater.errors import StopError
-from edgewater.file_formats import Options
+from edgewater.file_formats import FileOptions
 from edgewater.system.own_command import edgewater_command
 
-__all__ = ["BroughtFile", "Wanted"]
+__all__ = ["UploadOptions", "UploadedFile"]
 
-LINES_KEPT = 30
-_USUAL_DIRECTORY = "edgewater-data"
-_SHARE = re.compile(r": +(\d+)%, ")
+ERROR_LINES_MAX = 30
+_DEFAULT_DIRECTORY = "edgewater-data"
+_PROGRESS_PATTERN = re.compile(r": +(\d+)%, ")
 
 
-class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class UploadOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The user's choices for reading a file. Empty values are detected automatically."""
 
     device: str = ""
-    options: Options = Options()
+    options: FileOptions = FileOptions()
 
-    def arguments(self) -> list[str]:
+    def to_arguments(self) -> list[str]:
         """Return the equivalent options of `edgewater import`."""
         arguments = [f"--device={self.device}"] if self.device else []
         for name, value in msgspec.structs.asdict(self.options).items():
@@ -51,7 +51,7 @@ class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @dataclass(slots=True)
-class BroughtFile:
+class UploadedFile:
     """An uploaded file and its progress. The import page receives most of these fields under the same names.
 
     Attributes:
@@ -67,38 +67,38 @@ class BroughtFile:
     size: int
     state: str = "coming"
     came: int = 0
-    wanted: Wanted = field(default_factory=Wanted)
+    wanted: UploadOptions = field(default_factory=UploadOptions)
     found: dict[str, Any] = field(default_factory=dict)
     share: float | None = None
     said: str = ""
     used_s: float = field(default_factory=time.monotonic)
     _process: subprocess.Popen[str] | None = None
 
-    def read(self) -> None:
+    def start_preview(self) -> None:
         """Start the preview process. Raise StopError if it cannot be started."""
         options = msgspec.json.encode(self.wanted.options).decode()
         command = (sys.executable, "-P", "-m", "edgewater_server.console.import_preview", self.name, options)
-        self._start("reading", command, self._reading)
+        self._start("reading", command, self._collect_preview)
 
-    def bring(self, directory: Path) -> None:
+    def start_import(self, directory: Path) -> None:
         """Start importing into the stack in `directory`. Raise StopError if the process cannot be started."""
-        command = edgewater_command("import", *self._words(), "--dir", directory.absolute())
-        self._start("importing", command, self._importing)
+        command = edgewater_command("import", *self._build_arguments(), "--dir", directory.absolute())
+        self._start("importing", command, self._collect_import_output)
 
-    def command(self, directory: Path) -> str:
+    def format_command(self, directory: Path) -> str:
         """Return the equivalent shell command."""
-        dir_option = [] if str(directory) == _USUAL_DIRECTORY else ["--dir", str(directory)]
-        return shlex.join(["edgewater", "import", *self._words(), *dir_option])
+        dir_option = [] if str(directory) == _DEFAULT_DIRECTORY else ["--dir", str(directory)]
+        return shlex.join(["edgewater", "import", *self._build_arguments(), *dir_option])
 
     def stop(self) -> None:
         """Kill the running subprocess, if there is one."""
         if self._process is not None:
             self._process.kill()
 
-    def _words(self) -> list[str]:
-        return [f"./{self.name}" if self.name.startswith("-") else self.name, *self.wanted.arguments()]
+    def _build_arguments(self) -> list[str]:
+        return [f"./{self.name}" if self.name.startswith("-") else self.name, *self.wanted.to_arguments()]
 
-    def _start(self, state: str, command: Sequence[str], work: Work) -> None:
+    def _start(self, state: str, command: Sequence[str], work: ProcessReader) -> None:
         self.stop()
         try:
             process = subprocess.Popen(
@@ -116,16 +116,16 @@ class BroughtFile:
         self.state = state
         self.share = None
         self.said = ""
-        threading.Thread(target=self._follow, args=(process, work), daemon=True).start()
+        threading.Thread(target=self._watch_process, args=(process, work), daemon=True).start()
 
-    def _follow(self, process: subprocess.Popen[str], work: Work) -> None:
+    def _watch_process(self, process: subprocess.Popen[str], work: ProcessReader) -> None:
         with process:
             updates = work(process)
         if self._process is process:
             for name, value in updates.items():
                 setattr(self, name, value)
 
-    def _reading(self, process: subprocess.Popen[str]) -> dict[str, Any]:
+    def _collect_preview(self, process: subprocess.Popen[str]) -> dict[str, Any]:
         output, errors = process.communicate()
         try:
             preview = json.loads(output)
@@ -135,12 +135,12 @@ class BroughtFile:
         error = preview.get("error", "")
         return {"found": preview, "said": error, "state": "failed" if error else "read"}
 
-    def _importing(self, process: subprocess.Popen[str]) -> dict[str, Any]:
+    def _collect_import_output(self, process: subprocess.Popen[str]) -> dict[str, Any]:
         assert process.stdout is not None
         assert process.stderr is not None
-        lines: deque[str] = deque(maxlen=LINES_KEPT)
+        lines: deque[str] = deque(maxlen=ERROR_LINES_MAX)
         for line in process.stderr:
-            if (share := _SHARE.search(line)) is not None:
+            if (share := _PROGRESS_PATTERN.search(line)) is not None:
                 self.share, self.said = int(share[1]) / 100, line[share.start() + 1 :].strip()
             else:
                 lines.append(line.removeprefix("edgewater: "))
@@ -151,5 +151,5 @@ class BroughtFile:
         return {"said": output.strip(), "state": "imported"}
 
 
-Work: TypeAlias = Callable[[subprocess.Popen[str]], dict[str, Any]]
+ProcessReader: TypeAlias = Callable[[subprocess.Popen[str]], dict[str, Any]]
 """A function that reads a subprocess until it exits, and returns new values for the file's fields."""

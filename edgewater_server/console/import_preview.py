@@ -19,24 +19,24 @@ from typing import Any
 import msgspec
 
 from edgewater.errors import EdgewaterError
-from edgewater.file_formats import Batch, Options, Plan, Position, Question, plan_of
+from edgewater.file_formats import FileBatch, FileOptions, FilePosition, Plan, Question, plan_file
 from edgewater.file_formats.blocks import Block, blocks
 from edgewater.file_formats.reader import read_batches
-from edgewater.protocol.names import device_name
+from edgewater.protocol.names import sanitize_device_name
 
-__all__ = ["called", "understood"]
+__all__ = ["build_preview", "derive_device_name"]
 
 COLUMNS_SHOWN = 200
 CHARACTERS_SHOWN = 200
-ROWS_LOOKED_AT = 200
+SAMPLE_ROWS_MAX = 200
 LINES_SHOWN = 5
 CHECK_S = 5.0
-_PACKED = {".gz", ".bz2", ".xz", ".zip"}
+_COMPRESSED_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 
 
-def understood(path: Path, options: Options) -> dict[str, Any]:
+def build_preview(path: Path, options: FileOptions) -> dict[str, Any]:
     """Return a `question`, or the `columns` with their first values. Raise StopError if the file is unreadable."""
-    plan = plan_of(path, options)
+    plan = plan_file(path, options)
     if isinstance(plan, Question):
         answers = [
             {**msgspec.to_builtins(answer), "several": isinstance(getattr(options, answer.field), tuple)}
@@ -44,25 +44,25 @@ def understood(path: Path, options: Options) -> dict[str, Any]:
         ]
         return {"question": {"subject": plan.subject.removeprefix(f"{path}: "), "answers": answers}}
     return {
-        "columns": _columns(plan, path),
+        "columns": _describe_columns(plan, path),
         "more_columns": max(0, len(plan.header) - COLUMNS_SHOWN),
         "rows": plan.row_count,
         "first_at": plan.first_us / 1e6,
         "last_at": plan.last_us / 1e6,
-        "device": None if plan.device_index is not None else device_name(called(path)),
+        "device": None if plan.device_index is not None else sanitize_device_name(derive_device_name(path)),
         "zone": plan.time.zone,
         "zone_is_open": bool(options.timezone) or any("--timezone" in note for note in plan.notes),
-        "notes": [_cut(note) for note in plan.notes if "--timezone" not in note],
-        "unreadable": _unreadable(plan, path),
+        "notes": [_truncate(note) for note in plan.notes if "--timezone" not in note],
+        "unreadable": _find_unreadable_lines(plan, path),
     }
 
 
-def called(path: Path) -> str:
+def derive_device_name(path: Path) -> str:
     """Return the default device name for a file without a device column, as `edgewater import` derives it."""
-    return (Path(path.stem) if path.suffix.lower() in _PACKED else path).stem
+    return (Path(path.stem) if path.suffix.lower() in _COMPRESSED_SUFFIXES else path).stem
 
 
-def _columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
+def _describe_columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
     """Return the name, meaning, unit and first value of each column, and what that value is imported as."""
     readings = {column.index: column for column in plan.columns}
     columns = []
@@ -92,36 +92,39 @@ def _columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
             }
         )
     unsampled = set(range(len(columns)))
-    rows = zip(blocks(path, plan.table, Position(), 1), read_batches(plan, path, Position(), 1), strict=False)
-    for block, batch in islice(rows, ROWS_LOOKED_AT):
+    rows = zip(blocks(path, plan.table, FilePosition(), 1), read_batches(plan, path, FilePosition(), 1), strict=False)
+    for block, batch in islice(rows, SAMPLE_ROWS_MAX):
         for index in list(unsampled):
             cell = next((cell.strip() for cell in block.columns[index] if cell.strip()), "") if block.lines else ""
             if cell:
                 unsampled.discard(index)
-                columns[index] |= {"first": _cut(cell), "lands": _landed(columns[index], plan, block, batch, cell)}
+                columns[index] |= {
+                    "first": _truncate(cell),
+                    "lands": _get_imported_value(columns[index], plan, block, batch, cell),
+                }
         if not unsampled:
             break
     return columns
 
 
-def _landed(column: dict[str, Any], plan: Plan, block: Block, batch: Batch, cell: str) -> Any:
+def _get_imported_value(column: dict[str, Any], plan: Plan, block: Block, batch: FileBatch, cell: str) -> Any:
     """Return what a cell is imported as: a time in Unix seconds, a number, a string, or None if it is not imported."""
     parts = [*batch.numbers, *batch.texts]
     if column["meaning"] == "time":
         return next((part.ts_us[0] / 1e6 for part in parts if part.ts_us), None)
     if column["meaning"] == "device":
-        return device_name(cell)
+        return sanitize_device_name(cell)
     if column["meaning"] in ("reading", "value"):
         name = column["name"] if plan.name_index is None else block.columns[plan.name_index][0].strip()
         for part in parts:
             for code, value in zip(part.codes, part.values, strict=True):
                 if part.names[code] == name:
-                    return _cut(value) if isinstance(value, str) else value
+                    return _truncate(value) if isinstance(value, str) else value
         return None
-    return _cut(cell) if column["meaning"] == "name" else None
+    return _truncate(cell) if column["meaning"] == "name" else None
 
 
-def _unreadable(plan: Plan, path: Path) -> dict[str, Any]:
+def _find_unreadable_lines(plan: Plan, path: Path) -> dict[str, Any]:
     """Return the number of unreadable lines, the first few of them, and the number of rows that were checked."""
     until_s = time.monotonic() + CHECK_S
     count = rows = 0
@@ -130,7 +133,7 @@ def _unreadable(plan: Plan, path: Path) -> dict[str, Any]:
         rows = batch.position.row
         count += len(batch.rejected)
         lines += [
-            {"line": rejected.row, "text": _cut(rejected.text), "reason": _cut(rejected.reason)}
+            {"line": rejected.row, "text": _truncate(rejected.text), "reason": _truncate(rejected.reason)}
             for rejected in batch.rejected[: LINES_SHOWN - len(lines)]
         ]
         if time.monotonic() > until_s:
@@ -138,13 +141,13 @@ def _unreadable(plan: Plan, path: Path) -> dict[str, Any]:
     return {"count": count, "rows": rows, "lines": lines}
 
 
-def _cut(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= CHARACTERS_SHOWN else text[:CHARACTERS_SHOWN] + "…"
 
 
 def _main(name: str, options: str) -> None:
     try:
-        preview = understood(Path(name), msgspec.json.decode(options, type=Options))
+        preview = build_preview(Path(name), msgspec.json.decode(options, type=FileOptions))
     except EdgewaterError as error:
         preview = {"error": str(error)}
     sys.stdout.buffer.write(msgspec.json.encode(preview))

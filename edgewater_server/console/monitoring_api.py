@@ -28,59 +28,80 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, JSONResponse, Response
 from starlette.routing import Route
 
-from edgewater.errors import RejectError, RetryError, quoted
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.errors import RejectError, RetryError, quote_value
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-from .device_list import KnownDevices
-from .grafana import Refreshes, answer_rows, chart_rows, device_rows, figures, problem_rows, reading_names
-from .prometheus import Disk, metrics_text
-from .status_poller import Watch
+from .device_list import DeviceListCache
+from .grafana import (
+    RefreshSnapshots,
+    build_chart_rows,
+    build_device_rows,
+    build_problem_rows,
+    build_status_rows,
+    list_reading_names,
+    query_as_json,
+)
+from .prometheus import DiskUsage, format_metrics
+from .status_poller import StatusPoller
 
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
 
-__all__ = ["monitoring_routes"]
+__all__ = ["build_monitoring_routes"]
 
 FILES = Path(__file__).with_name("files")
 POINTS = 800
 
 
-def monitoring_routes(watch: Watch, devices: KnownDevices, newest: Callable[[], Snapshot]) -> list[Route]:
+def build_monitoring_routes(
+    watch: StatusPoller, devices: DeviceListCache, newest: Callable[[], Snapshot]
+) -> list[Route]:
     """Return the routes. Their handlers are not coroutines, so Starlette runs them in a thread pool."""
-    refreshes = Refreshes(newest)
+    refreshes = RefreshSnapshots(newest)
 
     def metrics(request: Request) -> Response:
-        document = _document(watch)
+        document = _require_status(watch)
         per_device = bool(request.query_params.get("devices"))
-        text = metrics_text(document, _disks(document), devices=per_device)
+        text = format_metrics(document, _measure_disks(document), devices=per_device)
         return Response(text, media_type="text/plain; version=0.0.4; charset=utf-8")
 
     def series(request: Request) -> Response:
-        start_ms, end_ms = _milliseconds(request, "from"), _milliseconds(request, "to")
-        interval_ms = _milliseconds(request, "interval", (end_ms - start_ms) / POINTS)
+        start_ms, end_ms = _get_milliseconds_param(request, "from"), _get_milliseconds_param(request, "to")
+        interval_ms = _get_milliseconds_param(request, "interval", (end_ms - start_ms) / POINTS)
         points = math.ceil((end_ms - start_ms) / interval_ms) if interval_ms > 0 else POINTS
-        snapshot = refreshes.snapshot(request.query_params.get("refresh", ""))
-        params = _texts(request, "device"), start_ms / 1000, end_ms / 1000, points, _texts(request, "name")
-        return JSONResponse(chart_rows(snapshot, *params))
+        snapshot = refreshes.get_snapshot(request.query_params.get("refresh", ""))
+        params = (
+            _get_list_param(request, "device"),
+            start_ms / 1000,
+            end_ms / 1000,
+            points,
+            _get_list_param(request, "name"),
+        )
+        return JSONResponse(build_chart_rows(snapshot, *params))
 
     def query(request: Request) -> Response:
         params = request.query_params
         if not params.get("sql"):
             raise RejectError("the query is missing; add sql=SELECT ...")
-        rows = answer_rows(refreshes.snapshot(params.get("refresh", "")), params["sql"])
+        rows = query_as_json(refreshes.get_snapshot(params.get("refresh", "")), params["sql"])
         return Response(rows, media_type="application/json")
 
     def overview() -> Mapping[str, Any]:
-        summary = watch.overview()
-        _document(watch)
+        summary = watch.get_overview()
+        _require_status(watch)
         return summary
 
     return [
         Route("/metrics", metrics),
-        Route("/grafana/status", lambda _: JSONResponse(figures(overview()))),
-        Route("/grafana/problems", lambda _: JSONResponse(problem_rows(overview()))),
-        Route("/grafana/devices", lambda _: JSONResponse(device_rows(devices.all()))),
-        Route("/grafana/names", lambda request: JSONResponse(reading_names(devices.all(), _texts(request, "device")))),
+        Route("/grafana/status", lambda _: JSONResponse(build_status_rows(overview()))),
+        Route("/grafana/problems", lambda _: JSONResponse(build_problem_rows(overview()))),
+        Route("/grafana/devices", lambda _: JSONResponse(build_device_rows(devices.list_devices()))),
+        Route(
+            "/grafana/names",
+            lambda request: JSONResponse(
+                list_reading_names(devices.list_devices(), _get_list_param(request, "device"))
+            ),
+        ),
         Route("/grafana/series", series),
         Route("/grafana/query", query),
         Route("/grafana/dashboard.json", lambda _: FileResponse(FILES / "dashboard.json")),
@@ -88,14 +109,14 @@ def monitoring_routes(watch: Watch, devices: KnownDevices, newest: Callable[[], 
     ]
 
 
-def _document(watch: Watch) -> dict[str, Any]:
-    document = watch.document()
+def _require_status(watch: StatusPoller) -> dict[str, Any]:
+    document = watch.get_status()
     if not document:
         raise RetryError(f"nothing was ever started in {watch.directory}")
     return document
 
 
-def _disks(document: Mapping[str, Any]) -> list[Disk]:
+def _measure_disks(document: Mapping[str, Any]) -> list[DiskUsage]:
     """Return the disk usage of the stack's directory, and of the lake if it is on a local disk."""
     paths = {"stack": document["directory"], "lake": (document["stack"] or {}).get("lake")}
     disks = []
@@ -103,23 +124,23 @@ def _disks(document: Mapping[str, Any]) -> list[Disk]:
         with suppress(OSError):
             if path:
                 usage = shutil.disk_usage(path)
-                disks.append(Disk(holds, usage.free, usage.total))
+                disks.append(DiskUsage(holds, usage.free, usage.total))
     return disks
 
 
-def _texts(request: Request, name: str) -> list[str]:
+def _get_list_param(request: Request, name: str) -> list[str]:
     """Return all non-empty values of a query parameter, expanding JSON lists of strings."""
     values: list[str] = []
     for text in request.query_params.getlist(name):
         try:
             items = msgspec.json.decode(text, type=list[str])
-        except UNREADABLE:
+        except DECODE_ERRORS:
             items = [text]
         values += filter(None, items)
     return values
 
 
-def _milliseconds(request: Request, name: str, default: float | None = None) -> float:
+def _get_milliseconds_param(request: Request, name: str, default: float | None = None) -> float:
     text = request.query_params.get(name, "")
     # Grafana's alerting does not expand dashboard variables, and sends ${__interval_ms} literally.
     if default is not None and (not text or text.startswith("$")):
@@ -129,5 +150,5 @@ def _milliseconds(request: Request, name: str, default: float | None = None) -> 
     except ValueError:
         value = math.nan
     if not abs(value) < 1e15:
-        raise RejectError(f"{name}={quoted(text)} is not a time in milliseconds")
+        raise RejectError(f"{name}={quote_value(text)} is not a time in milliseconds")
     return value

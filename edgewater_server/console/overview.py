@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from edgewater_server.status.problems import troubles_of
+from edgewater_server.status.problems import find_problems
 
-__all__ = ["needs_of", "overview_of", "rates_of"]
+__all__ = ["build_overview", "get_row_rates", "list_problems"]
 
 ALARMS_SHOWN = 10
-_OF_READINGS = "readings"
+_DEFAULT_JOB = "readings"
 """The job that writes incoming rows unchanged. Other jobs derive tables from the same rows."""
 
 
-def needs_of(document: Mapping[str, Any]) -> list[dict[str, Any]]:
+def list_problems(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the problems that `edgewater status` reports, worst first.
 
     Each has a `level`, `title` and `text`, the `device` that it concerns, and whether it concerns a `job`.
     """
-    details_by_text = {str(details): details for details in troubles_of(document)}
+    details_by_text = {str(details): details for details in find_problems(document)}
     workers = {item["name"] for item in document["workers"]}
     problems = []
     for problem in document["problems"]:
@@ -39,33 +39,33 @@ def needs_of(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     return sorted(problems, key=lambda item: item["level"] != "bad")
 
 
-def rates_of(document: Mapping[str, Any]) -> tuple[float | None, float | None]:
+def get_row_rates(document: Mapping[str, Any]) -> tuple[float | None, float | None]:
     """Return the rows per second into the message log and into the lake. A rate is None if no service reports it."""
-    return _sum(document["bridges"]), _sum(_landing(document))
+    return _sum_rates(document["bridges"]), _sum_rates(_list_ingest_workers(document))
 
 
-def _landing(document: Mapping[str, Any]) -> list[dict[str, Any]]:
+def _list_ingest_workers(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     workers: list[dict[str, Any]] = document["workers"]
-    return [worker for worker in workers if worker["job"] == _OF_READINGS] or workers
+    return [worker for worker in workers if worker["job"] == _DEFAULT_JOB] or workers
 
 
-def _sum(services: Iterable[Mapping[str, Any]]) -> float | None:
+def _sum_rates(services: Iterable[Mapping[str, Any]]) -> float | None:
     rates = [service["rows_per_s"] for service in services if service["rows_per_s"] is not None]
     return sum(rates) if rates else None
 
 
-def overview_of(document: Mapping[str, Any]) -> dict[str, Any]:
+def build_overview(document: Mapping[str, Any]) -> dict[str, Any]:
     """Return the overview, without the history and start times that `StatusPoller` adds."""
-    workers = _landing(document)
+    workers = _list_ingest_workers(document)
     stack = document["stack"] or {}
-    into_log, into_lake = rates_of(document)
+    into_log, into_lake = get_row_rates(document)
     freshness = [item["freshness_p50_s"] for item in workers if item["freshness_p50_s"] is not None]
     devices = {name: value for name, value in document["devices"].items() if name != "devices"}
     return {
         "at": document["at"],
         "directory": document["directory"],
         "state": stack.get("state", ""),
-        "needs": needs_of(document),
+        "needs": list_problems(document),
         "warnings": document["warnings"],
         "alarms_open": document["alarms_open"],
         "devices": devices,

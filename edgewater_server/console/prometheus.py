@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-__all__ = ["METRICS", "Disk", "metrics_text"]
+__all__ = ["METRICS", "DiskUsage", "format_metrics"]
 
 METRICS = {
     "edgewater_problems": ("gauge", "Problems that `edgewater status` reports."),
@@ -53,7 +53,7 @@ Sample = tuple[str, dict[str, str], float | int | None]
 _AGENT = "agent-"
 
 
-class Disk(NamedTuple):
+class DiskUsage(NamedTuple):
     """The usage of one file system. `holds` is "stack" or "lake"."""
 
     holds: str
@@ -61,23 +61,23 @@ class Disk(NamedTuple):
     size_bytes: int
 
 
-def metrics_text(document: Mapping[str, Any], disks: list[Disk], *, devices: bool = False) -> str:
+def format_metrics(document: Mapping[str, Any], disks: list[DiskUsage], *, devices: bool = False) -> str:
     """Return the metrics in Prometheus' text format. With `devices`, add series that are labelled by device."""
     values: dict[str, dict[str, float | int]] = {name: {} for name in METRICS}
-    for name, labels, value in _samples(document, disks, devices=devices):
+    for name, labels, value in _iter_samples(document, disks, devices=devices):
         if value is not None:
-            label_text = _labels(labels)
+            label_text = _format_labels(labels)
             # Samples with the same labels are summed, for example those of two agents without their device names.
             values[name][label_text] = values[name].get(label_text, 0) + value
     lines = []
     for name, (kind, help_text) in METRICS.items():
         if values[name]:
-            lines += [f"# HELP {name} {_escaped(help_text)}", f"# TYPE {name} {kind}"]
+            lines += [f"# HELP {name} {_escape(help_text)}", f"# TYPE {name} {kind}"]
             lines += [f"{name}{labels} {value}" for labels, value in values[name].items()]
     return "\n".join(lines) + "\n"
 
 
-def _samples(document: Mapping[str, Any], disks: list[Disk], *, devices: bool) -> Iterator[Sample]:
+def _iter_samples(document: Mapping[str, Any], disks: list[DiskUsage], *, devices: bool) -> Iterator[Sample]:
     yield "edgewater_problems", {}, len(document["problems"])
     for service in document["processes"]:
         name = service["name"]
@@ -89,7 +89,7 @@ def _samples(document: Mapping[str, Any], disks: list[Disk], *, devices: bool) -
     for disk in disks:
         yield "edgewater_disk_free_bytes", {"holds": disk.holds}, disk.free_bytes
         yield "edgewater_disk_size_bytes", {"holds": disk.holds}, disk.size_bytes
-    yield from _flow(document)
+    yield from _iter_pipeline_samples(document)
     for item in document["functions"]:
         labels = {"function": item["name"]} | ({"device": item["device"]} if devices else {})
         yield "edgewater_function_calls_total", labels, item["calls"]
@@ -108,7 +108,7 @@ def _samples(document: Mapping[str, Any], disks: list[Disk], *, devices: bool) -
         yield "edgewater_device_dropped_rows_total", labels, item["rows_dropped"]
 
 
-def _flow(document: Mapping[str, Any]) -> Iterator[Sample]:
+def _iter_pipeline_samples(document: Mapping[str, Any]) -> Iterator[Sample]:
     for service in document["brokers"]:
         labels = {"part": service["name"]}
         yield "edgewater_mqtt_connections", labels, service["connections"]
@@ -131,11 +131,11 @@ def _flow(document: Mapping[str, Any]) -> Iterator[Sample]:
         yield "edgewater_worker_failing_steps", labels, len(service["failing"])
 
 
-def _labels(labels: Mapping[str, str]) -> str:
-    text = ",".join(f'{name}="{_escaped(value, quotes=True)}"' for name, value in labels.items())
+def _format_labels(labels: Mapping[str, str]) -> str:
+    text = ",".join(f'{name}="{_escape(value, quotes=True)}"' for name, value in labels.items())
     return f"{{{text}}}" if text else ""
 
 
-def _escaped(text: str, *, quotes: bool = False) -> str:
+def _escape(text: str, *, quotes: bool = False) -> str:
     text = text.replace("\\", r"\\").replace("\n", r"\n")
     return text.replace('"', r"\"") if quotes else text

@@ -17,17 +17,17 @@ from typing import IO, TYPE_CHECKING, Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, RetryError
-from lake.query.output_formats import cells, is_number, write_csv
+from lake.query.output_formats import format_cells, is_number, write_csv
 from lake.snapshot import Snapshot
 
-from .query_chart import AnswerChart
+from .query_chart import QueryChart
 
 if TYPE_CHECKING:
-    from lake.query.engine import Answer
+    from lake.query.engine import ResultStream
 
-__all__ = ["answered", "answering", "as_csv"]
+__all__ = ["preview_query", "query_to_csv", "stream_query"]
 
-AT_ONCE = 2
+CONCURRENT_QUERIES_MAX = 2
 TIMEOUT_S = 30.0
 MEMORY_BYTES = 500_000_000
 ROWS_SHOWN = 100
@@ -38,30 +38,30 @@ SQL_CHARACTERS_MAX = 100_000
 BATCH_ROWS = 2048
 
 
-_places = threading.BoundedSemaphore(AT_ONCE)
+_query_slots = threading.BoundedSemaphore(CONCURRENT_QUERIES_MAX)
 
 
 @contextmanager
-def answering(snapshot: Snapshot, sql: str) -> Iterator[Answer]:
+def stream_query(snapshot: Snapshot, sql: str) -> Iterator[ResultStream]:
     """Run a query within the limits on time, memory and concurrency, and provide its result as batches."""
     if len(sql) > SQL_CHARACTERS_MAX:
         raise LimitError("the query's length", len(sql), SQL_CHARACTERS_MAX, "run it with `edgewater query`")
-    if not _places.acquire(timeout=TIMEOUT_S):
-        raise RetryError(f"{AT_ONCE} other queries are running; try again in a moment")
+    if not _query_slots.acquire(timeout=TIMEOUT_S):
+        raise RetryError(f"{CONCURRENT_QUERIES_MAX} other queries are running; try again in a moment")
     try:
         with snapshot.stream(sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS) as result:
             yield result
     finally:
-        _places.release()
+        _query_slots.release()
 
 
-def answered(snapshot: Snapshot, sql: str) -> dict[str, Any]:
+def preview_query(snapshot: Snapshot, sql: str) -> dict[str, Any]:
     """Run a query and return its first rows as strings, its row count, and its chart."""
     started_s = time.monotonic()
     first_batches: list[pa.RecordBatch] = []
     rows = 0
-    with answering(snapshot, sql) as result:
-        chart = AnswerChart(result.schema)
+    with stream_query(snapshot, sql) as result:
+        chart = QueryChart(result.schema)
         for batch in result:
             if rows < ROWS_SHOWN:
                 first_batches.append(batch.slice(0, ROWS_SHOWN - rows))
@@ -72,8 +72,8 @@ def answered(snapshot: Snapshot, sql: str) -> dict[str, Any]:
         first_rows = pa.Table.from_batches(first_batches, result.schema)
     return {
         "columns": [{"name": field.name, "number": is_number(field.type)} for field in first_rows.schema],
-        "rows": [[_cut(cell) for cell in row] for row in cells(first_rows)],
-        "chart": chart.found(),
+        "rows": [[_truncate(cell) for cell in row] for row in format_cells(first_rows)],
+        "chart": chart.to_dict(),
         "count": min(rows, ROWS_COUNTED_MAX),
         "more": rows > ROWS_COUNTED_MAX,
         "seconds": time.monotonic() - started_s,
@@ -81,15 +81,15 @@ def answered(snapshot: Snapshot, sql: str) -> dict[str, Any]:
     }
 
 
-def as_csv(snapshot: Snapshot, sql: str) -> IO[str]:
+def query_to_csv(snapshot: Snapshot, sql: str) -> IO[str]:
     """Return a temporary CSV file with all rows, which is deleted when it is closed.
 
     Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.
     """
     output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="")  # noqa: SIM115 - the caller closes it
     try:
-        with answering(snapshot, sql) as result:
-            write_csv(result.schema, _few(result), output, spreadsheet=True)
+        with stream_query(snapshot, sql) as result:
+            write_csv(result.schema, _enforce_csv_limit(result), output, spreadsheet=True)
         output.seek(0)
     except BaseException:
         output.close()
@@ -97,7 +97,7 @@ def as_csv(snapshot: Snapshot, sql: str) -> IO[str]:
     return output
 
 
-def _few(result: Answer) -> Iterator[pa.RecordBatch]:
+def _enforce_csv_limit(result: ResultStream) -> Iterator[pa.RecordBatch]:
     rows = 0
     for batch in result:
         rows += batch.num_rows
@@ -109,5 +109,5 @@ def _few(result: Answer) -> Iterator[pa.RecordBatch]:
         yield batch
 
 
-def _cut(cell: str) -> str:
+def _truncate(cell: str) -> str:
     return cell if len(cell) <= CELL_CHARACTERS_MAX else cell[:CELL_CHARACTERS_MAX] + "…"

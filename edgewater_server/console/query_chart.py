@@ -15,17 +15,17 @@ import pyarrow as pa
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from lake.query.output_formats import is_number
 
-__all__ = ["AnswerChart"]
+__all__ = ["QueryChart"]
 
 ROWS_MAX = 2000
 PLOTS_MAX = 6
 LINES_MAX = 12
 _KEY_CHARACTERS_MAX = 200
-_ORDER = {"epoch", "seq", "row"}
+_PROVENANCE_COLUMNS = {"epoch", "seq", "row"}
 """Numeric columns that say where a row came from. They are not measurements, so they are not plotted."""
 
 
-class AnswerChart:
+class QueryChart:
     """Builds the chart of a query result incrementally, batch by batch."""
 
     def __init__(self, schema: pa.Schema) -> None:
@@ -34,7 +34,11 @@ class AnswerChart:
             for index, field in enumerate(schema)
             if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
         ]
-        numbers = [index for index, field in enumerate(schema) if is_number(field.type) and field.name not in _ORDER]
+        numbers = [
+            index
+            for index, field in enumerate(schema)
+            if is_number(field.type) and field.name not in _PROVENANCE_COLUMNS
+        ]
         self._texts = [index for index, field in enumerate(schema) if _is_text(field.type)]
         self._time = times[0] if times else None
         self._numbers = {index: schema.field(index).name for index in numbers[:PLOTS_MAX]}
@@ -66,7 +70,7 @@ class AnswerChart:
                     continue
                 lines.setdefault(key, []).append((us / 1e6, float(value)))
 
-    def found(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Return the `plots` (empty if there is nothing to draw), the number of rows used and of lines left out."""
         plots = [
             {

@@ -13,51 +13,58 @@ import ssl
 import time
 from pathlib import Path
 
-from edgewater.tls.enrollment_messages import host_and_port
-from edgewater.tls.identity import holder_of, server_context
-from edgewater_server.ca.authority import Authority, checked_hosts
+from edgewater.tls.enrollment_messages import parse_ca_url
+from edgewater.tls.identity import read_certificate_info, server_context
+from edgewater_server.ca.authority import CertificateAuthority, validate_hosts
 from edgewater_server.ca.database import DATABASE
-from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S, Folders
+from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S, CertificateFolders
 from edgewater_server.ca.machine_addresses import machine_names
-from edgewater_server.console.addresses import addresses
+from edgewater_server.console.addresses import list_reachable_addresses
 
-from .security_middleware import HERE
+from .security_middleware import LOOPBACK_NAMES
 
-__all__ = ["ForOthers"]
+__all__ = ["RemoteAccess"]
 
-LOOK_S = 10.0
-_RENEWED_AT = 0.8
+REFRESH_INTERVAL_S = 10.0
+_RENEW_AT_FRACTION = 0.8
 """`edgewater ca serve` renews at two thirds of a certificate's lifetime. This is the fallback if it is not running."""
 
 
-class ForOthers:
+class RemoteAccess:
     """Maintains the certificate of the console that serves the stack in `directory` and listens on `host`."""
 
     def __init__(self, directory: Path, host: str) -> None:
         if not (directory / "ca" / DATABASE).exists():
-            Authority.create(directory / "ca", CERTIFICATE_LIFE_S, int(time.time())).close()
-        self._authority = Authority(directory / "ca")
+            CertificateAuthority.create(directory / "ca", CERTIFICATE_LIFE_S, int(time.time())).close()
+        self._authority = CertificateAuthority(directory / "ca")
         self._folder = directory / "console"
         self._host = host
-        self._look_at_s = 0.0
+        self._next_refresh_s = 0.0
         self.names: list[str] = []
         """The host names and addresses in the certificate, the preferred one first."""
-        self.look()
+        self.refresh()
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Issue a new certificate if this machine's addresses have changed or the certificate is about to expire."""
-        if time.monotonic() < self._look_at_s:
+        if time.monotonic() < self._next_refresh_s:
             return
-        self._look_at_s = time.monotonic() + LOOK_S
+        self._next_refresh_s = time.monotonic() + REFRESH_INTERVAL_S
         url = self._authority.store.setting("url")
-        configured = [host_and_port(url)[0]] if url else []
-        names = list(dict.fromkeys(checked_hosts([*addresses(self._host), *machine_names(), *configured, *HERE])))
-        folders = Folders(self._authority)
-        if folders.hosts(self._folder) != names or holder_of(self._folder).at(_RENEWED_AT) < time.time():
+        configured = [parse_ca_url(url)[0]] if url else []
+        names = list(
+            dict.fromkeys(
+                validate_hosts([*list_reachable_addresses(self._host), *machine_names(), *configured, *LOOPBACK_NAMES])
+            )
+        )
+        folders = CertificateFolders(self._authority)
+        if (
+            folders.hosts(self._folder) != names
+            or read_certificate_info(self._folder).time_at_fraction(_RENEW_AT_FRACTION) < time.time()
+        ):
             folders.issue("service:console", names, self._folder, "", int(time.time()))
         self.names = names
 
-    def context(self) -> ssl.SSLContext:
+    def create_tls_context(self) -> ssl.SSLContext:
         """Return a server context that requests no client certificate, because users sign in with a password."""
         context = server_context(self._folder)
         context.verify_mode = ssl.CERT_NONE

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from urllib.parse import urlsplit
 
-from .auth import Access, App, Message, Receive, Send
+from .auth import App, Authenticator, Message, Receive, Send
 
-__all__ = ["HEADERS", "HERE", "Guard", "refusal"]
+__all__ = ["HEADERS", "LOOPBACK_NAMES", "SecurityMiddleware", "check_request_origin"]
 
 HEADERS = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -23,35 +23,39 @@ HEADERS = {
     "x-content-type-options": "nosniff",
     "cache-control": "no-cache",
 }
-HERE = ("127.0.0.1", "localhost", "::1")
-_DATA = ("/api/", "/grafana/")
-_OWN = {"", "none", "same-origin"}
+LOOPBACK_NAMES = ("127.0.0.1", "localhost", "::1")
+_DATA_PATH_PREFIXES = ("/api/", "/grafana/")
+_TRUSTED_FETCH_SITES = {"", "none", "same-origin"}
 
 
-def refusal(method: str, path: str, headers: Iterable[tuple[bytes, bytes]], names: Collection[str] = HERE) -> str:
+def check_request_origin(
+    method: str, path: str, headers: Iterable[tuple[bytes, bytes]], names: Collection[str] = LOOPBACK_NAMES
+) -> str:
     """Return the reason to reject a request, or "" if it is acceptable. `names` are the allowed Host names."""
     values: dict[str, list[str]] = {}
     for name, value in headers:
         values.setdefault(name.decode("latin-1").lower(), []).append(value.decode("latin-1"))
     hosts = values.get("host", [])
-    if len(hosts) != 1 or _name(hosts[0]) not in names:
-        allowed = "http://127.0.0.1 and http://localhost" if names == HERE else ", ".join(names)
+    if len(hosts) != 1 or _parse_hostname(hosts[0]) not in names:
+        allowed = "http://127.0.0.1 and http://localhost" if names == LOOPBACK_NAMES else ", ".join(names)
         return f"this console only accepts requests for {allowed}; use one of these addresses"
     origin = values.get("origin", [""])[0]
-    foreign = values.get("sec-fetch-site", [""])[0] not in _OWN or (origin and origin.partition("://")[2] != hosts[0])
-    if foreign and (path.startswith(_DATA) or method != "GET"):
+    foreign = values.get("sec-fetch-site", [""])[0] not in _TRUSTED_FETCH_SITES or (
+        origin and origin.partition("://")[2] != hosts[0]
+    )
+    if foreign and (path.startswith(_DATA_PATH_PREFIXES) or method != "GET"):
         return "cross-site requests are not allowed"
     return ""
 
 
-def _name(host: str) -> str | None:
+def _parse_hostname(host: str) -> str | None:
     try:
         return urlsplit(f"//{host}").hostname
     except ValueError:
         return None
 
 
-class Guard:
+class SecurityMiddleware:
     """Checks each request before it reaches `app`, and adds HEADERS to each response.
 
     It allows any request from this machine until `names` and `access` are replaced.
@@ -59,8 +63,8 @@ class Guard:
 
     def __init__(self, app: App) -> None:
         self._app = app
-        self.names: Collection[str] = HERE
-        self.access = Access()
+        self.names: Collection[str] = LOOPBACK_NAMES
+        self.access = Authenticator()
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """Handle one ASGI request."""
@@ -74,7 +78,7 @@ class Guard:
                 message["headers"] = [*message.get("headers", ()), *security_headers]
             await send(message)
 
-        if reason := refusal(scope["method"], scope["path"], scope["headers"], self.names):
+        if reason := check_request_origin(scope["method"], scope["path"], scope["headers"], self.names):
             plain = [(b"content-type", b"text/plain; charset=utf-8")]
             await send_with_headers({"type": "http.response.start", "status": 403, "headers": plain})
             await send_with_headers({"type": "http.response.body", "body": f"{reason}\n".encode()})

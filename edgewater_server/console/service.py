@@ -17,38 +17,38 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
-from edgewater.system.listen_addresses import client_host, host_port, is_loopback
+from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.status_file import StatusFile
-from edgewater_server.web_server import WebServer, listening
+from edgewater_server.web_server import WebServer, open_listener
 
-from .app import Console
-from .auth import Access
-from .security_middleware import HERE
-from .status_poller import LOOK_S, Watch
-from .users import Users, has_users
+from .app import ConsoleApp
+from .auth import Authenticator
+from .security_middleware import LOOPBACK_NAMES
+from .status_poller import POLL_INTERVAL_S, StatusPoller
+from .users import ConsoleUsers, has_users
 
-__all__ = ["run"]
+__all__ = ["run_console"]
 
-_FIRST_TO_GO = "500"
+_OOM_SCORE_ADJUSTMENT = "500"
 _NICE = 10
-_END_S = 2
+_SHUTDOWN_TIMEOUT_S = 2
 
 
-def run(directory: Path, host: str, port: int, run_dir: Path | None, ready: Callable[[str], None]) -> int:
+def run_console(directory: Path, host: str, port: int, run_dir: Path | None, ready: Callable[[str], None]) -> int:
     """Serve in the foreground and return the exit code. `ready` is called with the console's URL.
 
     Raise StopError if the port cannot be bound or the users file cannot be read.
     """
     with contextlib.suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text(_FIRST_TO_GO)
-    _give_way()
+        Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_ADJUSTMENT)
+    _lower_cpu_priority()
     if not has_users(directory) and not is_loopback(host):
-        host = HERE[0]
-    with listening(host, port) as listener:
+        host = LOOPBACK_NAMES[0]
+    with open_listener(host, port) as listener:
         return asyncio.run(_serve(directory, host, listener, run_dir, ready))
 
 
-def _give_way() -> None:
+def _lower_cpu_priority() -> None:
     os.nice(_NICE)
     # Linux divides CPU time among sessions first (autogroups), and each service of `edgewater up` has its own session.
     if os.getsid(0) == os.getpid():
@@ -59,17 +59,17 @@ def _give_way() -> None:
 async def _serve(
     directory: Path, host: str, listener: socket.socket, run_dir: Path | None, ready: Callable[[str], None]
 ) -> int:
-    poller = Watch(directory)
-    console = Console(poller)
-    console.app.names = HERE if host in HERE else (*HERE, host)
-    console.app.access = Access(Users(directory), elsewhere=not is_loopback(host))
+    poller = StatusPoller(directory)
+    console = ConsoleApp(poller)
+    console.app.names = LOOPBACK_NAMES if host in LOOPBACK_NAMES else (*LOOPBACK_NAMES, host)
+    console.app.access = Authenticator(ConsoleUsers(directory), elsewhere=not is_loopback(host))
     remote = tls = None
     if not is_loopback(host):
-        from .remote_access import ForOthers
+        from .remote_access import RemoteAccess
 
-        remote = ForOthers(directory, host)
-        tls, console.app.names = remote.context(), remote.names
-    server = WebServer(console.app, tls, _END_S)
+        remote = RemoteAccess(directory, host)
+        tls, console.app.names = remote.create_tls_context(), remote.names
+    server = WebServer(console.app, tls, _SHUTDOWN_TIMEOUT_S)
 
     def stop() -> None:
         console.ending.set()
@@ -81,13 +81,17 @@ async def _serve(
     serving = asyncio.create_task(server.serve([listener]))
     port = listener.getsockname()[1]
     status = StatusFile(run_dir, "console")
-    ready(f"https://{host_port(remote.names[0], port)}" if remote else f"http://{host_port(client_host(host), port)}")
+    ready(
+        f"https://{format_host_port(remote.names[0], port)}"
+        if remote
+        else f"http://{format_host_port(client_host(host), port)}"
+    )
     while not serving.done():
         status.write(host=host, port=port)
-        await asyncio.to_thread(poller.look)
+        await asyncio.to_thread(poller.poll)
         if remote is not None:
-            await asyncio.to_thread(remote.look)
+            await asyncio.to_thread(remote.refresh)
             console.app.names = remote.names
-        await asyncio.wait([serving], timeout=LOOK_S)
+        await asyncio.wait([serving], timeout=POLL_INTERVAL_S)
     await serving
     return 0

@@ -14,52 +14,56 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from .users import User
+from .users import ConsoleUser
 
-__all__ = ["LIFE_S", "Session", "Sessions"]
+__all__ = ["LIFETIME_S", "ConsoleSession", "SessionStore"]
 
-EACH_MAX = 20
-UNUSED_S = 24 * 3600.0
-LIFE_S = 30 * 24 * 3600.0
+SESSIONS_PER_USER_MAX = 20
+IDLE_TIMEOUT_S = 24 * 3600.0
+LIFETIME_S = 30 * 24 * 3600.0
 
 
 @dataclass(slots=True)
-class Session:
+class ConsoleSession:
     """The session of one browser or program."""
 
     name: str
-    user: User
+    user: ConsoleUser
     began_s: float
     used_s: float
 
-    def over(self, users: Mapping[str, User], now_s: float) -> bool:
+    def is_expired(self, users: Mapping[str, ConsoleUser], now_s: float) -> bool:
         """Return True if the session has timed out, or its user has changed."""
-        timed_out = now_s >= min(self.used_s + UNUSED_S, self.began_s + LIFE_S)
+        timed_out = now_s >= min(self.used_s + IDLE_TIMEOUT_S, self.began_s + LIFETIME_S)
         return timed_out or users.get(self.name) != self.user
 
 
-class Sessions:
+class SessionStore:
     """The active sessions, keyed by their secret tokens."""
 
     def __init__(self) -> None:
-        self._sessions: dict[str, Session] = {}
+        self._sessions: dict[str, ConsoleSession] = {}
 
-    def begin(self, token: str, name: str, users: Mapping[str, User], now_s: float) -> Session:
+    def create(self, token: str, name: str, users: Mapping[str, ConsoleUser], now_s: float) -> ConsoleSession:
         """Start a session for the user `name`, and drop expired and surplus sessions."""
-        active = {key: other for key, other in self._sessions.items() if not other.over(users, now_s)}
+        active = {key: other for key, other in self._sessions.items() if not other.is_expired(users, now_s)}
         user_sessions = sorted((other.used_s, key) for key, other in active.items() if other.name == name)
-        for _, key in user_sessions[: len(user_sessions) + 1 - EACH_MAX] if len(user_sessions) >= EACH_MAX else ():
+        for _, key in (
+            user_sessions[: len(user_sessions) + 1 - SESSIONS_PER_USER_MAX]
+            if len(user_sessions) >= SESSIONS_PER_USER_MAX
+            else ()
+        ):
             del active[key]
         self._sessions = active
-        active[token] = session = Session(name, users[name], now_s, now_s)
+        active[token] = session = ConsoleSession(name, users[name], now_s, now_s)
         return session
 
-    def find(self, token: str, users: Mapping[str, User], now_s: float) -> Session | None:
+    def find(self, token: str, users: Mapping[str, ConsoleUser], now_s: float) -> ConsoleSession | None:
         """Return the valid session for `token` and mark it as used, or return None."""
         session = self._sessions.get(token)
         if session is None:
             return None
-        if session.over(users, now_s):
+        if session.is_expired(users, now_s):
             del self._sessions[token]
             return None
         session.used_s = now_s

@@ -15,22 +15,22 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import StopError
-from edgewater_server.status.raw_values import Observed
-from edgewater_server.status.reader import LakeFigures, lake_of, look
-from edgewater_server.status.report import observe
+from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.reader import LakeStatsReader, get_lake_location, observe_stack
+from edgewater_server.status.report import build_status_report
 
-from .overview import overview_of, rates_of
+from .overview import build_overview, get_row_rates
 
-__all__ = ["LOOK_S", "Watch"]
+__all__ = ["POLL_INTERVAL_S", "StatusPoller"]
 
-LOOK_S = 2.0
-LOOKS_FOR_RATES = 5
-PAST_S = 15.0
-PAST_MAX = 120
-WATCHED_S = 10.0
+POLL_INTERVAL_S = 2.0
+RATE_WINDOW_POLLS = 5
+HISTORY_INTERVAL_S = 15.0
+HISTORY_POINTS_MAX = 120
+VIEWER_TIMEOUT_S = 10.0
 
 
-class Watch:
+class StatusPoller:
     """Holds the latest status of the stack in `directory`.
 
     One thread calls `poll()` every POLL_INTERVAL_S. Any thread may call the other methods.
@@ -38,21 +38,21 @@ class Watch:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._looks: deque[Observed] = deque(maxlen=LOOKS_FOR_RATES)
-        self._past: deque[tuple[float | None, float | None]] = deque(maxlen=PAST_MAX)
-        self._past_at_s = 0.0
+        self._samples: deque[StackObservation] = deque(maxlen=RATE_WINDOW_POLLS)
+        self._history: deque[tuple[float | None, float | None]] = deque(maxlen=HISTORY_POINTS_MAX)
+        self._history_at_s = 0.0
         self._since: dict[str, float | None] | None = None
-        self._lake: LakeFigures | None = None
-        self._watched_s = float("-inf")
+        self._lake: LakeStatsReader | None = None
+        self._last_viewed_s = float("-inf")
         self._document: dict[str, Any] = {}
         self._overview: dict[str, Any] = {}
         self._lock = threading.Lock()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Read the status files, and update the status document and the overview."""
         with self._lock:
             try:
-                sample = look(self.directory, self._lake_figures)
+                sample = observe_stack(self.directory, self._read_lake_stats)
             except StopError as error:
                 self._document = {}
                 self._overview = {
@@ -62,26 +62,26 @@ class Watch:
                     "nothing": str(error),
                 }
                 return
-            document = observe(sample, self._looks[0] if self._looks else None)
-            self._looks.append(sample)
-            if sample.at_s >= self._past_at_s + PAST_S:
-                self._past_at_s = sample.at_s
-                self._past.append(rates_of(document))
-            overview = overview_of(document)
-            self._date(overview["needs"], sample.at_s)
-            overview["log"]["past"] = [log for log, _ in self._past]
-            overview["lake"]["past"] = [lake for _, lake in self._past]
+            document = build_status_report(sample, self._samples[0] if self._samples else None)
+            self._samples.append(sample)
+            if sample.at_s >= self._history_at_s + HISTORY_INTERVAL_S:
+                self._history_at_s = sample.at_s
+                self._history.append(get_row_rates(document))
+            overview = build_overview(document)
+            self._add_start_times(overview["needs"], sample.at_s)
+            overview["log"]["past"] = [log for log, _ in self._history]
+            overview["lake"]["past"] = [lake for _, lake in self._history]
             self._document = document
             self._overview = overview
 
-    def _lake_figures(self) -> dict[str, Any]:
-        if time.monotonic() > self._watched_s + WATCHED_S:
+    def _read_lake_stats(self) -> dict[str, Any]:
+        if time.monotonic() > self._last_viewed_s + VIEWER_TIMEOUT_S:
             return {}
         if self._lake is None:
-            self._lake = LakeFigures(lake_of(self.directory, look(self.directory, dict)))
+            self._lake = LakeStatsReader(get_lake_location(self.directory, observe_stack(self.directory, dict)))
         return self._lake()
 
-    def _date(self, problems: list[dict[str, Any]], now_s: float) -> None:
+    def _add_start_times(self, problems: list[dict[str, Any]], now_s: float) -> None:
         """Set `since` on each problem to when it was first seen, or to None if it existed at the first poll."""
         is_first_poll = self._since is None
         previous = self._since or {}
@@ -91,15 +91,15 @@ class Watch:
         for problem in problems:
             problem["since"] = self._since[problem["title"]]
 
-    def overview(self) -> dict[str, Any]:
+    def get_overview(self) -> dict[str, Any]:
         """Return the latest overview, and note that someone is viewing it."""
-        self._watched_s = time.monotonic()
+        self._last_viewed_s = time.monotonic()
         if not self._overview:
-            self.look()
+            self.poll()
         return self._overview
 
-    def document(self) -> dict[str, Any]:
+    def get_status(self) -> dict[str, Any]:
         """Return the latest status document. It is empty if no stack was ever started in the directory."""
         if not self._overview:
-            self.look()
+            self.poll()
         return self._document

@@ -13,18 +13,18 @@ import tempfile
 import weakref
 from pathlib import Path
 
-from edgewater.errors import RejectError, StopError, quoted
+from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.durable_folders import make_folder
 
-__all__ = ["BYTES_MAX", "FILES_MAX", "Uploads"]
+__all__ = ["BYTES_MAX", "FILES_MAX", "UploadFolders"]
 
 FILES_MAX = 4
 BYTES_MAX = 4_000_000_000
-BYTES_LEFT = 500_000_000
+FREE_BYTES_MIN = 500_000_000
 _NAME_BYTES_MAX = 255
 
 
-class Uploads:
+class UploadFolders:
     """Creates one folder per uploaded file, below `directory`/uploads."""
 
     def __init__(self, directory: Path) -> None:
@@ -33,7 +33,7 @@ class Uploads:
         for leftover in self._root.glob("*"):
             _remove_unused(leftover)
 
-    def place(self, name: str, size: int, pending_bytes: int = 0) -> Path:
+    def allocate(self, name: str, size: int, pending_bytes: int = 0) -> Path:
         """Return an empty folder for a file. `pending_bytes` is the space that other running uploads still need.
 
         Raises:
@@ -41,15 +41,15 @@ class Uploads:
             StopError: the disk is too full, or the folder cannot be created.
         """
         if name in ("", ".", "..") or "/" in name or "\0" in name or len(name.encode()) > _NAME_BYTES_MAX:
-            raise RejectError(f"{quoted(name)} is not a valid file name")
+            raise RejectError(f"{quote_value(name)} is not a valid file name")
         if size > BYTES_MAX:
             raise RejectError(
                 f"the file has {size / 1e6:,.0f} MB, and the upload limit is {BYTES_MAX / 1e6:,.0f} MB; use "
                 "`edgewater import`, which has no such limit"
             )
         try:
-            parent = self._folder()
-            free = shutil.disk_usage(parent).free - BYTES_LEFT - pending_bytes
+            parent = self._get_process_folder()
+            free = shutil.disk_usage(parent).free - FREE_BYTES_MIN - pending_bytes
             if size > free:
                 raise StopError(
                     f"the file has {size / 1e6:,.0f} MB, and the disk of {self._root.parent} has room for "
@@ -59,18 +59,18 @@ class Uploads:
         except OSError as error:
             raise StopError(f"the folder {self._root} cannot be used: {error.strerror}") from None
 
-    def _folder(self) -> Path:
+    def _get_process_folder(self) -> Path:
         """Return this process's folder. Its lock tells other consoles that it is in use."""
         if self._own is None:
             make_folder(self._root)
             self._own = Path(tempfile.mkdtemp(dir=self._root))
             lock = os.open(self._own, os.O_RDONLY | os.O_CLOEXEC)
             fcntl.flock(lock, fcntl.LOCK_EX)
-            weakref.finalize(self, _end, self._own, lock)
+            weakref.finalize(self, _delete_and_unlock, self._own, lock)
         return self._own
 
 
-def _end(folder: Path, lock: int) -> None:
+def _delete_and_unlock(folder: Path, lock: int) -> None:
     shutil.rmtree(folder, ignore_errors=True)
     os.close(lock)
 
@@ -85,4 +85,4 @@ def _remove_unused(folder: Path) -> None:
     except BlockingIOError:
         os.close(lock)
         return
-    _end(folder, lock)
+    _delete_and_unlock(folder, lock)

@@ -23,10 +23,20 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.errors import LimitError, RejectError, StopError, quoted
+from edgewater.errors import LimitError, RejectError, StopError, quote_value
 from edgewater.tls.identity_files import replace_file
 
-__all__ = ["FILE", "ROLES", "User", "Users", "fits", "has_users", "read_users", "remove_user", "set_password"]
+__all__ = [
+    "FILE",
+    "ROLES",
+    "ConsoleUser",
+    "ConsoleUsers",
+    "has_users",
+    "read_users",
+    "remove_user",
+    "set_password",
+    "verify_password",
+]
 
 FILE = "console-users"
 ROLES = ("look", "change")
@@ -41,14 +51,14 @@ log = logging.getLogger("edgewater.console")
 
 
 @dataclass(frozen=True, slots=True)
-class User:
+class ConsoleUser:
     """A user's role and password hash."""
 
     role: str
     scrypt: str
 
 
-_NOBODY = User("", f"scrypt${base64.b64encode(bytes(_SALT_BYTES)).decode()}$")
+_DUMMY_USER = ConsoleUser("", f"scrypt${base64.b64encode(bytes(_SALT_BYTES)).decode()}$")
 
 
 def has_users(directory: Path) -> bool:
@@ -59,7 +69,7 @@ def has_users(directory: Path) -> bool:
         return False
 
 
-def read_users(directory: Path) -> dict[str, User]:
+def read_users(directory: Path) -> dict[str, ConsoleUser]:
     """Return the users by name (none if there is no file). Raise StopError if the file is unreadable or malformed."""
     file = directory / FILE
     try:
@@ -75,17 +85,17 @@ def read_users(directory: Path) -> dict[str, User]:
             raise StopError(
                 f"{file}:{number} is malformed; remove the line, then run `edgewater console password NAME`"
             )
-        users[fields[0]] = User(fields[1], fields[2])
+        users[fields[0]] = ConsoleUser(fields[1], fields[2])
     return users
 
 
-def set_password(directory: Path, name: str, password: str, role: str = "") -> User:
+def set_password(directory: Path, name: str, password: str, role: str = "") -> ConsoleUser:
     """Add a user or change a password. Raise RejectError if the name or the password is invalid.
 
     Without `role`, an existing user keeps the role, and a new user becomes an editor (`change`).
     """
     if _NAME.match(name) is None:
-        raise RejectError(f"invalid user name {quoted(name)}: use up to 64 ASCII letters, digits, and _ . @ + -")
+        raise RejectError(f"invalid user name {quote_value(name)}: use up to 64 ASCII letters, digits, and _ . @ + -")
     if not PASSWORD_CHARACTERS_MIN <= len(password) <= PASSWORD_CHARACTERS_MAX or not password.isprintable():
         raise RejectError(
             f"a password must have {PASSWORD_CHARACTERS_MIN} to {PASSWORD_CHARACTERS_MAX} characters on one line; "
@@ -95,8 +105,8 @@ def set_password(directory: Path, name: str, password: str, role: str = "") -> U
     if name not in users and len(users) >= USERS_MAX:
         raise LimitError("users of the console", len(users), USERS_MAX, "`edgewater console revoke NAME` removes one")
     role = role or (users[name].role if name in users else "change")
-    users[name] = User(role, _scrypt(password, secrets.token_bytes(_SALT_BYTES)))
-    _write(directory, users)
+    users[name] = ConsoleUser(role, _hash_password(password, secrets.token_bytes(_SALT_BYTES)))
+    _write_users(directory, users)
     return users[name]
 
 
@@ -104,54 +114,54 @@ def remove_user(directory: Path, name: str) -> None:
     """Remove a user. Raise RejectError, with the existing names, if there is no such user."""
     users = read_users(directory)
     if users.pop(name, None) is None:
-        raise RejectError(f"there is no user {quoted(name)}; existing users: {', '.join(sorted(users)) or 'none'}")
-    _write(directory, users)
+        raise RejectError(f"there is no user {quote_value(name)}; existing users: {', '.join(sorted(users)) or 'none'}")
+    _write_users(directory, users)
 
 
-def _write(directory: Path, users: Mapping[str, User]) -> None:
+def _write_users(directory: Path, users: Mapping[str, ConsoleUser]) -> None:
     text = "".join(f"{name} {user.role} {user.scrypt}\n" for name, user in sorted(users.items()))
     replace_file(directory / FILE, text, private=True)
 
 
-def fits(password: str, user: User | None) -> bool:
+def verify_password(password: str, user: ConsoleUser | None) -> bool:
     """Return True if `password` is correct for `user`.
 
     An unknown user (None) is checked against a dummy hash, so the response time does not reveal who has an account.
     """
-    salt = base64.b64decode((user or _NOBODY).scrypt.split("$")[1])
-    return hmac.compare_digest(_scrypt(password, salt), (user or _NOBODY).scrypt)
+    salt = base64.b64decode((user or _DUMMY_USER).scrypt.split("$")[1])
+    return hmac.compare_digest(_hash_password(password, salt), (user or _DUMMY_USER).scrypt)
 
 
-def _scrypt(password: str, salt: bytes) -> str:
+def _hash_password(password: str, salt: bytes) -> str:
     # Some keyboards send an accented letter as one code point, and others as two.
     text = unicodedata.normalize("NFKC", password).encode("utf-8", "surrogatepass")
     digest = hashlib.scrypt(text, salt=salt, **_COST, dklen=32)
     return f"scrypt${base64.b64encode(salt).decode()}${base64.b64encode(digest).decode()}"
 
 
-class Users:
+class ConsoleUsers:
     """The users of `directory`, reloaded when their file changes. Without a directory there are no users."""
 
     def __init__(self, directory: Path | None = None) -> None:
         """Raise StopError if the file is unreadable or malformed, so that the console does not start unprotected."""
         self._directory = directory
-        self._stamp = self._stamped()
-        self._found = {} if directory is None else read_users(directory)
+        self._stamp = self._read_file_stamp()
+        self._users = {} if directory is None else read_users(directory)
 
-    def _stamped(self) -> tuple[int, int] | None:
+    def _read_file_stamp(self) -> tuple[int, int] | None:
         try:
             status = None if self._directory is None else (self._directory / FILE).stat()
         except OSError:
             return None
         return None if status is None else (status.st_ino, status.st_mtime_ns)
 
-    def now(self) -> Mapping[str, User]:
+    def get_current(self) -> Mapping[str, ConsoleUser]:
         """Return the users by name. If the file has become invalid, return the last valid version."""
-        stamp = self._stamped()
+        stamp = self._read_file_stamp()
         if self._directory is not None and stamp != self._stamp:
             self._stamp = stamp
             try:
-                self._found = read_users(self._directory)
+                self._users = read_users(self._directory)
             except StopError as error:
                 log.error("the previous users stay active: %s", error)
-        return self._found
+        return self._users

@@ -8,34 +8,34 @@ from pathlib import Path
 import msgspec
 
 from edgewater.errors import RejectError
-from edgewater.protocol.decode_errors import UNREADABLE
-from edgewater_server.alarms.table import confirm, mute
-from edgewater_server.status.reader import opened_lake
-from lake.devices.registry import change
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater_server.alarms.table import acknowledge_alarm, mute_alarm
+from edgewater_server.status.reader import open_stack_lake
+from lake.devices.registry import update_registry
 
-__all__ = ["make_change"]
+__all__ = ["apply_change"]
 
-_MUTED_S = 8 * 3600.0
+_MUTE_DURATION_S = 8 * 3600.0
 
 
-class _Asked(msgspec.Struct):
+class _ChangeRequest(msgspec.Struct):
     alarm: int = 0
     device: str = ""
     values: dict[str, str] = {}
 
 
-def make_change(directory: Path, action: str, body: bytes, user: str) -> None:
+def apply_change(directory: Path, action: str, body: bytes, user: str) -> None:
     """Apply "confirm", "mute" or "register" with the JSON in `body`. Raise RejectError if that is invalid."""
     try:
-        request = msgspec.json.decode(body, type=_Asked)
-    except UNREADABLE as error:
+        request = msgspec.json.decode(body, type=_ChangeRequest)
+    except DECODE_ERRORS as error:
         raise RejectError(f"invalid change request: {error}") from None
-    with opened_lake(directory) as lake:
+    with open_stack_lake(directory) as lake:
         if action == "confirm":
-            confirm(lake, request.alarm, user)
+            acknowledge_alarm(lake, request.alarm, user)
         elif action == "mute":
-            mute(lake, request.alarm, _MUTED_S)
+            mute_alarm(lake, request.alarm, _MUTE_DURATION_S)
         elif request.device:
-            change(lake, {request.device: request.values}, datetime.now(UTC))
+            update_registry(lake, {request.device: request.values}, datetime.now(UTC))
         else:
             raise RejectError("the change names no device")

@@ -25,19 +25,19 @@ from typing import Any
 
 import lake
 from edgewater.errors import StopError
-from edgewater.protocol.names import device_name
+from edgewater.protocol.names import sanitize_device_name
 from edgewater.system.status_file import read_status
 from edgewater_server.stack.stack import Stack
-from lake.query.terminal_plots import chart_lines
+from lake.query.terminal_plots import render_column_chart
 
-from .display import Display, Progress
-from .verify import Comparison, compare
+from .display import DemoDisplay, DemoProgress
+from .verify import LedgerComparison, compare_with_ledgers
 
 __all__ = ["Demo"]
 
 DRAIN_TIMEOUT_S = 15.0
-LANDING_TIMEOUT_S = 60.0
-_INTERRUPTED = 130
+COMMIT_TIMEOUT_S = 60.0
+_EXIT_INTERRUPTED = 130
 _QUERY = """\
 SELECT name, count(*) AS readings, round(avg(value), 2) AS mean, round(max(value), 2) AS highest
 FROM readings WHERE name IN ('cpu_percent', 'load_1m', 'memory_used_bytes', 'processes')
@@ -50,8 +50,8 @@ class Demo:
     def __init__(self, directory: Path | None, seconds: float | None) -> None:
         self.directory = (directory or Path(tempfile.mkdtemp(prefix="edgewater-demo-"))).absolute()
         self.seconds = seconds
-        self.device = device_name(socket.gethostname())
-        self._display = Display()
+        self.device = sanitize_device_name(socket.gethostname())
+        self._display = DemoDisplay()
         self._stack = Stack(self.directory)
 
     def run(self) -> int:
@@ -59,12 +59,12 @@ class Demo:
         print(f"Edgewater demo: readings of this machine ({self.device}), exactly once, in {self.directory}\n")
         try:
             with self._stack:
-                return self._measured()
+                return self._measure_and_verify()
         except KeyboardInterrupt:
             print("\nInterrupted; all processes of the demo have stopped.", file=sys.stderr)
-            return _INTERRUPTED
+            return _EXIT_INTERRUPTED
 
-    def _measured(self) -> int:
+    def _measure_and_verify(self) -> int:
         started_at = time.monotonic()
         addresses = self._stack.start()
         agent = self._stack.start_agent(self.device, ["--ledger", "true"], drain_timeout_s=DRAIN_TIMEOUT_S)
@@ -72,11 +72,11 @@ class Demo:
             f"broker {addresses.mqtt_url}, log {addresses.bootstrap_servers}, bridge, worker and agent are up "
             f"after {time.monotonic() - started_at:.1f} s\n"
         )
-        self._watch(agent)
-        comparison = self._drained(agent)
-        self._display.show(self._progress(agent, "drained"), final=True)
+        self._show_progress_until_done(agent)
+        comparison = self._drain_and_compare(agent)
+        self._display.show(self._read_progress(agent, "drained"), final=True)
         if not comparison.equal:
-            return self._failed(comparison)
+            return self._report_mismatch(comparison)
         print(
             f"\nThe spool accepted {comparison.accepted:,} rows; each of them is in the lake exactly once, "
             "with the same identity and value."
@@ -84,22 +84,22 @@ class Demo:
         self._show_query()
         return 0
 
-    def _watch(self, agent: str) -> None:
+    def _show_progress_until_done(self, agent: str) -> None:
         deadline = math.inf if self.seconds is None else time.monotonic() + self.seconds
         try:
             while time.monotonic() < deadline:
                 self._stack.supervisor.check()
-                self._display.show(self._progress(agent, "measuring; Ctrl-C stops"))
+                self._display.show(self._read_progress(agent, "measuring; Ctrl-C stops"))
                 time.sleep(0.25)
         except KeyboardInterrupt:
             if self.seconds is not None:
                 raise
 
-    def _progress(self, agent: str, note: str) -> Progress:
-        device: dict[str, Any] = self._read(agent)
-        worker: dict[str, Any] = self._read("worker")
+    def _read_progress(self, agent: str, note: str) -> DemoProgress:
+        device: dict[str, Any] = self._read_status(agent)
+        worker: dict[str, Any] = self._read_status("worker")
         freshness = worker.get("freshness") or {}
-        return Progress(
+        return DemoProgress(
             accepted=device.get("rows_accepted", 0),
             sent=device.get("rows_sent", 0),
             durable=device.get("rows_durable", 0),
@@ -109,40 +109,40 @@ class Demo:
             note=note,
         )
 
-    def _read(self, name: str) -> dict[str, Any]:
+    def _read_status(self, name: str) -> dict[str, Any]:
         return read_status(self._stack.supervisor.run_dir, name) or {}
 
-    def _drained(self, agent: str) -> Comparison:
+    def _drain_and_compare(self, agent: str) -> LedgerComparison:
         """Let the agent empty its spool, then compare the lake with the ledger until they match or time runs out."""
-        self._display.show(self._progress(agent, "draining"))
-        status = self._stack.supervisor.end(agent)
+        self._display.show(self._read_progress(agent, "draining"))
+        status = self._stack.supervisor.stop(agent)
         if status != 0:
             raise StopError(
                 f"the agent exited with status {status} before its spool was empty; the end of its log:\n"
                 f"{self._stack.supervisor.tail(agent)}"
             )
         spool = self._stack.agent_directory(self.device) / "spool.sqlite"
-        deadline = time.monotonic() + LANDING_TIMEOUT_S
+        deadline = time.monotonic() + COMMIT_TIMEOUT_S
         while True:
             self._stack.supervisor.check()
-            comparison = compare([spool], Path(self._stack.lake))
+            comparison = compare_with_ledgers([spool], Path(self._stack.lake))
             if comparison.equal or comparison.doubled or comparison.foreign or time.monotonic() > deadline:
                 return comparison
             time.sleep(0.25)
 
-    def _failed(self, comparison: Comparison) -> int:
+    def _report_mismatch(self, comparison: LedgerComparison) -> int:
         print(f"\nThe lake does not equal the ledger: {comparison}", file=sys.stderr)
         print(f"Logs of every process: {self._stack.supervisor.run_dir}", file=sys.stderr)
         return 1
 
     def _show_query(self) -> None:
         snapshot = lake.open(self._stack.lake).snapshot()
-        query = f"{_command()} lake query --dir {shlex.quote(str(self._stack.lake))}"
+        query = f"{_edgewater_command()} lake query --dir {shlex.quote(str(self._stack.lake))}"
         print(f'\n  {query} "{" ".join(_QUERY.split())}"\n')
         print(snapshot.query(_QUERY).render())
         load = snapshot.query("SELECT value FROM readings WHERE name = 'cpu_percent' ORDER BY ts").arrow()
         print("\nCPU of this machine while the demo ran, percent:\n")
-        print("\n".join(f"  {line}" for line in chart_lines(load.column(0).to_pylist(), unit=" %")))
+        print("\n".join(f"  {line}" for line in render_column_chart(load.column(0).to_pylist(), unit=" %")))
         print(f"\nThe lake is in {self._stack.lake}. Next:")
         for arguments in (
             'query "SELECT * FROM readings_1m ORDER BY minute, name LIMIT 20"',
@@ -150,11 +150,14 @@ class Demo:
             "log",
         ):
             verb, _, rest = arguments.partition(" ")
-            print(f"  {_command()} lake {verb} --dir {shlex.quote(str(self._stack.lake))} {rest}".rstrip())
-        print(f"  {_command()} demo --dir {shlex.quote(str(self.directory))} --seconds 10   # continue this demo")
+            print(f"  {_edgewater_command()} lake {verb} --dir {shlex.quote(str(self._stack.lake))} {rest}".rstrip())
+        print(
+            f"  {_edgewater_command()} demo --dir {shlex.quote(str(self.directory))} --seconds 10   # "
+            "continue this demo"
+        )
 
 
-def _command() -> str:
+def _edgewater_command() -> str:
     """Return the command that runs this same `edgewater` from the current directory."""
     program = Path(sys.argv[0])
     if shutil.which("edgewater") or program.name != "edgewater":

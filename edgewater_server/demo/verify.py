@@ -28,14 +28,14 @@ import lake
 from edgewater.protocol.columns import Column
 from edgewater.protocol.wire import Kind, decode_columns, decode_header
 
-__all__ = ["Comparison", "Row", "compare", "ledger_rows", "message_rows"]
+__all__ = ["LedgerComparison", "Row", "compare_with_ledgers", "ledger_rows", "message_rows"]
 
 Row = tuple[str, int, int, int, int, str, float | str | None]
 """The device, epoch, seq, row, ts (microseconds), name and value. NaN becomes "nan", so that it equals itself."""
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class LedgerComparison:
     """The number of rows in the ledgers, and how many of them the lake has once, never or more than once.
 
     `foreign` counts rows of these devices that are in no ledger. A row with a wrong value is both missing and foreign.
@@ -55,7 +55,7 @@ class Comparison:
         return self.accepted == self.landed_once + self.dropped and not (self.missing or self.doubled or self.foreign)
 
 
-def _values(column: Column) -> list[Any]:
+def _decode_column_values(column: Column) -> list[Any]:
     if column.type == "dictionary":
         code = {1: "B", 2: "h", 4: "i"}[column.width]
         return [column.names[i] for i in struct.unpack(f"<{column.rows}{code}", column.buffers[0])]
@@ -65,7 +65,7 @@ def _values(column: Column) -> list[Any]:
     return list(struct.unpack(f"<{column.rows}{'d' if column.type == 'float64' else 'q'}", column.buffers[0]))
 
 
-def _comparable(value: float | None) -> float | str | None:
+def _replace_nan(value: float | None) -> float | str | None:
     return "nan" if value is not None and math.isnan(value) else value
 
 
@@ -74,9 +74,9 @@ def message_rows(message: bytes) -> Iterator[Row]:
     header, body = decode_header(message)
     if header.kind is not Kind.BATCH or header.stream != "readings":
         return
-    columns = {column.name: _values(column) for column in decode_columns(header, body)}
+    columns = {column.name: _decode_column_values(column) for column in decode_columns(header, body)}
     for row, (ts, name, value) in enumerate(zip(columns["ts"], columns["name"], columns["value"], strict=True)):
-        yield (header.device, header.epoch, header.seq_first, row, ts, name, _comparable(value))
+        yield (header.device, header.epoch, header.seq_first, row, ts, name, _replace_nan(value))
 
 
 def ledger_rows(spool: Path) -> Iterator[Row]:
@@ -89,7 +89,7 @@ def ledger_rows(spool: Path) -> Iterator[Row]:
         connection.close()
 
 
-def _lake_rows(snapshot: lake.Snapshot, devices: Iterable[str]) -> Counter[Row]:
+def _count_lake_rows(snapshot: lake.Snapshot, devices: Iterable[str]) -> Counter[Row]:
     device_names = set(devices)
     counts: Counter[Row] = Counter()
     columns = ["device", "epoch", "seq", "row", "ts", "name", "value"]
@@ -99,11 +99,11 @@ def _lake_rows(snapshot: lake.Snapshot, devices: Iterable[str]) -> Counter[Row]:
         lists = [
             (batch.column(i).cast("int64") if i == index else batch.column(i)).to_pylist() for i in range(len(columns))
         ]
-        counts.update((*row[:6], _comparable(row[6])) for row in zip(*lists, strict=True) if row[0] in device_names)
+        counts.update((*row[:6], _replace_nan(row[6])) for row in zip(*lists, strict=True) if row[0] in device_names)
     return counts
 
 
-def _dropped(snapshot: lake.Snapshot, rows: Counter[Row]) -> Counter[Row]:
+def _select_dropped_rows(snapshot: lake.Snapshot, rows: Counter[Row]) -> Counter[Row]:
     """Return the rows whose seq is listed in the table `skipped`.
 
     A damaged spool can skip a huge number of seqs, so the ranges are searched rather than expanded. Two ranges of one
@@ -125,15 +125,15 @@ def _dropped(snapshot: lake.Snapshot, rows: Counter[Row]) -> Counter[Row]:
     return Counter({row: count for row, count in rows.items() if is_skipped(*row[:3])})
 
 
-def compare(spools: Iterable[Path], lake_directory: Path) -> Comparison:
+def compare_with_ledgers(spools: Iterable[Path], lake_directory: Path) -> LedgerComparison:
     """Compare the lake's latest published snapshot with the ledgers of these spools."""
     snapshot = lake.open(lake_directory).snapshot()
     accepted: Counter[Row] = Counter()
     for spool in spools:
         accepted.update(ledger_rows(spool))
-    in_lake = _lake_rows(snapshot, {row[0] for row in accepted})
+    in_lake = _count_lake_rows(snapshot, {row[0] for row in accepted})
     absent = accepted - in_lake
-    dropped = _dropped(snapshot, absent)
+    dropped = _select_dropped_rows(snapshot, absent)
     missing = absent - dropped
     extra = in_lake - accepted
     doubled = Counter({row: n for row, n in extra.items() if row in accepted})
@@ -143,7 +143,7 @@ def compare(spools: Iterable[Path], lake_directory: Path) -> Comparison:
         for kind, rows in (("missing", missing), ("doubled", doubled), ("foreign", foreign))
         for row in sorted(rows, key=str)[:3]
     ]
-    return Comparison(
+    return LedgerComparison(
         accepted=accepted.total(),
         landed_once=accepted.total() - absent.total(),
         dropped=dropped.total(),

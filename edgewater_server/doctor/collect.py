@@ -19,30 +19,35 @@ from typing import Any
 from edgewater.errors import DecodeError, SettingsError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.unmatched_names import RETENTION_SETTING
-from edgewater.system.listen_addresses import host_port, is_loopback
+from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.tls import identity as identities
-from edgewater.tls.certificate import read_holder
-from edgewater_server.status.raw_values import Observed
+from edgewater.tls.certificate import parse_certificate_info
+from edgewater_server.status.raw_values import StackObservation
 from edgewater_server.status.warnings import collect_warnings
 
 from . import local_machine
-from .effective_settings import command_of, holds_password, plain_elsewhere, settings_of
-from .evidence import Evidence, Folder, Identity, Process, ServerPort
-from .mqtt_probe import visit
-from .package_support import outside, python_ends
-from .tls_probe import probe
+from .effective_settings import (
+    contains_password,
+    find_unencrypted_remote_urls,
+    identify_service,
+    read_effective_settings,
+)
+from .evidence import CertificateEvidence, DataFolderEvidence, ProcessEvidence, SecurityEvidence, ServerPort
+from .mqtt_probe import probe_broker
+from .package_support import find_unsupported_packages, python_end_of_life
+from .tls_probe import probe_server
 
-__all__ = ["gather"]
+__all__ = ["collect_security_evidence"]
 
 PORTS_MAX = 64
 _DAY_S = 86_400.0
-_DEVICES = "-devices"
-_ROOMS = ("edgewater_server", "edge_agent", "edgewater", "lake", "stream_jobs")
-_ANY = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not listened at
-_KINDS = {"mqtt": "mqtt", "log": "log", "kafka": "log", "agent": "http"}
+_DEVICES_FILE_SUFFIX = "-devices"
+_SOURCE_PACKAGES = ("edgewater_server", "edge_agent", "edgewater", "lake", "stream_jobs")
+_LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not listened at
+_PROTOCOL_BY_COMMAND = {"mqtt": "mqtt", "log": "log", "kafka": "log", "agent": "http"}
 
 
-class Part:
+class RunningService:
     """A running process of the deployment, identified by its status file."""
 
     def __init__(self, name: str, pid: int) -> None:
@@ -51,10 +56,12 @@ class Part:
             raise StopError(f"{name} (process {pid}) runs as another user; run this as that user, or as root")
         self.name = name
         self.pid = pid
-        self.arguments = local_machine.arguments_of(pid)
-        self.command = command_of(self.arguments) or name.partition("-")[0]
+        self.arguments = local_machine.read_command_line(pid)
+        self.command = identify_service(self.arguments) or name.partition("-")[0]
         folder = Path(f"/proc/{pid}/cwd")
-        self.settings = settings_of(self.command, self.arguments, local_machine.environment_of(pid), folder)
+        self.settings = read_effective_settings(
+            self.command, self.arguments, local_machine.read_environment(pid), folder
+        )
         self.folder = folder
 
     @property
@@ -62,29 +69,29 @@ class Part:
         """The broker URLs in its settings."""
         return [url.strip() for url in self.settings.get("mqtt", "").split(",") if url.strip()]
 
-    def process(self) -> Process:
-        root, restrained = local_machine.rights_of(self.pid)
+    def to_evidence(self) -> ProcessEvidence:
+        root, restrained = local_machine.read_privileges(self.pid)
         files = [self.folder / word for word in self.arguments if word.endswith(".py")]
-        plain_urls = tuple(plain_elsewhere(",".join(self.brokers)))
-        return Process(
+        plain_urls = tuple(find_unencrypted_remote_urls(",".join(self.brokers)))
+        return ProcessEvidence(
             part=self.name,
             pid=self.pid,
             root=root,
             restrained=restrained,
-            password_shown=holds_password(" ".join(self.arguments)),
+            password_shown=contains_password(" ".join(self.arguments)),
             plain_urls=plain_urls,
             function_files=tuple(str(file.resolve()) for file in files if self.command == "agent" and file.exists()),
             settings_file=self.settings.get("config", ""),
         )
 
 
-def gather(
+def collect_security_evidence(
     directory: Path,
     files: Mapping[str, Mapping[str, Any]],
     alive: Mapping[str, bool],
     brokers: Sequence[str] = (),
     identity_folders: Sequence[Path] = (),
-) -> Evidence:
+) -> SecurityEvidence:
     """Collect the evidence for the deployment in `directory`.
 
     `files` holds each service's status file, and `alive` says whether its process is running. `brokers` and
@@ -92,35 +99,39 @@ def gather(
     """
     # A bridge also writes a second status file about its devices, which is not a separate service.
     services = [
-        Part(name, files[name]["pid"]) for name, is_alive in alive.items() if is_alive and not name.endswith(_DEVICES)
+        RunningService(name, files[name]["pid"])
+        for name, is_alive in alive.items()
+        if is_alive and not name.endswith(_DEVICES_FILE_SUFFIX)
     ]
-    processes = tuple(service.process() for service in services)
+    processes = tuple(service.to_evidence() for service in services)
     urls = [*brokers, *(url for service in services for url in service.brokers)]
-    ports = _ports(services, urls)
+    ports = _probe_ports(services, urls)
     folders = {
         Path(service.folder, service.settings["identity"]) for service in services if service.settings.get("identity")
     }
     all_identity_folders = sorted({folder.resolve() for folder in [*folders, *identity_folders]})
     with ThreadPoolExecutor(8) as pool:
-        identity_evidence = tuple(pool.map(lambda folder: _identity(folder, urls), all_identity_folders))
-    devices = [device for name in files if name.endswith(_DEVICES) for device in files[name].get("devices") or ()]
+        identity_evidence = tuple(pool.map(lambda folder: _inspect_identity(folder, urls), all_identity_folders))
+    devices = [
+        device for name in files if name.endswith(_DEVICES_FILE_SUFFIX) for device in files[name].get("devices") or ()
+    ]
     now_s = time.time()
     settings_files = sorted({process.settings_file for process in processes if process.settings_file})
     worker = next((service for service in services if service.command == "worker"), None)
-    warnings = collect_warnings(Observed(str(directory), now_s, files, alive, {}, {}))
+    warnings = collect_warnings(StackObservation(str(directory), now_s, files, alive, {}, {}))
     program = Path(__file__).parents[2]
-    code_paths = [program, *(program / package for package in _ROOMS), *_files(processes)]
-    return Evidence(
+    code_paths = [program, *(program / package for package in _SOURCE_PACKAGES), *_function_files(processes)]
+    return SecurityEvidence(
         processes=processes,
         ports=ports,
         identities=identity_evidence,
-        folders=tuple(_folders(directory, services)),
-        secrets_shown=tuple(str(Path(file).resolve()) for file in settings_files if _shows_password(Path(file))),
+        folders=tuple(_inspect_data_folders(directory, services)),
+        secrets_shown=tuple(str(Path(file).resolve()) for file in settings_files if _exposes_password(Path(file))),
         writable=tuple(str(path) for path in code_paths if local_machine.others_can_write(path)),
-        outside=tuple(outside()),
+        outside=tuple(find_unsupported_packages()),
         packages=sysconfig.get_path("purelib"),
         python=f"{sys.version_info.major}.{sys.version_info.minor}",
-        python_ends=python_ends(),
+        python_ends=python_end_of_life(),
         today=datetime.now(UTC).strftime("%Y-%m"),
         devices_known=len(devices) if any(service.command == "bridge" for service in services) else None,
         devices_silent=tuple(
@@ -131,42 +142,42 @@ def gather(
     )
 
 
-def _files(processes: Sequence[Process]) -> list[Path]:
+def _function_files(processes: Sequence[ProcessEvidence]) -> list[Path]:
     return [Path(file) for process in processes for file in process.function_files]
 
 
-def _shows_password(file: Path) -> bool:
+def _exposes_password(file: Path) -> bool:
     try:
-        return local_machine.others_can_read(file) and holds_password(file.read_text("utf-8", "replace"))
+        return local_machine.others_can_read(file) and contains_password(file.read_text("utf-8", "replace"))
     except OSError:
         return False
 
 
-def _ports(services: Sequence[Part], urls: Sequence[str]) -> tuple[ServerPort, ...]:
+def _probe_ports(services: Sequence[RunningService], urls: Sequence[str]) -> tuple[ServerPort, ...]:
     """Probe every address that a service listens on, and every broker that one connects to."""
     endpoints: dict[tuple[str, int], tuple[str, str, bool]] = {}
     for part in services:
-        for pid in local_machine.family(part.pid):
-            for host, port in local_machine.listeners(pid):
+        for pid in local_machine.process_tree(part.pid):
+            for host, port in local_machine.listening_addresses(pid):
                 endpoints.setdefault(
-                    (host, port), (_KINDS.get(part.command, "other"), part.name, not is_loopback(host))
+                    (host, port), (_PROTOCOL_BY_COMMAND.get(part.command, "other"), part.name, not is_loopback(host))
                 )
     ports = {port for _, port in endpoints}
     for url in urls:
-        address = _broker(url)
+        address = _parse_broker_address(url)
         if address is not None and not (is_loopback(address[0]) and address[1] in ports):
             endpoints.setdefault(address, ("mqtt", "broker", not is_loopback(address[0])))
 
     def probe_endpoint(item: tuple[tuple[str, int], tuple[str, str, bool]]) -> ServerPort:
         (host, port), (kind, part, elsewhere) = item
-        probed = probe(kind, part, _ANY.get(host, host), port, elsewhere=elsewhere)
-        return replace(probed, address=host_port(host, port))
+        probed = probe_server(kind, part, _LOOPBACK_FOR_WILDCARD.get(host, host), port, elsewhere=elsewhere)
+        return replace(probed, address=format_host_port(host, port))
 
     with ThreadPoolExecutor(8) as pool:
         return tuple(pool.map(probe_endpoint, sorted(endpoints.items())[:PORTS_MAX]))
 
 
-def _broker(url: str) -> tuple[str, int] | None:
+def _parse_broker_address(url: str) -> tuple[str, int] | None:
     try:
         address = parse_mqtt_url(url.strip().partition(";")[0])
     except SettingsError:
@@ -174,18 +185,18 @@ def _broker(url: str) -> tuple[str, int] | None:
     return address.host, address.port
 
 
-def _identity(folder: Path, urls: Sequence[str]) -> Identity:
+def _inspect_identity(folder: Path, urls: Sequence[str]) -> CertificateEvidence:
     """Inspect a certificate folder, and test whether the first TLS broker lets its holder read others' messages."""
     key = folder / identities.KEY
     overhears = None
     tls_url = next((url for url in urls if url.strip().startswith("mqtts://")), None)
-    address = None if tls_url is None else _broker(tls_url)
+    address = None if tls_url is None else _parse_broker_address(tls_url)
     if address is not None:
         try:
-            _, overhears, _ = visit(*address, identities.client_context(folder))
+            _, overhears, _ = probe_broker(*address, identities.client_context(folder))
         except SettingsError:
             overhears = None
-    return Identity(
+    return CertificateEvidence(
         path=str(folder),
         key_mode=key.stat().st_mode & 0o777 if key.exists() else None,
         days_left=_days_left(folder / identities.CERTIFICATE),
@@ -197,12 +208,12 @@ def _identity(folder: Path, urls: Sequence[str]) -> Identity:
 def _days_left(certificate: Path) -> float | None:
     """Return the days until the first certificate in a PEM file expires, or None if it cannot be read."""
     try:
-        return (read_holder(certificate.read_text("ascii")).until_s - time.time()) / _DAY_S
+        return (parse_certificate_info(certificate.read_text("ascii")).until_s - time.time()) / _DAY_S
     except (OSError, UnicodeDecodeError, DecodeError):
         return None
 
 
-def _folders(directory: Path, services: Sequence[Part]) -> list[Folder]:
+def _inspect_data_folders(directory: Path, services: Sequence[RunningService]) -> list[DataFolderEvidence]:
     """Inspect the folders that hold rows: the stack's own, and those in the services' settings."""
     names = {"lake": "lake", "log": "log", "spools": "agent"}
     paths = {what: directory / name for what, name in names.items() if (directory / name).is_dir()}
@@ -216,11 +227,11 @@ def _folders(directory: Path, services: Sequence[Part]) -> list[Folder]:
         ):
             paths[{"agent": f"spool of {service.name}", "worker": "lake"}.get(service.command, service.command)] = path
     return [
-        Folder(
+        DataFolderEvidence(
             what=what,
             path=str(path.resolve()),
             others=local_machine.others_can_read(path),
-            encrypted=local_machine.disk_encrypted(path),
+            encrypted=local_machine.is_disk_encrypted(path),
         )
         for what, path in paths.items()
     ]

@@ -12,26 +12,28 @@ from itertools import pairwise
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from edgewater.errors import EdgewaterError, redacted
-from edgewater.settings.loading import names_read
-from edgewater.settings.sections import SECTIONS, declaration
+from edgewater.errors import EdgewaterError, redact_url
+from edgewater.settings.loading import get_accepted_names
+from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.listen_addresses import is_loopback
 
-__all__ = ["command_of", "holds_password", "plain_elsewhere", "settings_of"]
+__all__ = ["contains_password", "find_unencrypted_remote_urls", "identify_service", "read_effective_settings"]
 
 _COMMANDS = ("agent", "bridge", "kafka", "log", "mapping", "mqtt", "worker")
 _PASSWORD = re.compile(r"://[^/@\s:,\"']*:[^/@\s,\"']+@")
 
 
-def command_of(arguments: Sequence[str]) -> str:
+def identify_service(arguments: Sequence[str]) -> str:
     """Return the service that a command line runs: "agent" for `edgewater agent run`, "mqtt" for Mosquitto, or ""."""
     if arguments and Path(arguments[0]).name == "mosquitto":
         return "mqtt"
     return next((word for word, following in pairwise(arguments) if word in _COMMANDS and following == "run"), "")
 
 
-def settings_of(command: str, arguments: Sequence[str], environment: Mapping[str, str], folder: Path) -> dict[str, str]:
+def read_effective_settings(
+    command: str, arguments: Sequence[str], environment: Mapping[str, str], folder: Path
+) -> dict[str, str]:
     """Return all explicitly set values by name. `config` is the settings file, resolved relative to `folder`."""
     options: dict[str, str] = {}
     for index, word in enumerate(arguments):
@@ -44,12 +46,12 @@ def settings_of(command: str, arguments: Sequence[str], environment: Mapping[str
     values = {name[len(prefix) :].lower(): value for name, value in environment.items() if name.startswith(prefix)}
     if "config" in options:
         options["config"] = str(folder / options["config"])
-        values = _table(Path(options["config"]), command) | values
-    names = names_read(declaration(command)) if command in SECTIONS else {}
+        values = _read_section(Path(options["config"]), command) | values
+    names = get_accepted_names(import_settings_class(command)) if command in SECTIONS else {}
     return {names.get(name, name): value for name, value in (values | options).items()}
 
 
-def _table(file: Path, section: str) -> dict[str, str]:
+def _read_section(file: Path, section: str) -> dict[str, str]:
     try:
         table = TomlFile.read(file).tables.get(section)
     except EdgewaterError:
@@ -57,12 +59,12 @@ def _table(file: Path, section: str) -> dict[str, str]:
     return {name: str(value) for name, value in table.items()} if isinstance(table, dict) else {}
 
 
-def holds_password(text: str) -> bool:
+def contains_password(text: str) -> bool:
     """Return True if `text` contains a URL with a password."""
     return _PASSWORD.search(text) is not None
 
 
-def plain_elsewhere(urls: str) -> list[str]:
+def find_unencrypted_remote_urls(urls: str) -> list[str]:
     """Return those of the comma-separated `urls` that reach other machines without TLS, with passwords redacted."""
     unencrypted = []
     for url in filter(None, (entry.strip() for entry in urls.split(","))):
@@ -71,5 +73,5 @@ def plain_elsewhere(urls: str) -> list[str]:
         except ValueError:
             continue
         if parts.scheme in ("mqtt", "http") and parts.hostname and not is_loopback(parts.hostname):
-            unencrypted.append(redacted(url))
+            unencrypted.append(redact_url(url))
     return unencrypted

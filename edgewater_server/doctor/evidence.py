@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["Evidence", "Folder", "Identity", "Process", "ServerPort"]
+__all__ = ["CertificateEvidence", "DataFolderEvidence", "ProcessEvidence", "SecurityEvidence", "ServerPort"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,7 +28,7 @@ class ServerPort:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
+class CertificateEvidence:
     """A folder with a key and a certificate."""
 
     path: str
@@ -42,7 +42,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Folder:
+class DataFolderEvidence:
     """A folder that holds rows. `what` describes it, for example as "lake" or "log"."""
 
     what: str
@@ -54,7 +54,7 @@ class Folder:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Process:
+class ProcessEvidence:
     """A running service and the way it was started."""
 
     part: str
@@ -71,13 +71,13 @@ class Process:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Evidence:
+class SecurityEvidence:
     """All facts collected about a deployment."""
 
-    processes: tuple[Process, ...] = ()
+    processes: tuple[ProcessEvidence, ...] = ()
     ports: tuple[ServerPort, ...] = ()
-    identities: tuple[Identity, ...] = ()
-    folders: tuple[Folder, ...] = ()
+    identities: tuple[CertificateEvidence, ...] = ()
+    folders: tuple[DataFolderEvidence, ...] = ()
     secrets_shown: tuple[str, ...] = ()
     """World-readable settings files that contain a password."""
     writable: tuple[str, ...] = ()

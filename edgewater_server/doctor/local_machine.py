@@ -13,31 +13,31 @@ import struct
 from pathlib import Path
 
 __all__ = [
-    "arguments_of",
-    "disk_encrypted",
-    "environment_of",
-    "family",
-    "listeners",
+    "is_disk_encrypted",
+    "listening_addresses",
     "others_can_read",
     "others_can_write",
-    "rights_of",
+    "process_tree",
+    "read_command_line",
+    "read_environment",
+    "read_privileges",
 ]
 
 _PROC = Path("/proc")
-_LISTENS = "0A"
+_TCP_LISTEN_STATE = "0A"
 
 
-def family(pid: int) -> list[int]:
+def process_tree(pid: int) -> list[int]:
     """Return the ids of the process and all its descendants."""
     pids = [pid]
     with contextlib.suppress(OSError):
         for task in (_PROC / str(pid) / "task").iterdir():
             for child in (task / "children").read_text().split():
-                pids += family(int(child))
+                pids += process_tree(int(child))
     return pids
 
 
-def _address(text: str) -> tuple[str, int]:
+def _parse_proc_address(text: str) -> tuple[str, int]:
     """Parse `0100007F:1F90` as ("127.0.0.1", 8080). The host consists of 32-bit words in native byte order."""
     host, _, port = text.partition(":")
     words = struct.pack(f"={len(host) // 8}I", *(int(host[i : i + 8], 16) for i in range(0, len(host), 8)))
@@ -45,7 +45,7 @@ def _address(text: str) -> tuple[str, int]:
     return name.removeprefix("::ffff:") if "." in name else name, int(port, 16)
 
 
-def listeners(pid: int) -> list[tuple[str, int]]:
+def listening_addresses(pid: int) -> list[tuple[str, int]]:
     """Return the address and port of each TCP socket that the process listens on."""
     socket_inodes = set()
     with contextlib.suppress(OSError):
@@ -57,18 +57,18 @@ def listeners(pid: int) -> list[tuple[str, int]]:
         with contextlib.suppress(OSError):
             for line in (_PROC / str(pid) / "net" / table).read_text().splitlines()[1:]:
                 fields = line.split()
-                if fields[3] == _LISTENS and fields[9] in socket_inodes:
-                    addresses.append(_address(fields[1]))
+                if fields[3] == _TCP_LISTEN_STATE and fields[9] in socket_inodes:
+                    addresses.append(_parse_proc_address(fields[1]))
     return addresses
 
 
-def arguments_of(pid: int) -> list[str]:
+def read_command_line(pid: int) -> list[str]:
     with contextlib.suppress(OSError):
         return (_PROC / str(pid) / "cmdline").read_bytes().decode("utf-8", "replace").split("\0")[:-1]
     return []
 
 
-def environment_of(pid: int) -> dict[str, str]:
+def read_environment(pid: int) -> dict[str, str]:
     """Return the environment that the process started with, or {} if it belongs to another user."""
     with contextlib.suppress(OSError):
         lines = (_PROC / str(pid) / "environ").read_bytes().decode("utf-8", "replace").split("\0")
@@ -76,7 +76,7 @@ def environment_of(pid: int) -> dict[str, str]:
     return {}
 
 
-def rights_of(pid: int) -> tuple[bool, bool]:
+def read_privileges(pid: int) -> tuple[bool, bool]:
     """Return whether the process runs as root, and whether it has both no-new-privileges and a seccomp filter."""
     with contextlib.suppress(OSError):
         fields = dict(line.split(":\t", 1) for line in (_PROC / str(pid) / "status").read_text().splitlines())
@@ -100,18 +100,18 @@ def others_can_write(path: Path) -> bool:
     return False
 
 
-def disk_encrypted(path: Path) -> bool | None:
+def is_disk_encrypted(path: Path) -> bool | None:
     """Return whether the path is on a dm-crypt device at any layer, or None if it has no block device."""
     with contextlib.suppress(OSError):
         device = path.stat().st_dev
         block = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")
-        return _encrypted(block) if block.exists() else None
+        return _uses_dm_crypt(block) if block.exists() else None
     return None
 
 
-def _encrypted(block: Path) -> bool:
+def _uses_dm_crypt(block: Path) -> bool:
     with contextlib.suppress(OSError):
         if (block / "dm" / "uuid").read_text().startswith("CRYPT-"):
             return True
     lower_devices = block / "slaves"
-    return lower_devices.is_dir() and any(_encrypted(device) for device in lower_devices.iterdir())
+    return lower_devices.is_dir() and any(_uses_dm_crypt(device) for device in lower_devices.iterdir())

@@ -14,22 +14,22 @@ import queue
 import ssl
 from typing import Any
 
-from stream_jobs.mqtt_client.one_shot import MqttClient
+from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 
-__all__ = ["visit"]
+__all__ = ["probe_broker"]
 
-ANSWER_S = 3.0
-_SILENCE_S = 1.0
+RESPONSE_TIMEOUT_S = 3.0
+_ECHO_TIMEOUT_S = 1.0
 """A message that has not come back after this long counts as withheld."""
 
 
-def visit(host: str, port: int, context: ssl.SSLContext | None) -> tuple[bool | None, bool | None, str]:
+def probe_broker(host: str, port: int, context: ssl.SSLContext | None) -> tuple[bool | None, bool | None, str]:
     """Return whether the broker accepts the client, whether it delivers others' messages, and a description.
 
     The first two values are None if they could not be determined.
     """
     events: queue.Queue[tuple[str, Any]] = queue.Queue()
-    client = MqttClient("edgewater-doctor", context, ANSWER_S)
+    client = OneShotMqttClient("edgewater-doctor", context, RESPONSE_TIMEOUT_S)
     client.on_connect = lambda _c, _u, _flags, reason, _p: events.put(("connected", reason))
     client.on_disconnect = lambda _c, _u, _flags, reason, _p: events.put(("gone", reason))
     client.on_subscribe = lambda _c, _u, _id, reasons, _p: events.put(("subscribed", reasons))
@@ -40,29 +40,29 @@ def visit(host: str, port: int, context: ssl.SSLContext | None) -> tuple[bool | 
         return (False if isinstance(error, ssl.SSLError) else None), None, str(error)
     client.loop_start()
     try:
-        return _asked(client, events, client.id)
+        return _run_probe(client, events, client.id)
     finally:
         client.disconnect()
         client.loop_stop()
 
 
-def _asked(
-    client: MqttClient, events: queue.Queue[tuple[str, Any]], topic: str
+def _run_probe(
+    client: OneShotMqttClient, events: queue.Queue[tuple[str, Any]], topic: str
 ) -> tuple[bool | None, bool | None, str]:
     try:
-        kind, reason = events.get(timeout=ANSWER_S)
+        kind, reason = events.get(timeout=RESPONSE_TIMEOUT_S)
         if kind != "connected" or reason.is_failure:
             return False, None, "refuses the connection" if kind == "gone" else f"answers: {reason}"
         client.subscribe("#")
-        while (event := events.get(timeout=ANSWER_S))[0] == "message":
+        while (event := events.get(timeout=RESPONSE_TIMEOUT_S))[0] == "message":
             pass
     except queue.Empty:
-        return None, None, f"no answer within {ANSWER_S:g} s"
+        return None, None, f"no answer within {RESPONSE_TIMEOUT_S:g} s"
     if event[0] == "gone" or any(reason_code.is_failure for reason_code in event[1]):
         return True, False, "refuses to subscribe to #"
     client.publish(topic, b"?")
     try:
-        while (event := events.get(timeout=_SILENCE_S)) != ("message", topic):
+        while (event := events.get(timeout=_ECHO_TIMEOUT_S)) != ("message", topic):
             if event[0] == "gone":
                 return True, False, "disconnects a client that publishes to a foreign topic"
     except queue.Empty:

@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterable, Iterator
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
-from .evidence import Evidence, ServerPort
+from .evidence import SecurityEvidence, ServerPort
 
-__all__ = ["CATEGORIES", "FAILED", "OK", "UNCHECKED", "WEAK", "grade", "worst"]
+__all__ = ["CATEGORIES", "FAILED", "OK", "UNCHECKED", "WEAK", "grade_deployment", "worst_grade"]
 
 OK, WEAK, FAILED, UNCHECKED = "ok", "weak", "failed", "not checked"
-_ORDER = (UNCHECKED, OK, WEAK, FAILED)
+_GRADES_BY_SEVERITY = (UNCHECKED, OK, WEAK, FAILED)
 DAYS_LEFT_MIN = 14
 
 CATEGORIES = (
@@ -39,47 +39,53 @@ CATEGORIES = (
 """The categories in OWASP's order. See https://owasp.org/www-project-internet-of-things/."""
 
 
-def worst(findings: Iterable[Finding]) -> str:
-    return max((finding.status for finding in findings), key=_ORDER.index, default=UNCHECKED)
+def worst_grade(findings: Iterable[Finding]) -> str:
+    return max((finding.status for finding in findings), key=_GRADES_BY_SEVERITY.index, default=UNCHECKED)
 
 
-def grade(evidence: Evidence) -> list[Finding]:
+def grade_deployment(evidence: SecurityEvidence) -> list[Finding]:
     """Return all findings, ordered by category. Each category has at least one."""
-    checks: tuple[Callable[[Evidence], Iterator[tuple[str, str, str]]], ...] = (
-        _passwords,
-        _services,
-        _interfaces,
-        _updates,
-        _components,
-        _privacy,
-        _transfer,
-        _management,
-        _defaults,
-        _physical,
+    checks: tuple[Callable[[SecurityEvidence], Iterator[tuple[str, str, str]]], ...] = (
+        _grade_passwords,
+        _grade_network_services,
+        _grade_interfaces,
+        _grade_updates,
+        _grade_components,
+        _grade_privacy,
+        _grade_transfer_and_storage,
+        _grade_device_management,
+        _grade_default_settings,
+        _grade_physical_hardening,
     )
     return [
         Finding(name, *result) for name, check in zip(CATEGORIES, checks, strict=True) for result in check(evidence)
     ]
 
 
-def _named(port: ServerPort) -> str:
+def _describe_port(port: ServerPort) -> str:
     return f"{port.part} at {port.address}"
 
 
-_IDENTITY = 'give it a certificate: `edgewater ca issue service:ROLE --out DIR`, then identity = "DIR" in its section'
-_ENROLL = "`edgewater agent enroll TOKEN` makes it, with a token of `edgewater enroll NAME`"
-_LOOPBACK = "make it listen on 127.0.0.1, or "
+_FIX_ADD_CERTIFICATE = (
+    'give it a certificate: `edgewater ca issue service:ROLE --out DIR`, then identity = "DIR" in its section'
+)
+_FIX_ENROLL = "`edgewater agent enroll TOKEN` makes it, with a token of `edgewater enroll NAME`"
+_FIX_USE_LOOPBACK = "make it listen on 127.0.0.1, or "
 
 
-def _passwords(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_passwords(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     tested_ports = [port for port in evidence.ports if port.admits is not None]
     for port in tested_ports:
         if port.admits and port.elsewhere:
-            yield FAILED, f"{_named(port)} serves clients without certificate, name and password", _IDENTITY
+            yield (
+                FAILED,
+                f"{_describe_port(port)} serves clients without certificate, name and password",
+                _FIX_ADD_CERTIFICATE,
+            )
         elif port.admits:
-            yield OK, f"{_named(port)} needs no authentication, and only this machine reaches it", ""
+            yield OK, f"{_describe_port(port)} needs no authentication, and only this machine reaches it", ""
         else:
-            yield OK, f"{_named(port)} refuses a client without certificate, name and password", ""
+            yield OK, f"{_describe_port(port)} refuses a client without certificate, name and password", ""
     for process in evidence.processes:
         if process.password_shown:
             yield (
@@ -93,37 +99,41 @@ def _passwords(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         yield UNCHECKED, "no broker and no log answered", "name a broker: --mqtt URL"
 
 
-def _services(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_network_services(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for port in evidence.ports:
         if not port.elsewhere:
-            yield OK, f"{_named(port)}: only this machine reaches it", ""
+            yield OK, f"{_describe_port(port)}: only this machine reaches it", ""
         elif port.tls is None:
-            yield UNCHECKED, f"{_named(port)} {port.words or 'did not answer'}", ""
+            yield UNCHECKED, f"{_describe_port(port)} {port.words or 'did not answer'}", ""
         elif port.tls:
-            yield OK, f"{_named(port)}: other machines reach it, with TLS only", ""
+            yield OK, f"{_describe_port(port)}: other machines reach it, with TLS only", ""
         else:
-            yield FAILED, f"{_named(port)}: other machines reach it, in plain text", _LOOPBACK + _IDENTITY
+            yield (
+                FAILED,
+                f"{_describe_port(port)}: other machines reach it, in plain text",
+                _FIX_USE_LOOPBACK + _FIX_ADD_CERTIFICATE,
+            )
     if not evidence.ports:
         yield UNCHECKED, "nothing listens, and no broker is named", "name a broker: --mqtt URL"
 
 
-def _interfaces(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_interfaces(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     rules = "use its generated rules: `edgewater mqtt acl`"
     for port in evidence.ports:
         if port.kind == "http" and port.elsewhere:
             yield (
                 FAILED,
-                f"{_named(port)}: whoever reaches it may call functions; they have no authentication",
+                f"{_describe_port(port)}: whoever reaches it may call functions; they have no authentication",
                 ('http_host = "127.0.0.1" in [agent], behind a proxy that authenticates callers'),
             )
         elif port.overhears:
             yield (
                 FAILED if port.elsewhere else WEAK,
-                f"{_named(port)}: a client without a name reads all messages (#) and publishes anything",
+                f"{_describe_port(port)}: a client without a name reads all messages (#) and publishes anything",
                 rules,
             )
         elif port.overhears is False or port.admits is False:
-            yield OK, f"{_named(port)}: {port.words or 'a client without a name gets nothing'}", ""
+            yield OK, f"{_describe_port(port)}: {port.words or 'a client without a name gets nothing'}", ""
     for identity in evidence.identities:
         if identity.overhears:
             yield FAILED, f"whoever has {identity.path} reads messages of all devices (#)", rules
@@ -133,7 +143,7 @@ def _interfaces(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         yield UNCHECKED, "no broker and no function over HTTP was found", "name a broker: --mqtt URL"
 
 
-def _updates(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_updates(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for path in evidence.writable:
         yield FAILED, f"every user of this machine can change {path}, which runs here", f"chmod o-w {path}"
     yield (
@@ -143,7 +153,7 @@ def _updates(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
     )
 
 
-def _components(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_components(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for package in evidence.outside:
         yield FAILED, f"installed: {package}", "pip install --upgrade 'edgewater[all]'"
     if not evidence.outside:
@@ -161,7 +171,7 @@ def _components(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
     )
 
 
-def _privacy(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_privacy(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for folder in evidence.folders:
         if folder.others:
             yield (
@@ -182,7 +192,7 @@ def _privacy(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         yield UNCHECKED, "no rows are kept here", ""
 
 
-def _transfer(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_transfer_and_storage(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for process in evidence.processes:
         for url in process.plain_urls:
             yield FAILED, f"{process.part} sends to {url} in plain text", "use mqtts:// and a client certificate"
@@ -199,18 +209,18 @@ def _transfer(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
             yield (
                 FAILED,
                 f"{key} does not exist or cannot be read",
-                _ENROLL,
+                _FIX_ENROLL,
             )
         elif identity.key_mode & 0o077:
             yield FAILED, f"{key} has mode {identity.key_mode:04o}: others can read it", f"chmod 600 {key}"
         else:
             yield OK, f"{key} has mode {identity.key_mode:04o}", ""
-        yield _lifetime(identity.path, identity.days_left)
+        yield _grade_certificate_expiry(identity.path, identity.days_left)
     if not evidence.processes and not evidence.identities:
         yield UNCHECKED, "nothing runs here, and no client certificate is named", "name one: --identity DIR"
 
 
-def _lifetime(path: str, days_left: float | None) -> tuple[str, str, str]:
+def _grade_certificate_expiry(path: str, days_left: float | None) -> tuple[str, str, str]:
     fix = f"edgewater agent renew --identity {path}; once it has expired, with a new token from `edgewater enroll NAME`"
     if days_left is None:
         return FAILED, f"the certificate in {path} cannot be read", fix
@@ -221,7 +231,7 @@ def _lifetime(path: str, days_left: float | None) -> tuple[str, str, str]:
     return OK, f"the certificate in {path} is valid for another {days_left:.0f} days", ""
 
 
-def _management(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_device_management(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     if evidence.devices_known is None:
         yield UNCHECKED, "no bridge runs here that knows the devices", ""
     elif evidence.devices_silent:
@@ -251,7 +261,7 @@ def _management(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
             yield OK, f"{identity.path} has a list of revoked certificates", ""
 
 
-def _defaults(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_default_settings(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     fix = "run them as a user of their own, under systemd: `edgewater agent install`, or User= and NoNewPrivileges=yes"
     root = [service.part for service in evidence.processes if service.root]
     unconfined = [service.part for service in evidence.processes if not service.root and not service.restrained]
@@ -273,7 +283,7 @@ def _defaults(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
         yield UNCHECKED, "nothing runs here", ""
 
 
-def _physical(evidence: Evidence) -> Iterator[tuple[str, str, str]]:
+def _grade_physical_hardening(evidence: SecurityEvidence) -> Iterator[tuple[str, str, str]]:
     for folder in evidence.folders:
         if folder.encrypted:
             yield OK, f"the disk of {folder.path} is encrypted", ""

@@ -9,34 +9,34 @@ import re
 import sys
 from importlib import metadata
 
-__all__ = ["outside", "python_ends", "within"]
+__all__ = ["find_unsupported_packages", "is_within_bounds", "python_end_of_life"]
 
-PYTHON_ENDS = {(3, 11): "2027-10", (3, 12): "2028-10", (3, 13): "2029-10", (3, 14): "2030-10"}
+PYTHON_END_OF_LIFE = {(3, 11): "2027-10", (3, 12): "2028-10", (3, 13): "2029-10", (3, 14): "2030-10"}
 """The last month with security fixes (PEP 664, 693, 719, 745)."""
 _REQUIREMENT = re.compile(r"([A-Za-z0-9_.-]+)(?:\[[^\]]*\])?\s*([^;]*)")
 
 
-def python_ends() -> str:
+def python_end_of_life() -> str:
     """Return this Python's last month of security fixes as YYYY-MM, or "" if this release does not know it."""
-    return PYTHON_ENDS.get(sys.version_info[:2], "")
+    return PYTHON_END_OF_LIFE.get(sys.version_info[:2], "")
 
 
-def _numbers(version: str) -> tuple[int, ...]:
+def _parse_version(version: str) -> tuple[int, ...]:
     return tuple(int(part) for part in re.match(r"[0-9.]*", version)[0].strip(".").split(".") if part)  # type: ignore[index]
 
 
-def within(version: str, bounds: str) -> bool:
+def is_within_bounds(version: str, bounds: str) -> bool:
     """Return True if `version` satisfies bounds such as `<3,>=2.1`. pyproject.toml uses only these two operators."""
-    installed = _numbers(version)
+    installed = _parse_version(version)
     for bound in filter(None, (entry.strip() for entry in bounds.split(","))):
-        if bound.startswith(">=") and installed < _numbers(bound[2:]):
+        if bound.startswith(">=") and installed < _parse_version(bound[2:]):
             return False
-        if bound.startswith("<") and installed >= _numbers(bound[1:]):
+        if bound.startswith("<") and installed >= _parse_version(bound[1:]):
             return False
     return True
 
 
-def outside() -> list[str]:
+def find_unsupported_packages() -> list[str]:
     """Return a description of each installed package whose version is outside this release's bounds."""
     unsupported = []
     for requirement in metadata.requires("edgewater") or ():
@@ -47,6 +47,6 @@ def outside() -> list[str]:
             version = metadata.version(name)
         except metadata.PackageNotFoundError:
             continue  # It belongs to an extra that is not installed.
-        if not within(version, bounds):
+        if not is_within_bounds(version, bounds):
             unsupported.append(f"{name} {version} (made for {bounds.strip()})")
     return sorted(set(unsupported))

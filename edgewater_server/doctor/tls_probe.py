@@ -9,18 +9,18 @@ import socket
 import ssl
 import struct
 
-from edgewater.tls.sockets import secured
+from edgewater.tls.sockets import start_tls
 
 from .evidence import ServerPort
-from .mqtt_probe import ANSWER_S, visit
+from .mqtt_probe import RESPONSE_TIMEOUT_S, probe_broker
 
-__all__ = ["probe"]
+__all__ = ["probe_server"]
 
 _API_VERSIONS = struct.pack(">ihhih", 10, 18, 0, 7, -1)
 """A Kafka ApiVersions request (version 0, correlation id 7, no client id): a length prefix and 10 bytes."""
 
 
-def _anybody() -> ssl.SSLContext:
+def _anonymous_context() -> ssl.SSLContext:
     """Return a TLS context that has no client certificate and accepts any server certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -31,11 +31,11 @@ def _anybody() -> ssl.SSLContext:
 def speaks_tls(host: str, port: int) -> bool | None:
     """Return whether the server responds with TLS, even if only to reject the client, or None if it is unreachable."""
     try:
-        plain = socket.create_connection((host, port), timeout=ANSWER_S)
+        plain = socket.create_connection((host, port), timeout=RESPONSE_TIMEOUT_S)
     except OSError:
         return None
     try:
-        secured(plain, _anybody(), host, ANSWER_S).close()
+        start_tls(plain, _anonymous_context(), host, RESPONSE_TIMEOUT_S).close()
     except ssl.SSLError as error:
         # A TLS server rejects a client with an alert. Any other error means that the server does not use TLS.
         return "ALERT" in (error.reason or "")
@@ -44,15 +44,15 @@ def speaks_tls(host: str, port: int) -> bool | None:
     return True
 
 
-def _log_serves(host: str, port: int, context: ssl.SSLContext | None) -> bool | None:
+def _kafka_serves_anonymous(host: str, port: int, context: ssl.SSLContext | None) -> bool | None:
     """Return whether a Kafka-protocol server answers an anonymous ApiVersions request, or None if it is unreachable."""
     try:
-        connection: socket.socket = socket.create_connection((host, port), timeout=ANSWER_S)
+        connection: socket.socket = socket.create_connection((host, port), timeout=RESPONSE_TIMEOUT_S)
     except OSError:
         return None
     try:
         if context is not None:
-            connection = secured(connection, context, host, ANSWER_S)
+            connection = start_tls(connection, context, host, RESPONSE_TIMEOUT_S)
         with connection:
             connection.sendall(_API_VERSIONS)
             response = connection.recv(8)
@@ -61,19 +61,19 @@ def _log_serves(host: str, port: int, context: ssl.SSLContext | None) -> bool | 
     return len(response) == 8 and response[4:] == struct.pack(">i", 7)
 
 
-def probe(kind: str, part: str, host: str, port: int, *, elsewhere: bool) -> ServerPort:
+def probe_server(kind: str, part: str, host: str, port: int, *, elsewhere: bool) -> ServerPort:
     """Connect to `host`:`port` as an anonymous client and return the result."""
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     tls = speaks_tls(host, port)
     if tls is None:
         return ServerPort(kind=kind, part=part, address=address, elsewhere=elsewhere, words="does not answer")
-    context = _anybody() if tls else None
+    context = _anonymous_context() if tls else None
     admits = overhears = None
     words = ""
     if kind == "mqtt":
-        admits, overhears, words = visit(host, port, context)
+        admits, overhears, words = probe_broker(host, port, context)
     elif kind == "log":
-        admits = _log_serves(host, port, context)
+        admits = _kafka_serves_anonymous(host, port, context)
     return ServerPort(
         kind=kind,
         part=part,

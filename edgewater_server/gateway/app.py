@@ -23,44 +23,52 @@ from urllib.parse import parse_qs, unquote
 
 from msgspec.structs import replace
 
-from edgewater.errors import RejectError, quoted
-from edgewater.protocol.call_messages import BODY_BYTES_MAX, HEAD_BYTES_MAX, Call, Reply, encode, failure, json_reply
+from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.call_messages import (
+    BODY_BYTES_MAX,
+    HEAD_BYTES_MAX,
+    Call,
+    Reply,
+    encode,
+    error_reply,
+    json_reply,
+)
 from edgewater.protocol.http_headers import combine_headers, remove_hop_headers
 from edgewater.protocol.names import check_device, check_function
 from edgewater.system.listen_addresses import is_loopback
 
-from .call_rules import LOCAL, Rule, rule_for
-from .router import Router, Wish
-from .sites import Sites
+from .call_rules import LOCAL, CallRule, find_call_rule
+from .router import CallRequest, CallRouter
+from .sites import SiteDirectory
 
-__all__ = ["Gateway"]
+__all__ = ["GatewayApp"]
 
-KEPT_MAX = 10_000
+HISTORY_MAX = 10_000
 _Message = dict[str, Any]
 _ROUTE = re.compile(r"((?:/d/([^/]+)|/site/([^/]+))?/f/([^/]+))(/.*)?")
 _TRACEPARENT = re.compile(r"00-(?!0{32})([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
-_OWN = re.compile(r"(?i)expect|content-length|date|edgewater-.*")
+_GATEWAY_HEADERS = re.compile(r"(?i)expect|content-length|date|edgewater-.*")
 """Headers that the gateway handles or sets itself."""
 _NAME, _VALUE = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII), re.compile(r"[\t\x20-\x7e\x80-\xff]*")
-_CONSOLE = re.compile(r"\s*edgewater-\d")
+_CONSOLE_COOKIE = re.compile(r"\s*edgewater-\d")
 """Cookies are shared across ports, so browsers send the console's cookies here too. Devices must not get them."""
 
 
-class _RefusedError(Exception):
+class _RequestRejectedError(Exception):
     """The gateway rejects a request. The arguments are the HTTP status and the reason."""
 
 
-class Gateway:
+class GatewayApp:
     """The ASGI app. With `certificates`, callers are identified by client certificate. Without, they must be local."""
 
-    def __init__(self, router: Router, sites: Sites, calls_max: int, *, certificates: bool) -> None:
+    def __init__(self, router: CallRouter, sites: SiteDirectory, calls_max: int, *, certificates: bool) -> None:
         self._router = router
         self._sites = sites
         self._calls_max = calls_max
         self._certificates = certificates
-        self._under_way = 0
-        self.rules: list[Rule] = []
-        self.ended: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
+        self._in_flight = 0
+        self.rules: list[CallRule] = []
+        self.finished_calls: deque[dict[str, Any]] = deque(maxlen=HISTORY_MAX)
         self.outcomes = Counter[str]()
 
     async def __call__(
@@ -73,28 +81,28 @@ class Gateway:
         trace = traceparent[1] if traceparent else secrets.token_hex(16)
         caller = (scope["state"]["certificate"] or "") if self._certificates else LOCAL
         route: list[tuple[str, str, float]] = []
-        self._under_way += 1
+        self._in_flight += 1
         try:
-            self._check(headers)
+            self._check_request(headers)
             if scope["path"].startswith("/calls/"):
                 key = scope["path"].removeprefix("/calls/"), caller
-                reply = json_reply("", [call for call in self.ended if (call["id"], call["caller"]) == key])
+                reply = json_reply("", [call for call in self.finished_calls if (call["id"], call["caller"]) == key])
             else:
-                request = _wish(scope, headers, caller, self.rules)
+                request = _parse_request(scope, headers, caller, self.rules)
                 route = request.route
-                await self._complete(request, trace, receive)
+                await self._complete_request(request, trace, receive)
                 reply = await self._router.call(request)
-        except _RefusedError as refusal:
-            reply = failure("", "refused", *refusal.args)
+        except _RequestRejectedError as refusal:
+            reply = error_reply("", "refused", *refusal.args)
         except RejectError as error:
-            reply = failure("", "refused", 400, str(error))
+            reply = error_reply("", "refused", 400, str(error))
         except asyncio.CancelledError:
-            reply = failure("", "unknown", 502, "the gateway is shutting down; the call may have run")
+            reply = error_reply("", "unknown", 502, "the gateway is shutting down; the call may have run")
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
         if _ROUTE.match(scope["path"]):
             self.outcomes[reply.outcome] += 1
-            self.ended.append(
+            self.finished_calls.append(
                 {
                     "id": trace,
                     "at": time.time(),
@@ -107,24 +115,26 @@ class Gateway:
                 }
             )
         device = next((name for name, outcome, _ in reversed(route) if outcome.startswith(reply.outcome)), "")
-        head = _head(reply, scope["method"], trace, device)
+        head = _build_response_headers(reply, scope["method"], trace, device)
         await send({"type": "http.response.start", "status": reply.status, "headers": head})
         await send({"type": "http.response.body", "body": b"" if reply.status in (204, 304) else reply.body})
 
-    def _check(self, lines: list[tuple[str, str]]) -> None:
+    def _check_request(self, lines: list[tuple[str, str]]) -> None:
         if sum(name == "host" for name, _ in lines) > 1:
-            raise _RefusedError(400, "the request has more than one Host header; send exactly one")
+            raise _RequestRejectedError(400, "the request has more than one Host header; send exactly one")
         headers = combine_headers(lines)
-        if self._under_way > self._calls_max:
-            raise _RefusedError(429, f"too many calls are in progress (calls_max is {self._calls_max})")
+        if self._in_flight > self._calls_max:
+            raise _RequestRejectedError(429, f"too many calls are in progress (calls_max is {self._calls_max})")
         # Any web page can make a browser connect to this machine and present its client certificate.
         host = headers.get("host", "")
         if not self._certificates and not is_loopback(re.sub(r":\d+$", "", host).strip("[]")):
-            raise _RefusedError(403, "this gateway only accepts requests for 127.0.0.1 and localhost")
+            raise _RequestRejectedError(403, "this gateway only accepts requests for 127.0.0.1 and localhost")
         if "origin" in headers or headers.get("sec-fetch-site", "none") != "none":
-            raise _RefusedError(403, "web pages may not call functions")
+            raise _RequestRejectedError(403, "web pages may not call functions")
 
-    async def _complete(self, request: Wish, trace: str, receive: Callable[[], Awaitable[_Message]]) -> None:
+    async def _complete_request(
+        self, request: CallRequest, trace: str, receive: Callable[[], Awaitable[_Message]]
+    ) -> None:
         """Read the body into `request.call`, and check that the requested site has devices."""
         body = bytearray()
         more = True
@@ -133,28 +143,32 @@ class Gateway:
                 while more:
                     message = await receive()
                     if message["type"] != "http.request":
-                        raise _RefusedError(400, "the client disconnected before its request was complete")
+                        raise _RequestRejectedError(400, "the client disconnected before its request was complete")
                     body += message["body"]
                     more = message["more_body"]
                     if len(body) > BODY_BYTES_MAX:
-                        raise _RefusedError(413, f"the body exceeds {BODY_BYTES_MAX} bytes")
-                if request.site and (problem := await self._sites.unknown(request.site)):
-                    raise _RefusedError(404, problem)
+                        raise _RequestRejectedError(413, f"the body exceeds {BODY_BYTES_MAX} bytes")
+                if request.site and (problem := await self._sites.check_site(request.site)):
+                    raise _RequestRejectedError(404, problem)
         except TimeoutError:
-            raise _RefusedError(408, f"timed out while reading the {'body' if more else 'device registry'}") from None
+            raise _RequestRejectedError(
+                408, f"timed out while reading the {'body' if more else 'device registry'}"
+            ) from None
         request.call = replace(request.call, id=trace, body=bytes(body))
 
 
-def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: list[Rule]) -> Wish:
+def _parse_request(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: list[CallRule]) -> CallRequest:
     """Build a call request from the path and the headers. Raise an error if it is invalid or no rule allows it."""
     match = _ROUTE.fullmatch(scope["raw_path"].decode("latin-1"))
     if match is None:
-        raise _RefusedError(404, "call /f/NAME/, /d/DEVICE/f/NAME/ or /site/SITE/f/NAME/")
+        raise _RequestRejectedError(404, "call /f/NAME/, /d/DEVICE/f/NAME/ or /site/SITE/f/NAME/")
     device, site, function = (unquote(match[number] or "") for number in (2, 3, 4))
     check_function(function.removeprefix("@") if device and check_device(device) else function)
-    rule = rule_for(rules, caller, function, device)
+    rule = find_call_rule(rules, caller, function, device)
     if rule is None:
-        raise _RefusedError(403, f"no rule of [[calls]] lets {caller} call {function}{device and f' on {device}'}")
+        raise _RequestRejectedError(
+            403, f"no rule of [[calls]] lets {caller} call {function}{device and f' on {device}'}"
+        )
     combined = combine_headers(headers)
     query = scope["query_string"].decode("latin-1")
     try:
@@ -162,7 +176,7 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
     except ValueError:
         timeout_s = math.nan
     if not 0 < timeout_s <= rule.timeout_s:
-        given = quoted(combined["edgewater-timeout"])
+        given = quote_value(combined["edgewater-timeout"])
         raise RejectError(f"Edgewater-Timeout is {given}; give seconds, at most timeout_s of {rule.timeout_s:g}")
     key = ""
     if rule.strategy == "hash" and not device:
@@ -171,10 +185,12 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
             raise RejectError(f"the device for {function} is chosen by a header or parameter {rule.key}; give one")
     # Lines are combined here because agents of earlier releases join cookies with commas.
     forwarded = {
-        name: value for name, value in combine_headers(remove_hop_headers(headers)).items() if not _OWN.fullmatch(name)
+        name: value
+        for name, value in combine_headers(remove_hop_headers(headers)).items()
+        if not _GATEWAY_HEADERS.fullmatch(name)
     }
     if cookies := [
-        part.strip() for part in forwarded.pop("cookie", "").split(";") if part and not _CONSOLE.match(part)
+        part.strip() for part in forwarded.pop("cookie", "").split(";") if part and not _CONSOLE_COOKIE.match(part)
     ]:
         forwarded["cookie"] = "; ".join(cookies)
     call = Call(
@@ -187,16 +203,16 @@ def _wish(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: l
         scheme=scope["scheme"],
     )
     if len(encode(call)) > HEAD_BYTES_MAX:
-        raise _RefusedError(431, f"the request's head exceeds {HEAD_BYTES_MAX} bytes")
-    return Wish(call, rule, time.monotonic() + timeout_s, device, site, key)
+        raise _RequestRejectedError(431, f"the request's head exceeds {HEAD_BYTES_MAX} bytes")
+    return CallRequest(call, rule, time.monotonic() + timeout_s, device, site, key)
 
 
-def _head(reply: Reply, method: str, trace: str, device: str) -> list[tuple[bytes, bytes]]:
+def _build_response_headers(reply: Reply, method: str, trace: str, device: str) -> list[tuple[bytes, bytes]]:
     """Return the function's valid response headers, followed by the gateway's own."""
     head = [
         (name, value)
         for name, value in remove_hop_headers(reply.headers)
-        if not _OWN.fullmatch(name) and not (name.lower() == "set-cookie" and _CONSOLE.match(value))
+        if not _GATEWAY_HEADERS.fullmatch(name) and not (name.lower() == "set-cookie" and _CONSOLE_COOKIE.match(value))
     ]
     # The sandbox stops a page served by one device from calling other devices with the user's credentials.
     head += [("Edgewater-Id", trace), ("Edgewater-Outcome", reply.outcome), ("Content-Security-Policy", "sandbox")]

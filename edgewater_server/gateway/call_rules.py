@@ -12,14 +12,14 @@ from edgewater.protocol.load_balancing import CALL_STRATEGIES
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 
-__all__ = ["LOCAL", "Rule", "among", "read_rules", "rule_for"]
+__all__ = ["LOCAL", "CallRule", "find_call_rule", "matches_any_pattern", "read_call_rules"]
 
 LOCAL = "@local"
 """The caller's name when the gateway runs without TLS. No certificate can have this name."""
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class CallRule:
     """One `[[calls]]` entry. `function`, `callers` and `devices` hold names or glob patterns."""
 
     function: tuple[str, ...] = ("*",)
@@ -31,26 +31,28 @@ class Rule:
     timeout_s: float = 10.0
 
 
-def among(name: str, patterns: Iterable[str]) -> bool:
+def matches_any_pattern(name: str, patterns: Iterable[str]) -> bool:
     return any(pattern == "*" or fnmatchcase(name, pattern) for pattern in patterns)
 
 
-def read_rules(path: Path | None) -> list[Rule]:
+def read_call_rules(path: Path | None) -> list[CallRule]:
     """Return the rules in the file at `path`. Raise SettingsError, with the line, if one is invalid."""
     if path is None:
         return []
     document = TomlFile.read(path)
-    return [_rule(table) for table in TomlTable(document, document.tables, None).tables("calls", Rule.__slots__)]
+    return [
+        _parse_rule(table) for table in TomlTable(document, document.tables, None).tables("calls", CallRule.__slots__)
+    ]
 
 
-def _rule(table: TomlTable) -> Rule:
-    defaults = Rule()
+def _parse_rule(table: TomlTable) -> CallRule:
+    defaults = CallRule()
     if not table.texts("function"):
-        table.wrong('the function is missing; write function = "NAME"')
+        table.fail('the function is missing; write function = "NAME"')
     timeout_s = table.number("timeout_s")
     if timeout_s is not None and not 0 < timeout_s <= TIMEOUT_MAX_S:
-        table.wrong(f"timeout_s is {timeout_s:g}; write more than 0 and at most {TIMEOUT_MAX_S:g}", "timeout_s")
-    return Rule(
+        table.fail(f"timeout_s is {timeout_s:g}; write more than 0 and at most {TIMEOUT_MAX_S:g}", "timeout_s")
+    return CallRule(
         table.texts("function"),
         table.texts("callers") if "callers" in table else defaults.callers,
         table.texts("devices") if "devices" in table else defaults.devices,
@@ -61,14 +63,16 @@ def _rule(table: TomlTable) -> Rule:
     )
 
 
-def rule_for(rules: Sequence[Rule], caller: str, function: str, device: str) -> Rule | None:
+def find_call_rule(rules: Sequence[CallRule], caller: str, function: str, device: str) -> CallRule | None:
     """Return the first rule that allows the call, or None.
 
     Only LOCAL may call a function that no rule mentions. Wildcards never match an agent's built-in functions, whose
     names start with `@`.
     """
     matching = [
-        rule for rule in rules if function in rule.function or (function[0] != "@" and among(function, rule.function))
+        rule
+        for rule in rules
+        if function in rule.function or (function[0] != "@" and matches_any_pattern(function, rule.function))
     ]
-    allowed = (rule for rule in matching or [Rule()] if among(caller, rule.callers))
-    return next((rule for rule in allowed if not device or among(device, rule.devices)), None)
+    allowed = (rule for rule in matching or [CallRule()] if matches_any_pattern(caller, rule.callers))
+    return next((rule for rule in allowed if not device or matches_any_pattern(device, rule.devices)), None)

@@ -11,55 +11,56 @@ from collections import Counter, deque
 
 from edgewater.system.backoff import Backoff
 
-__all__ = ["Health"]
+__all__ = ["CircuitBreaker"]
 
-STRIKES = 3
-RETRIES_SAVED_MAX = 10.0
-RETRIES_A_CALL = 0.2
-_RESTS = Backoff(1.0, 30.0)
+FAILURES_MAX = 3
+RETRY_BUDGET_MAX = 10.0
+RETRIES_PER_CALL = 0.2
+_COOL_DOWN_BACKOFF = Backoff(1.0, 30.0)
 _SLOW_TIMES, _SLOW_S = 5, 0.05
 """A call is slow if it takes longer than both _SLOW_TIMES the median of the recent calls and _SLOW_S."""
 
 
-class Health:
+class CircuitBreaker:
     """Tracks the health of one function's devices. `busy` counts the calls in flight on each device."""
 
     def __init__(self) -> None:
         self.busy = Counter[str]()
-        self._strikes = Counter[str]()
-        self._rests: dict[str, tuple[int, float]] = {}
-        self._took_s: deque[float] = deque(maxlen=101)
-        self._retries = RETRIES_SAVED_MAX
+        self._failures = Counter[str]()
+        self._cool_downs: dict[str, tuple[int, float]] = {}
+        self._durations_s: deque[float] = deque(maxlen=101)
+        self._retries = RETRY_BUDGET_MAX
 
-    def resting(self, now_s: float) -> set[str]:
+    def list_cooling_down(self, now_s: float) -> set[str]:
         """Return the devices that should get no call as long as others are available."""
-        return {device for device, (_, until_s) in self._rests.items() if now_s < until_s or self.busy[device]}
+        return {device for device, (_, until_s) in self._cool_downs.items() if now_s < until_s or self.busy[device]}
 
-    def answered(self, device: str, now_s: float, duration_s: float, *, failed: bool) -> None:
+    def record_result(self, device: str, now_s: float, duration_s: float, *, failed: bool) -> None:
         """Record a finished call, and start or end the device's cool-down accordingly."""
         if not failed:
-            self._took_s.append(duration_s)
+            self._durations_s.append(duration_s)
         if failed or (
-            duration_s > _SLOW_S and duration_s > _SLOW_TIMES * sorted(self._took_s)[(len(self._took_s) - 1) // 2]
+            duration_s > _SLOW_S
+            and duration_s > _SLOW_TIMES * sorted(self._durations_s)[(len(self._durations_s) - 1) // 2]
         ):
-            self._strikes[device] += 1
-            if self._strikes[device] >= STRIKES or device in self._rests:
-                self.rest(device, now_s)
+            self._failures[device] += 1
+            if self._failures[device] >= FAILURES_MAX or device in self._cool_downs:
+                self.start_cool_down(device, now_s)
         else:
-            del self._strikes[device]
-            self._rests.pop(device, None)
+            del self._failures[device]
+            self._cool_downs.pop(device, None)
 
-    def rest(self, device: str, now_s: float) -> None:
+    def start_cool_down(self, device: str, now_s: float) -> None:
         """Start a cool-down unless one is running, so that concurrent failures count only once."""
-        times, until_s = self._rests.get(device, (0, now_s))
+        times, until_s = self._cool_downs.get(device, (0, now_s))
         if now_s >= until_s:
-            self._rests[device] = times + 1, now_s + _RESTS.after_s(times + 1)
+            self._cool_downs[device] = times + 1, now_s + _COOL_DOWN_BACKOFF.after_s(times + 1)
 
-    def called(self) -> None:
+    def record_call(self) -> None:
         """Add a fraction of a retry to the budget."""
-        self._retries = min(RETRIES_SAVED_MAX, self._retries + RETRIES_A_CALL)
+        self._retries = min(RETRY_BUDGET_MAX, self._retries + RETRIES_PER_CALL)
 
-    def retry(self) -> bool:
+    def take_retry(self) -> bool:
         """Take one retry from the budget. Return False if there is none left."""
         allowed = self._retries >= 1
         self._retries -= allowed

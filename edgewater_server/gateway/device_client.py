@@ -20,23 +20,23 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from edgewater.errors import DecodeError, quoted
+from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol import call_messages
 from edgewater.protocol.call_messages import Call, Offer, Probe, Reply
 from stream_jobs.mqtt_client.connection import MqttConnection
 
-__all__ = ["Devices", "Heard"]
+__all__ = ["DeviceClient", "ReceivedOffer"]
 
 DEVICES_MAX = 100_000
 FRESH_S = 0.25
 """A device whose offer is older than this is probed before a call. If the probe times out, nothing has run."""
-_ASK_AGAIN_S = 1.0
+_PROBE_RETRY_S = 1.0
 _READ_MAX = 1000
 
 log = logging.getLogger("edgewater.gateway")
 
 
-class Heard(NamedTuple):
+class ReceivedOffer(NamedTuple):
     """A device's latest offer, its arrival time, and the index of the broker that delivered it."""
 
     offer: Offer
@@ -49,7 +49,7 @@ class Heard(NamedTuple):
         return max(0.0, self.at_s - self.offer.asked_s)
 
 
-class Devices:
+class DeviceClient:
     """Exchanges messages with devices through all brokers.
 
     Create it inside the event loop, and call `tick()` several times a second. The `on_offer` callback receives every
@@ -63,14 +63,14 @@ class Devices:
             MqttConnection(
                 url,
                 f"edgewater-gateway-{self._id}-{number}",
-                [f"{call_messages.ANSWER}{self._id}/+"],
-                functools.partial(self._received, number),
+                [f"{call_messages.REPLY_TOPIC_PREFIX}{self._id}/+"],
+                functools.partial(self._on_message, number),
                 identity=identity,
             )
             for number, url in enumerate(urls)
         ]
-        self.heard: dict[str, Heard] = {}
-        self.offered: Callable[[str, Offer], None] = lambda _device, _offer: None
+        self.offers: dict[str, ReceivedOffer] = {}
+        self.on_offer: Callable[[str, Offer], None] = lambda _device, _offer: None
         self._watched = dict.fromkeys(self.brokers, (-1, False))
         self._probes: dict[str, asyncio.Future[None]] = {}
         self._replies: dict[tuple[str, str], asyncio.Future[Reply]] = {}
@@ -80,26 +80,28 @@ class Devices:
         """True if at least one broker is connected."""
         return any(broker.connected for broker in self.brokers)
 
-    def ask_all(self, function: str) -> None:
+    def request_offers(self, function: str) -> None:
         """Ask all devices that serve `function` to send an offer."""
-        self._tell(self.brokers, call_messages.WANTED + function, Probe(self._id, time.monotonic()))
+        self._publish(self.brokers, call_messages.DISCOVERY_TOPIC_PREFIX + function, Probe(self._id, time.monotonic()))
 
-    async def reached(self, device: str, until_s: float) -> Heard | None:
+    async def get_fresh_offer(self, device: str, until_s: float) -> ReceivedOffer | None:
         """Return a fresh offer, probing the device if needed. Return None if it does not respond by `until_s`."""
         since_s = time.monotonic() - FRESH_S
-        while (received := self.heard.get(device)) is None or received.at_s < since_s:
+        while (received := self.offers.get(device)) is None or received.at_s < since_s:
             now_s = time.monotonic()
             if now_s >= until_s:
                 return None
             if device not in self._probes:
                 self._probes[device] = probe = self._loop.create_future()
-                self._loop.call_later(_ASK_AGAIN_S, self._probed, device, probe)
-                self._tell(self.brokers, call_messages.CALL + device, Probe(self._id, now_s))
+                self._loop.call_later(_PROBE_RETRY_S, self._finish_probe, device, probe)
+                self._publish(self.brokers, call_messages.CALL_TOPIC_PREFIX + device, Probe(self._id, now_s))
             await asyncio.wait([self._probes[device]], timeout=until_s - now_s)
         return received
 
     @contextlib.contextmanager
-    def calling(self, device: str, received: Heard, call: Call, deadline_s: float) -> Iterator[asyncio.Future[Reply]]:
+    def send_call(
+        self, device: str, received: ReceivedOffer, call: Call, deadline_s: float
+    ) -> Iterator[asyncio.Future[Reply]]:
         """Send the call once, and provide a future for its reply."""
         # The device's deadline is earlier, to leave time for a `too-late` reply to get here.
         start_by_s = deadline_s - min(0.5, (deadline_s - time.monotonic()) / 10)
@@ -112,36 +114,36 @@ class Devices:
         )
         self._replies[device, call.id] = self._loop.create_future()
         try:
-            self._tell([self.brokers[received.broker]], call_messages.CALL + device, call)
+            self._publish([self.brokers[received.broker]], call_messages.CALL_TOPIC_PREFIX + device, call)
             yield self._replies[device, call.id]
         finally:
             del self._replies[device, call.id]
 
-    def _probed(self, device: str, probe: asyncio.Future[None] | None) -> None:
+    def _finish_probe(self, device: str, probe: asyncio.Future[None] | None) -> None:
         if probe is not None and not probe.done():
             self._probes.pop(device).set_result(None)
 
-    def _received(self, broker: int, topic: str, payload: bytes) -> bool:
+    def _on_message(self, broker: int, topic: str, payload: bytes) -> bool:
         # The name can be trusted, because the broker lets a device publish only under its own name.
         device = topic.rpartition("/")[2]
         try:
             message = call_messages.decode(payload)
         except DecodeError as error:
-            log.warning("device %s: %s", quoted(device), error)
+            log.warning("device %s: %s", quote_value(device), error)
             return True
         if isinstance(message, Offer):
-            if self.heard.pop(device, None) is None and len(self.heard) >= DEVICES_MAX:
-                del self.heard[next(iter(self.heard))]
-            self.heard[device] = Heard(message, time.monotonic(), broker)
-            self.offered(device, message)
-            self._probed(device, self._probes.get(device))
+            if self.offers.pop(device, None) is None and len(self.offers) >= DEVICES_MAX:
+                del self.offers[next(iter(self.offers))]
+            self.offers[device] = ReceivedOffer(message, time.monotonic(), broker)
+            self.on_offer(device, message)
+            self._finish_probe(device, self._probes.get(device))
         elif isinstance(message, Reply) and (reply := self._replies.get((device, message.id))) and not reply.done():
             reply.set_result(message)
         return True
 
-    def _tell(self, brokers: Sequence[MqttConnection], topic: str, message: Probe | Call) -> None:
+    def _publish(self, brokers: Sequence[MqttConnection], topic: str, message: Probe | Call) -> None:
         for broker in brokers:
-            broker.tell(topic, call_messages.encode(message))
+            broker.publish_qos0(topic, call_messages.encode(message))
             self._write(broker)
 
     def tick(self) -> None:

@@ -15,32 +15,32 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from edgewater.protocol.call_messages import Call, Offer, Reply, failure
-from edgewater.protocol.load_balancing import Balancer, Endpoint, chooser
+from edgewater.protocol.call_messages import Call, Offer, Reply, error_reply
+from edgewater.protocol.load_balancing import Balancer, Endpoint, create_call_balancer
 
-from .call_rules import Rule, among
-from .circuit_breaker import Health
-from .device_client import FRESH_S, Devices
+from .call_rules import CallRule, matches_any_pattern
+from .circuit_breaker import CircuitBreaker
+from .device_client import FRESH_S, DeviceClient
 
-__all__ = ["Pool", "Router", "Wish"]
+__all__ = ["CallRequest", "CallRouter", "DevicePool"]
 
-TRIES_MAX = 6
+ATTEMPTS_MAX = 6
 FUNCTIONS_MAX = 1000
-SEARCH_S = 3.0
+DISCOVERY_TIMEOUT_S = 3.0
 """How long to wait for a device to respond to a probe when there is no other device to try."""
 _REFRESH_S, _OFFERS_A_SECOND = 2.0, 100
 _GATHER_S = 0.05
 
 
 @dataclass(slots=True)
-class Wish:
+class CallRequest:
     """A call for one `device`, for any device of a `site`, or for any device at all.
 
     Each attempt is appended to `route` as a tuple of device, outcome and duration in milliseconds.
     """
 
     call: Call
-    rule: Rule
+    rule: CallRule
     deadline_s: float
     device: str = ""
     site: str = ""
@@ -49,55 +49,55 @@ class Wish:
 
 
 @dataclass(slots=True)
-class Pool:
+class DevicePool:
     """The devices that serve one function."""
 
     members: dict[str, Endpoint] = field(default_factory=dict)
-    health: Health = field(default_factory=Health)
-    choosers: dict[tuple[Rule, str], tuple[list[Endpoint], Balancer]] = field(default_factory=dict)
+    health: CircuitBreaker = field(default_factory=CircuitBreaker)
+    choosers: dict[tuple[CallRule, str], tuple[list[Endpoint], Balancer]] = field(default_factory=dict)
     asked_s: float = float("-inf")
     gathered_s: float = 0.0
 
 
-class Router:
+class CallRouter:
     """Routes calls to devices. `site_of` returns the site of a device."""
 
-    def __init__(self, devices: Devices, site_of: Callable[[str], str | None]) -> None:
+    def __init__(self, devices: DeviceClient, site_of: Callable[[str], str | None]) -> None:
         self._devices = devices
         self._site_of = site_of
         self._generator = random.Random()
-        self.pools: dict[str, Pool] = {}
-        devices.offered = self._offered
+        self.pools: dict[str, DevicePool] = {}
+        devices.on_offer = self._update_pools
 
-    def _offered(self, device: str, offer: Offer) -> None:
+    def _update_pools(self, device: str, offer: Offer) -> None:
         for function, pool in self.pools.items():
             if function in offer.functions:
                 pool.members[device] = Endpoint(device, offer.weight)
             else:
                 pool.members.pop(device, None)
 
-    async def call(self, request: Wish) -> Reply:
+    async def call(self, request: CallRequest) -> Reply:
         """Return the function's reply, or an error reply that explains why there is none."""
         function = request.call.function
         if not self._devices.connected:
-            return failure("", "refused", 503, "the gateway is not connected to any MQTT broker")
-        pool = self.pools[function] = self.pools.pop(function) if function in self.pools else Pool()
+            return error_reply("", "refused", 503, "the gateway is not connected to any MQTT broker")
+        pool = self.pools[function] = self.pools.pop(function) if function in self.pools else DevicePool()
         if len(self.pools) > FUNCTIONS_MAX:
             del self.pools[next(iter(self.pools))]
-        pool.health.called()
+        pool.health.record_call()
         if not request.device:
-            await self._search(pool, request)
+            await self._discover_devices(pool, request)
         site_text = f" of site {request.site}" if request.site else ""
-        reply = failure("", "refused", 503, f"no device{site_text} that serves {function} responds")
+        reply = error_reply("", "refused", 503, f"no device{site_text} that serves {function} responds")
         executed_reply = None
-        while len(request.route) < TRIES_MAX and time.monotonic() < request.deadline_s:
-            device, last = self._choose(pool, request)
+        while len(request.route) < ATTEMPTS_MAX and time.monotonic() < request.deadline_s:
+            device, last = self._choose_device(pool, request)
             if not device:
                 break
             started_s = time.monotonic()
             pool.health.busy[device] += 1
             try:
-                reply = await self._try(pool.health, device, request, last=last)
+                reply = await self._attempt_call(pool.health, device, request, last=last)
             finally:
                 pool.health.busy.subtract([device])
                 if not pool.health.busy[device]:
@@ -107,19 +107,19 @@ class Router:
             )
             if reply.outcome in ("done", "unknown"):
                 executed_reply = reply
-                if reply.status < 500 or last or not request.rule.safe or not pool.health.retry():
+                if reply.status < 500 or last or not request.rule.safe or not pool.health.take_retry():
                     break
         # Report that the call did not run only if that is true of every attempt.
         return executed_reply or reply
 
-    async def _search(self, pool: Pool, request: Wish) -> None:
+    async def _discover_devices(self, pool: DevicePool, request: CallRequest) -> None:
         """Refresh the pool periodically, and wait for offers if it has no eligible device."""
-        until_s = min(request.deadline_s, time.monotonic() + SEARCH_S) - _GATHER_S
+        until_s = min(request.deadline_s, time.monotonic() + DISCOVERY_TIMEOUT_S) - _GATHER_S
         while True:
             now_s = time.monotonic()
             interval_s = _REFRESH_S + len(pool.members) / _OFFERS_A_SECOND if pool.members else 2 * FRESH_S
             if now_s >= pool.asked_s + interval_s:
-                offers = self._devices.heard
+                offers = self._devices.offers
                 pool.members = {
                     name: endpoint
                     for name, endpoint in pool.members.items()
@@ -128,70 +128,78 @@ class Router:
                 if now_s >= pool.asked_s + 10 * interval_s:
                     pool.gathered_s = now_s + _GATHER_S
                 pool.asked_s = now_s
-                self._devices.ask_all(request.call.function)
+                self._devices.request_offers(request.call.function)
             if now_s >= until_s or (
-                now_s >= pool.gathered_s and any(self._fits(name, request) for name in pool.members)
+                now_s >= pool.gathered_s and any(self._is_eligible(name, request) for name in pool.members)
             ):
                 return
             await asyncio.sleep(_GATHER_S)
 
-    def _fits(self, device: str, request: Wish) -> bool:
-        return (not request.site or self._site_of(device) == request.site) and among(device, request.rule.devices)
+    def _is_eligible(self, device: str, request: CallRequest) -> bool:
+        return (not request.site or self._site_of(device) == request.site) and matches_any_pattern(
+            device, request.rule.devices
+        )
 
-    def _choose(self, pool: Pool, request: Wish) -> tuple[str, bool]:
+    def _choose_device(self, pool: DevicePool, request: CallRequest) -> tuple[str, bool]:
         """Return a device that has not been tried ("" if there is none), and whether it is the last candidate."""
         if request.device:
             return "" if request.route else request.device, True
-        endpoints = [endpoint for name, endpoint in pool.members.items() if self._fits(name, request)]
+        endpoints = [endpoint for name, endpoint in pool.members.items() if self._is_eligible(name, request)]
         tried = {device for device, _, _ in request.route}
         untried = {endpoint.url for endpoint in endpoints} - tried
         if not untried:
             return "", True
         cached_endpoints, balancer = pool.choosers.get((request.rule, request.site), (None, None))
         if balancer is None or cached_endpoints != endpoints:
-            balancer = chooser(request.rule.strategy, endpoints, self._generator, pool.health.busy)
+            balancer = create_call_balancer(request.rule.strategy, endpoints, self._generator, pool.health.busy)
             pool.choosers[request.rule, request.site] = endpoints, balancer
-        cooling_down = pool.health.resting(time.monotonic())
+        cooling_down = pool.health.list_cooling_down(time.monotonic())
         return balancer.pick(tried if untried <= cooling_down else tried | cooling_down, request.key).url, len(
             untried
         ) == 1
 
-    def _patience(self, device: str, request: Wish) -> float:
+    def _get_probe_deadline(self, device: str, request: CallRequest) -> float:
         """Return the time until which to wait for a probe response when another device could be tried."""
-        received = self._devices.heard.get(device)
+        received = self._devices.offers.get(device)
         now_s = time.monotonic()
         return now_s + min(FRESH_S + 3 * (received.round_trip_s if received else 0), (request.deadline_s - now_s) / 3)
 
-    async def _try(self, breaker: Health, device: str, request: Wish, *, last: bool) -> Reply:
+    async def _attempt_call(self, breaker: CircuitBreaker, device: str, request: CallRequest, *, last: bool) -> Reply:
         started_s = time.monotonic()
-        until_s = min(request.deadline_s, started_s + SEARCH_S) if last else self._patience(device, request)
-        received = await self._devices.reached(device, until_s)
+        until_s = (
+            min(request.deadline_s, started_s + DISCOVERY_TIMEOUT_S)
+            if last
+            else self._get_probe_deadline(device, request)
+        )
+        received = await self._devices.get_fresh_offer(device, until_s)
         if received is None:
             if not request.device:
-                breaker.rest(device, time.monotonic())
+                breaker.start_cool_down(device, time.monotonic())
             reason = (
                 f"{device} did not respond in {until_s - started_s:.1f} s: it is offline, or its setting calls is off"
             )
-            return failure("", "refused", 503, reason)
+            return error_reply("", "refused", 503, reason)
         if request.call.function not in received.offer.functions:
             names = ", ".join(name for name in received.offer.functions if not name.startswith("@")) or "nothing"
-            return failure("", "refused", 503, f"{device} does not run {request.call.function} now; it serves {names}")
-        with self._devices.calling(device, received, request.call, request.deadline_s) as reply:
+            return error_reply(
+                "", "refused", 503, f"{device} does not run {request.call.function} now; it serves {names}"
+            )
+        with self._devices.send_call(device, received, request.call, request.deadline_s) as reply:
             while not reply.done() and (remaining_s := request.deadline_s - time.monotonic()) > 0:
                 await asyncio.wait(
                     [reply], timeout=remaining_s if last else min(remaining_s, FRESH_S + received.round_trip_s)
                 )
                 # Tell a slow call from a lost one by checking that the device still responds to probes.
                 if not reply.done() and not last:
-                    latest = await self._devices.reached(device, self._patience(device, request))
+                    latest = await self._devices.get_fresh_offer(device, self._get_probe_deadline(device, request))
                     if latest is None or latest.offer.session != received.offer.session:
-                        breaker.rest(device, time.monotonic())
+                        breaker.start_cool_down(device, time.monotonic())
                         if request.rule.safe:
                             break
                         last = True
         now_s = time.monotonic()
-        breaker.answered(device, now_s, now_s - started_s, failed=not reply.done() or reply.result().status >= 500)
+        breaker.record_result(device, now_s, now_s - started_s, failed=not reply.done() or reply.result().status >= 500)
         if reply.done():
             return reply.result()
         reason = f"{device} was sent the call, but did not respond in {now_s - started_s:.1f} s; the call may have run"
-        return failure("", "unknown", 504, reason)
+        return error_reply("", "unknown", 504, reason)

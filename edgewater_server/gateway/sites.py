@@ -11,19 +11,19 @@ import logging
 import time
 from typing import TYPE_CHECKING
 
-from edgewater.errors import EdgewaterError, quoted
+from edgewater.errors import EdgewaterError, quote_value
 
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["Sites"]
+__all__ = ["SiteDirectory"]
 
-_LOOK_S = 1.0
+_RELOAD_INTERVAL_S = 1.0
 
 log = logging.getLogger("edgewater.gateway")
 
 
-class Sites:
+class SiteDirectory:
     """A cache of the devices' sites in the lake at `location`."""
 
     def __init__(self, location: str) -> None:
@@ -31,43 +31,46 @@ class Sites:
         self._lake: Commits | None = None
         self._version: object = None
         self._sites: dict[str, str | None] = {}
-        self._known: set[str | None] = set()
+        self._site_names: set[str | None] = set()
         self._problem = ""
-        self._look: asyncio.Task[None] | None = None
-        self._look_at_s = 0.0
+        self._reload_task: asyncio.Task[None] | None = None
+        self._next_reload_s = 0.0
 
-    def of(self, device: str) -> str | None:
+    def get_site(self, device: str) -> str | None:
         """Return the device's site from the cache, without reading the lake."""
         return self._sites.get(device)
 
-    async def unknown(self, site: str) -> str | None:
+    async def check_site(self, site: str) -> str | None:
         """Return an error message if no registered device belongs to `site`, otherwise None."""
         if not self._location:
             return "this gateway has no device registry, so it knows no sites; start it with the setting lake"
-        if self._look is None or (self._look.done() and time.monotonic() >= self._look_at_s):
-            self._look_at_s = time.monotonic() + _LOOK_S
-            self._look = asyncio.create_task(asyncio.to_thread(self._read))
-        if not self._look.done():
-            timeout_s = max(0.0, self._look_at_s - time.monotonic()) if site in self._known else None
-            await asyncio.wait([self._look], timeout=timeout_s)
-        if site in self._known:
+        if self._reload_task is None or (self._reload_task.done() and time.monotonic() >= self._next_reload_s):
+            self._next_reload_s = time.monotonic() + _RELOAD_INTERVAL_S
+            self._reload_task = asyncio.create_task(asyncio.to_thread(self._reload))
+        if not self._reload_task.done():
+            timeout_s = max(0.0, self._next_reload_s - time.monotonic()) if site in self._site_names else None
+            await asyncio.wait([self._reload_task], timeout=timeout_s)
+        if site in self._site_names:
             return None
-        return self._problem or f"no device belongs to site {quoted(site)}; use: edgewater devices set DEVICE site=SITE"
+        return (
+            self._problem
+            or f"no device belongs to site {quote_value(site)}; use: edgewater devices set DEVICE site=SITE"
+        )
 
-    def _read(self) -> None:
+    def _reload(self) -> None:
         from lake.commits import open_commits
-        from lake.devices.registry import register_version, registered
-        from lake.lazy_imports.deferred_pandas import pandas_later
+        from lake.devices.registry import get_registry_version, read_registry
+        from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
         try:
             if self._lake is None:
-                pandas_later()
+                defer_pandas_import()
                 self._lake = open_commits(self._location)
             snapshot = self._lake.snapshot()
-            if register_version(snapshot) != self._version:
-                self._sites = {name: entry.values.get("site") for name, entry in registered(snapshot).items()}
-                self._known = set(self._sites.values())
-                self._version = register_version(snapshot)
+            if get_registry_version(snapshot) != self._version:
+                self._sites = {name: entry.values.get("site") for name, entry in read_registry(snapshot).items()}
+                self._site_names = set(self._sites.values())
+                self._version = get_registry_version(snapshot)
             self._problem = ""
         except (EdgewaterError, OSError) as error:
             if not self._problem:

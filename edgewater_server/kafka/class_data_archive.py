@@ -19,22 +19,22 @@ from edgewater.errors import StopError
 
 from .jars import KAFKA_VERSION, cache_dir, java_version_text
 
-__all__ = ["class_archive", "shared_options", "training_options"]
+__all__ = ["ensure_class_archive", "java_options_to_use_archive", "java_options_to_write_archive"]
 
 _log = logging.getLogger(__name__)
 
 
-def shared_options(archive: Path | None) -> list[str]:
+def java_options_to_use_archive(archive: Path | None) -> list[str]:
     """Return the Java options that load `archive`, or [] for None."""
     return [] if archive is None else ["-Xshare:auto", f"-XX:SharedArchiveFile={archive}"]
 
 
-def training_options(archive: Path) -> list[str]:
+def java_options_to_write_archive(archive: Path) -> list[str]:
     """Return the Java options that make a process write `archive` when it exits."""
     return [f"-XX:ArchiveClassesAtExit={archive}"]
 
 
-def class_archive(java: str, train: Callable[[Path, Path], None]) -> Path | None:
+def ensure_class_archive(java: str, train: Callable[[Path, Path], None]) -> Path | None:
     """Return the archive for this `java`, creating it if needed. If that fails, log a warning and return None.
 
     `train(directory, archive)` is called only if there is no archive yet. It must start a node in the empty `directory`

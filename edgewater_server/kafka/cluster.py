@@ -32,30 +32,30 @@ from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from edgewater.errors import SettingsError, StopError, quoted
+from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.settings.loading import setting
 from edgewater.system.backoff import Backoff
 from edgewater.system.listen_addresses import is_loopback
 from edgewater.system.status_file import StatusFile
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY
-from edgewater.tls.service_context import checked_name
-from edgewater_server.status.data_directory import DirectoryLock, any_free_ports
+from edgewater.tls.service_context import verify_server_identity
+from edgewater_server.status.data_directory import DirectoryLock, find_free_ports
 
-from .class_data_archive import class_archive, shared_options, training_options
+from .class_data_archive import ensure_class_archive, java_options_to_use_archive, java_options_to_write_archive
 from .jars import JAVA_VERSION_MIN, class_path, java_command
-from .server_properties import Node, node_properties, tls_properties
+from .server_properties import KafkaNode, node_properties, tls_properties
 
-__all__ = ["Cluster", "KafkaSettings", "Restarts", "run"]
+__all__ = ["KafkaCluster", "KafkaSettings", "NodeRestartSchedule", "run"]
 
 _log = logging.getLogger(__name__)
-_LOGGING = Path(__file__).with_name("log4j2.properties")
-_READY = "Kafka Server started"
+_LOG4J_CONFIG = Path(__file__).with_name("log4j2.properties")
+_READY_LOG_LINE = "Kafka Server started"
 _PR_SET_PDEATHSIG = 1
 _LIBC = ctypes.CDLL(None)
-_END_TIMEOUT_S = 20.0
+_STOP_TIMEOUT_S = 20.0
 _STATUS_INTERVAL_S = 0.5
-_RESTART_S = (1.0, 30.0)
-_STEADY_S = 60.0
+_RESTART_DELAY_RANGE_S = (1.0, 30.0)
+_BACKOFF_RESET_S = 60.0
 """A node's restart backoff is reset once it has run for this long."""
 
 
@@ -78,7 +78,7 @@ class KafkaSettings:
     ready_timeout_s: float = setting(120.0, help="seconds to wait until the nodes serve clients", minimum=1)
 
 
-def _end_with_parent() -> None:
+def _die_with_parent() -> None:
     """Ask the kernel for SIGKILL when the parent exits. This runs in the child between fork and exec."""
     _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
@@ -87,14 +87,14 @@ def _check_identity(settings: KafkaSettings) -> None:
     """Raise SettingsError if nodes with this certificate would not accept each other."""
     from stream_jobs.kafka_client.acls import SUPER_USERS
 
-    name = checked_name(settings.identity, settings.host)
+    name = verify_server_identity(settings.identity, settings.host)
     if name != SUPER_USERS[0]:
         raise SettingsError(
-            f"identity {settings.identity} is that of {quoted(name)}; Kafka's nodes need that of {SUPER_USERS[0]}"
+            f"identity {settings.identity} is that of {quote_value(name)}; Kafka's nodes need that of {SUPER_USERS[0]}"
         )
 
 
-class Cluster:
+class KafkaCluster:
     """The Kafka nodes in one directory."""
 
     def __init__(self, directory: Path, settings: KafkaSettings, training: Path | None = None) -> None:
@@ -108,7 +108,7 @@ class Cluster:
             _check_identity(settings)
         elif not is_loopback(settings.host):
             raise SettingsError(
-                f"host {quoted(settings.host)} can be reached from other machines, and without an identity Kafka "
+                f"host {quote_value(settings.host)} can be reached from other machines, and without an identity Kafka "
                 "speaks plain text to anybody; give --identity, the nodes' certificate, or --host 127.0.0.1"
             )
         self._java = java
@@ -117,8 +117,8 @@ class Cluster:
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self._class_path = class_path()
         self._training = training
-        self._options: list[str] = []
-        self.cluster_id, self.nodes = self._identity()
+        self._archive_options: list[str] = []
+        self.cluster_id, self.nodes = self._load_or_create_topology()
 
     @property
     def bootstrap_servers(self) -> str:
@@ -137,37 +137,39 @@ class Cluster:
         """
         self.prepare()
         for node in self.nodes:
-            self._format(node)
+            self._configure_and_format(node)
         for node in self.nodes:
             self.start_node(node.number)
         deadline = time.monotonic() + self._settings.ready_timeout_s
         while not stopping():
-            if all(self._serves(node) for node in self.nodes):
+            if all(self._is_ready(node) for node in self.nodes):
                 return
             if time.monotonic() > deadline:
                 self.stop()
-                raise StopError(f"Kafka was not ready in {self._settings.ready_timeout_s} s; {self._last_words()}")
+                raise StopError(f"Kafka was not ready in {self._settings.ready_timeout_s} s; {self._log_tail()}")
             time.sleep(0.05)
 
     def prepare(self) -> None:
         """Create the class-data archive, unless it exists or this cluster is the one that creates it."""
-        if self._training is None and not self._options:
-            self._options = shared_options(class_archive(self._java, self._train))
+        if self._training is None and not self._archive_options:
+            self._archive_options = java_options_to_use_archive(
+                ensure_class_archive(self._java, self._create_class_archive)
+            )
 
     def start_node(self, number: int) -> None:
         """Start or restart one node."""
-        folder = self._folder(number)
+        folder = self._node_folder(number)
         (folder / "log").mkdir(exist_ok=True)
         (folder / "log" / "server.log").unlink(missing_ok=True)
         with (folder / "log" / "output.log").open("wb") as output:
             self._processes[number] = subprocess.Popen(
-                [*self._java_line(folder, self._training), "kafka.Kafka", str(folder / "server.properties")],
+                [*self._java_arguments(folder, self._training), "kafka.Kafka", str(folder / "server.properties")],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
                 cwd=folder,
                 # This is safe, because no thread here holds a lock that the child needs before exec.
-                preexec_fn=_end_with_parent,  # noqa: PLW1509
+                preexec_fn=_die_with_parent,  # noqa: PLW1509
             )
 
     def kill_node(self, number: int) -> None:
@@ -179,7 +181,7 @@ class Cluster:
         """Send SIGTERM to all nodes, then SIGKILL to those that do not exit in time."""
         for process in self._processes.values():
             process.terminate()
-        deadline = time.monotonic() + _END_TIMEOUT_S
+        deadline = time.monotonic() + _STOP_TIMEOUT_S
         for process in self._processes.values():
             try:
                 process.wait(max(0.1, deadline - time.monotonic()))
@@ -187,21 +189,23 @@ class Cluster:
                 process.kill()
                 process.wait()
 
-    def _train(self, directory: Path, archive: Path) -> None:
+    def _create_class_archive(self, directory: Path, archive: Path) -> None:
         """Start and stop a single node, so that it writes the class-data archive."""
-        cluster = Cluster(directory, KafkaSettings(ready_timeout_s=self._settings.ready_timeout_s), training=archive)
+        cluster = KafkaCluster(
+            directory, KafkaSettings(ready_timeout_s=self._settings.ready_timeout_s), training=archive
+        )
         cluster.start()
         cluster.stop()
 
-    def _folder(self, number: int) -> Path:
+    def _node_folder(self, number: int) -> Path:
         return self._directory / f"node-{number}"
 
-    def _identity(self) -> tuple[str, tuple[Node, ...]]:
+    def _load_or_create_topology(self) -> tuple[str, tuple[KafkaNode, ...]]:
         """Return the cluster id and nodes from cluster.json, choosing and writing them on first use."""
         path = self._directory / "cluster.json"
         if path.exists():
             stored = json.loads(path.read_text("utf-8"))
-            nodes = tuple(Node(**fields) for fields in stored["nodes"])
+            nodes = tuple(KafkaNode(**fields) for fields in stored["nodes"])
             if len(nodes) != self._settings.nodes or self._settings.port not in (0, nodes[0].port):
                 raise SettingsError(
                     f"{path} is a cluster of {len(nodes)} at port {nodes[0].port}, requested: {self._settings.nodes}"
@@ -209,11 +213,11 @@ class Cluster:
                 )
             return stored["cluster_id"], nodes
         count = self._settings.nodes
-        first_port = any_free_ports(self._settings.host, 2 * count)
+        first_port = find_free_ports(self._settings.host, 2 * count)
         ports = [*range(first_port, first_port + 2 * count)]
         if self._settings.port:
             ports[:count] = range(self._settings.port, self._settings.port + count)
-        nodes = tuple(Node(number=i + 1, port=ports[i], controller_port=ports[count + i]) for i in range(count))
+        nodes = tuple(KafkaNode(number=i + 1, port=ports[i], controller_port=ports[count + i]) for i in range(count))
         cluster_id = urlsafe_b64encode(uuid.uuid4().bytes).rstrip(b"=").decode()
         self._directory.mkdir(parents=True, exist_ok=True)
         temporary = path.with_suffix(".tmp")
@@ -222,8 +226,8 @@ class Cluster:
         os.replace(temporary, path)
         return cluster_id, nodes
 
-    def _java_line(self, folder: Path, training: Path | None = None) -> list[str]:
-        options = self._options if training is None else training_options(training)
+    def _java_arguments(self, folder: Path, training: Path | None = None) -> list[str]:
+        options = self._archive_options if training is None else java_options_to_write_archive(training)
         return [
             self._java,
             *options,
@@ -232,27 +236,27 @@ class Cluster:
             "-XX:+UseSerialGC",
             "-XX:+ExitOnOutOfMemoryError",
             "-Djava.awt.headless=true",
-            f"-Dlog4j2.configurationFile={_LOGGING}",
+            f"-Dlog4j2.configurationFile={_LOG4J_CONFIG}",
             f"-Dedgewater.kafka.log_dir={folder / 'log'}",
             "-cp",
             self._class_path,
         ]
 
-    def _format(self, node: Node) -> None:
+    def _configure_and_format(self, node: KafkaNode) -> None:
         """Write the node's properties, and format its data directory unless it is already formatted."""
-        folder = self._folder(node.number)
+        folder = self._node_folder(node.number)
         data_dir = folder / "data"
         data_dir.mkdir(parents=True, exist_ok=True)
         properties = node_properties(node, self.nodes, self._settings.host, data_dir)
         if self._settings.identity:
-            properties |= self._tls(node, folder)
+            properties |= self._prepare_tls(node, folder)
         text = "".join(f"{name}={value}\n" for name, value in properties.items())
         (folder / "server.properties").write_text(text, "utf-8")
         if (data_dir / "meta.properties").exists():
             return
         result = subprocess.run(
             [
-                *self._java_line(folder),
+                *self._java_arguments(folder),
                 "kafka.tools.StorageTool",
                 "format",
                 # This must be one argument: an id may start with a dash and would then be parsed as an option.
@@ -270,7 +274,7 @@ class Cluster:
         if result.returncode != 0:
             raise StopError(f"Kafka could not format {data_dir}: {(result.stderr + result.stdout).strip()[-500:]}")
 
-    def _tls(self, node: Node, folder: Path) -> dict[str, str]:
+    def _prepare_tls(self, node: KafkaNode, folder: Path) -> dict[str, str]:
         """Write the key and certificate into one file, as Kafka requires, and return the TLS properties."""
         from stream_jobs.kafka_client.acls import SUPER_USERS
 
@@ -281,18 +285,18 @@ class Cluster:
             output.write((identity / KEY).read_bytes() + (identity / CERTIFICATE).read_bytes())
         return tls_properties(node, self._settings.host, path, identity / AUTHORITIES, SUPER_USERS)
 
-    def _serves(self, node: Node) -> bool:
+    def _is_ready(self, node: KafkaNode) -> bool:
         """Return True if `node` has logged that it is ready. Raise StopError if it has exited."""
         process = self._processes[node.number]
         if process.poll() is not None:
             self.stop()
-            raise StopError(f"Kafka node {node.number} exited with {process.returncode}; {self._last_words()}")
-        log = self._folder(node.number) / "log" / "server.log"
-        return log.exists() and _READY in log.read_text("utf-8", "replace")
+            raise StopError(f"Kafka node {node.number} exited with {process.returncode}; {self._log_tail()}")
+        log = self._node_folder(node.number) / "log" / "server.log"
+        return log.exists() and _READY_LOG_LINE in log.read_text("utf-8", "replace")
 
-    def _last_words(self) -> str:
+    def _log_tail(self) -> str:
         """Return the location and the last lines of the first node's logs, for an error message."""
-        folder = self._folder(1) / "log"
+        folder = self._node_folder(1) / "log"
         text = ""
         for name in ("server.log", "output.log"):
             path = folder / name
@@ -300,7 +304,7 @@ class Cluster:
         return f"see {folder}:\n{text}"
 
 
-class Restarts:
+class NodeRestartSchedule:
     """Schedules the restarts of exited nodes, with a delay that doubles while a node keeps exiting."""
 
     def __init__(self) -> None:
@@ -309,14 +313,14 @@ class Restarts:
         self._backoffs: dict[int, Backoff] = {}
         self._due_s: dict[int, float] = {}
 
-    def due(self, exited: Iterable[int], now_s: float) -> list[int]:
+    def pop_due_nodes(self, exited: Iterable[int], now_s: float) -> list[int]:
         """Return the `exited` nodes whose delay has passed, and record them as restarted."""
         due_nodes = []
         for number in exited:
             if number not in self._due_s:
                 self.ends[number] += 1
-                backoff = self._backoffs.setdefault(number, Backoff(*_RESTART_S))
-                if now_s - self._started_at_s.get(number, now_s) >= _STEADY_S:
+                backoff = self._backoffs.setdefault(number, Backoff(*_RESTART_DELAY_RANGE_S))
+                if now_s - self._started_at_s.get(number, now_s) >= _BACKOFF_RESET_S:
                     backoff.reset()
                 self._due_s[number] = now_s + backoff.next_s()
             if now_s >= self._due_s[number]:
@@ -337,15 +341,15 @@ def run(directory: Path, run_dir: Path | None, settings: KafkaSettings) -> int:
     lock = DirectoryLock(directory)
     if settings.identity:
         settings = replace(settings, identity=str(Path(settings.identity).expanduser().resolve()))
-    cluster = Cluster(directory, settings)
+    cluster = KafkaCluster(directory, settings)
     status = StatusFile(run_dir, "kafka")
-    restarts = Restarts()
+    restarts = NodeRestartSchedule()
     try:
         cluster.start(stopping.is_set)
         if settings.identity and not stopping.is_set():
-            from stream_jobs.kafka_client.acls import grant
+            from stream_jobs.kafka_client.acls import create_acls
 
-            grant(cluster.bootstrap_servers, settings.identity)
+            create_acls(cluster.bootstrap_servers, settings.identity)
         _log.info("Kafka serves clients at %s", cluster.bootstrap_servers)
         while not stopping.is_set():
             status.write(
@@ -358,7 +362,7 @@ def run(directory: Path, run_dir: Path | None, settings: KafkaSettings) -> int:
                 ends={str(number): count for number, count in restarts.ends.items()},
             )
             exited = [node.number for node in cluster.nodes if node.number not in cluster.pids]
-            for node_number in restarts.due(exited, time.monotonic()) if settings.restart else ():
+            for node_number in restarts.pop_due_nodes(exited, time.monotonic()) if settings.restart else ():
                 _log.warning("node %d exited; restarting it", node_number)
                 cluster.start_node(node_number)
             if len(exited) == len(cluster.nodes) and not settings.restart:

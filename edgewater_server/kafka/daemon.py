@@ -27,23 +27,23 @@ from typing import Any
 from edgewater.errors import SettingsError, StopError
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import read_status
-from edgewater.text.escaping import escaped
+from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
-from edgewater.text.units import age
-from edgewater_server.status.data_directory import holder
+from edgewater.text.units import format_age
+from edgewater_server.status.data_directory import find_lock_holder
 
 from .cluster import KafkaSettings
 
-__all__ = ["down", "running", "show", "up"]
+__all__ = ["print_cluster_status", "read_cluster_status", "start_cluster", "stop_cluster"]
 
 DOWN_TIMEOUT_S = 40.0
 KILL_TIMEOUT_S = 10.0
-START_S = 30.0
+STARTUP_ALLOWANCE_S = 30.0
 _POLL_S = 0.05
 _TAIL_CHARACTERS = 1000
 
 
-def running(directory: Path) -> dict[str, Any] | None:
+def read_cluster_status(directory: Path) -> dict[str, Any] | None:
     """Return the status of the cluster in `directory`, or None if no cluster serves clients there."""
     try:
         status = read_status(directory / "run", "kafka")
@@ -54,7 +54,7 @@ def running(directory: Path) -> dict[str, Any] | None:
     return status
 
 
-def up(
+def start_cluster(
     directory: Path, settings: KafkaSettings, command: Sequence[str], requested: Mapping[str, object]
 ) -> tuple[dict[str, Any], bool]:
     """Start the cluster unless it is running, and return its status and whether this call started it.
@@ -65,14 +65,16 @@ def up(
         SettingsError: A cluster with different settings is running in `directory`.
         StopError: The cluster did not start.
     """
-    status = running(directory)
-    timeout_s = settings.ready_timeout_s + START_S
+    status = read_cluster_status(directory)
+    timeout_s = settings.ready_timeout_s + STARTUP_ALLOWANCE_S
     log = directory / "kafka.log"
-    starting_pid = holder(directory) if status is None else None
+    starting_pid = find_lock_holder(directory) if status is None else None
     if starting_pid is not None:
-        status = _started(directory, starting_pid, lambda: holder(directory) == starting_pid, timeout_s, log)
+        status = _wait_until_ready(
+            directory, starting_pid, lambda: find_lock_holder(directory) == starting_pid, timeout_s, log
+        )
     if status is not None:
-        _check_same(directory, status, requested)
+        _check_settings_match(directory, status, requested)
         return status, False
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "run" / "kafka.json").unlink(missing_ok=True)
@@ -81,7 +83,7 @@ def up(
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
         )
     try:
-        status = _started(directory, process.pid, lambda: process.poll() is None, timeout_s, log)
+        status = _wait_until_ready(directory, process.pid, lambda: process.poll() is None, timeout_s, log)
     except BaseException:
         # This includes Ctrl-C: do not leave a half-started cluster behind. The nodes die with their parent.
         process.kill()
@@ -91,7 +93,7 @@ def up(
     return status, True
 
 
-def _check_same(directory: Path, status: Mapping[str, Any], requested: Mapping[str, object]) -> None:
+def _check_settings_match(directory: Path, status: Mapping[str, Any], requested: Mapping[str, object]) -> None:
     actual = {**status["settings"], "port": status["port"]}
     conflicts = {
         name: value
@@ -106,10 +108,12 @@ def _check_same(directory: Path, status: Mapping[str, Any], requested: Mapping[s
         )
 
 
-def _started(directory: Path, pid: int, is_running: Callable[[], bool], timeout_s: float, log: Path) -> dict[str, Any]:
+def _wait_until_ready(
+    directory: Path, pid: int, is_running: Callable[[], bool], timeout_s: float, log: Path
+) -> dict[str, Any]:
     deadline_s = time.monotonic() + timeout_s
     while time.monotonic() < deadline_s:
-        status = running(directory)
+        status = read_cluster_status(directory)
         if status is not None and status["pid"] == pid:
             return status
         if not is_running():
@@ -119,12 +123,12 @@ def _started(directory: Path, pid: int, is_running: Callable[[], bool], timeout_
     raise StopError(f"Kafka was not ready in {timeout_s:g} s; see {log} and {directory}/node-*/log/server.log")
 
 
-def down(directory: Path) -> bool:
+def stop_cluster(directory: Path) -> bool:
     """Stop the cluster in `directory`, even if it is still starting, and wait until it has exited.
 
     Return False if there is none. Raise StopError if it cannot be stopped.
     """
-    pid = holder(directory)
+    pid = find_lock_holder(directory)
     if pid is None:
         return False
     for signal_number, timeout_s in ((signal.SIGTERM, DOWN_TIMEOUT_S), (signal.SIGKILL, KILL_TIMEOUT_S)):
@@ -133,18 +137,18 @@ def down(directory: Path) -> bool:
         deadline_s = time.monotonic() + timeout_s
         while time.monotonic() < deadline_s:
             # The lock is released however the process exits, and the kernel then kills its nodes.
-            if holder(directory) != pid:
+            if find_lock_holder(directory) != pid:
                 (directory / "run" / "kafka.json").unlink(missing_ok=True)
                 return True
             time.sleep(_POLL_S)
     raise StopError(f"process {pid}, which runs Kafka in {directory}, does not exit; check why (ps {pid})")
 
 
-def show(directory: Path, *, as_json: bool) -> int:
+def print_cluster_status(directory: Path, *, as_json: bool) -> int:
     """Print the cluster's status and return the exit status, which is 1 if there is any problem."""
-    from edgewater_server.cli.cluster import look, output
+    from edgewater_server.cli.cluster import fetch_cluster_status, output
 
-    status = running(directory)
+    status = read_cluster_status(directory)
     if status is None:
         print(json.dumps({"running": False}) if as_json else f"no Kafka runs in {directory}")
         return 1
@@ -155,17 +159,17 @@ def show(directory: Path, *, as_json: bool) -> int:
     problems = [f"node {node['node']} is not running; it will be restarted" for node in nodes if not node["pid"]]
     cluster: dict[str, Any] | None = None
     try:
-        cluster = look(status["bootstrap_servers"], status["settings"].get("identity", ""))
+        cluster = fetch_cluster_status(status["bootstrap_servers"], status["settings"].get("identity", ""))
     except StopError as error:
         problems.append(str(error))
     if as_json:
         document = {"running": True, "pid": status["pid"], "bootstrap_servers": status["bootstrap_servers"]}
         print(json.dumps({**document, "nodes": nodes, "problems": problems, "cluster": cluster}, indent=2))
     else:
-        up_for = age(time.time() - float(status["started_at"]))
+        up_for = format_age(time.time() - float(status["started_at"]))
         print(f"{status['bootstrap_servers']}   process {status['pid']}, up for {up_for}")
         for problem in problems:
-            print(f"problem: {escaped(problem)}")
+            print(f"problem: {escape_text(problem)}")
         for node in nodes:
             process = f"process {node['pid']}" if node["pid"] else "not running"
             print(f"  node {node['node']}  port {node['port']}  {process}  exited {count_of(node['ends'], 'time')}")

@@ -24,12 +24,12 @@ from edgewater.errors import RetryError, StopError
 __all__ = [
     "KAFKA_VERSION",
     "cache_dir",
-    "check_sums",
     "class_path",
     "fetch_jars",
     "java_command",
     "java_version_text",
-    "missing_parts",
+    "missing_prerequisites",
+    "verify_checksums",
 ]
 
 KAFKA_VERSION = "4.4.0"
@@ -39,7 +39,7 @@ FETCH_TIMEOUT_S = 600.0
 
 _log = logging.getLogger(__name__)
 _POM = Path(__file__).with_name("pom.xml")
-_SUMS = Path(__file__).with_name("jars.sha256")
+_CHECKSUMS_FILE = Path(__file__).with_name("jars.sha256")
 """The jars' checksums. After changing pom.xml, regenerate the file with `sha256sum *.jar` in the jars' folder.
 
 It does not cover Maven itself, its plugins or the jars that tests use.
@@ -94,7 +94,7 @@ def _java_version(java: str) -> int:
     return int(match.group(1)) if match else 0
 
 
-def missing_parts() -> list[str]:
+def missing_prerequisites() -> list[str]:
     """Return the programs that this machine lacks to run Kafka, each with the command that installs it."""
     missing = []
     if java_command() is None:
@@ -125,7 +125,7 @@ def fetch_jars() -> Path:
     _log.info("fetching Kafka %s into %s (about 45 MB, once)", KAFKA_VERSION, target)
     with tempfile.TemporaryDirectory(prefix="kafka-", dir=target.parent) as folder:
         _run_maven(Path(folder))
-        check_sums(Path(folder, "jars"), _SUMS.read_text("utf-8"))
+        verify_checksums(Path(folder, "jars"), _CHECKSUMS_FILE.read_text("utf-8"))
         # Another process may have finished first. Both copies are identical.
         if not target.is_dir():
             try:
@@ -136,7 +136,7 @@ def fetch_jars() -> Path:
     return target
 
 
-def check_sums(folder: Path, sums: str) -> None:
+def verify_checksums(folder: Path, sums: str) -> None:
     """Raise StopError if a jar in `folder` is missing, is not listed in `sums` or has a different checksum."""
     expected = {name: digest for digest, name in (line.split() for line in sums.splitlines())}
     actual = {}

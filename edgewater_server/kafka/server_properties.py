@@ -10,15 +10,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["Node", "node_properties", "tls_properties"]
+__all__ = ["KafkaNode", "node_properties", "tls_properties"]
 
-_NAME = "RULE:^CN=([^,+]+)(,.*)?$/$1/,DEFAULT"
+_PRINCIPAL_MAPPING_RULES = "RULE:^CN=([^,+]+)(,.*)?$/$1/,DEFAULT"
 """The principal is the certificate's common name, including any colon. A subject not starting with CN gets no access.
 """
 
 
 @dataclass(frozen=True, kw_only=True)
-class Node:
+class KafkaNode:
     """A node's number (from 1), its client port and its controller (Raft) port."""
 
     number: int
@@ -26,7 +26,7 @@ class Node:
     controller_port: int
 
 
-def node_properties(node: Node, nodes: Sequence[Node], host: str, data_dir: Path) -> dict[str, str]:
+def node_properties(node: KafkaNode, nodes: Sequence[KafkaNode], host: str, data_dir: Path) -> dict[str, str]:
     """Return Kafka's settings for `node`, which is one of `nodes` and stores its data in `data_dir`."""
     replicas = min(3, len(nodes))
     in_sync = 2 if replicas == 3 else 1
@@ -78,7 +78,7 @@ def node_properties(node: Node, nodes: Sequence[Node], host: str, data_dir: Path
 
 
 def tls_properties(
-    node: Node, host: str, identity: Path, authorities: Path, super_users: Sequence[str]
+    node: KafkaNode, host: str, identity: Path, authorities: Path, super_users: Sequence[str]
 ) -> dict[str, str]:
     """Return overrides for `node_properties` that require mutual TLS and enforce ACLs on all connections.
 
@@ -96,7 +96,7 @@ def tls_properties(
         "ssl.keystore.location": str(identity),
         "ssl.truststore.type": "PEM",
         "ssl.truststore.location": str(authorities),
-        "ssl.principal.mapping.rules": _NAME,
+        "ssl.principal.mapping.rules": _PRINCIPAL_MAPPING_RULES,
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "allow.everyone.if.no.acl.found": "false",
         "super.users": ";".join(f"User:{name}" for name in super_users),

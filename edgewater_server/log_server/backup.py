@@ -21,7 +21,7 @@ from edgewater.system.durable_copies import copy_database, copy_file
 __all__ = ["DATABASES", "copy_log"]
 
 DATABASES = ("offsets.sqlite", "catalog.sqlite")
-TRIES = 10
+MAX_ATTEMPTS = 10
 _SEGMENT = re.compile(r"(\d{20})(?:\.\d+)?\.log")
 
 
@@ -50,7 +50,7 @@ def copy_log(source: Path, target: Path) -> dict[int, int]:
 
 def _copy_partition(source: Path, target: Path) -> int:
     """Copy the segment files of one partition, and return its first offset."""
-    for _ in range(TRIES):
+    for _ in range(MAX_ATTEMPTS):
         target.mkdir()
         try:
             names = sorted(path.name for path in source.iterdir() if _SEGMENT.fullmatch(path.name))

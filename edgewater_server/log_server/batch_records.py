@@ -19,10 +19,10 @@ import crc32c as _crc32c
 
 from edgewater.errors import DecodeError
 
-from .batches import DELETE_HORIZON, HEADER_BYTES, Header, pack_header
-from .compression import MissingCodecError, pack, unpack
+from .batches import DELETE_HORIZON, HEADER_BYTES, BatchHeader, pack_header
+from .compression import MissingCodecError, compress_records, decompress_records
 
-__all__ = ["Kept", "Record", "check_keys", "empty_batch", "filter_batch", "records_of"]
+__all__ = ["FilteredBatch", "Record", "build_empty_batch", "count_missing_keys", "filter_batch", "iter_records"]
 
 RECORDS_BYTES_MAX = 64 * 1024 * 1024
 _COMPRESSION = 0x07
@@ -41,7 +41,7 @@ class Record(NamedTuple):
     tombstone: bool
 
 
-def _varint(data: bytes, position: int) -> tuple[int, int]:
+def _read_varint(data: bytes, position: int) -> tuple[int, int]:
     value = shift = 0
     while True:
         byte = data[position]
@@ -54,7 +54,7 @@ def _varint(data: bytes, position: int) -> tuple[int, int]:
             raise DecodeError("a varint in a record is too long")
 
 
-def _zigzag(value: int) -> bytes:
+def _encode_varint(value: int) -> bytes:
     number = (value << 1) ^ (value >> 63)
     encoded = bytearray()
     while number > 0x7F:
@@ -64,20 +64,20 @@ def _zigzag(value: int) -> bytes:
     return bytes(encoded)
 
 
-def records_of(count: int, payload: bytes) -> Iterator[Record]:
+def iter_records(count: int, payload: bytes) -> Iterator[Record]:
     """Yield the `count` records of an uncompressed payload. Raise DecodeError if the payload is malformed."""
     position = 0
     try:
         for _ in range(count):
-            length, body = _varint(payload, position)
+            length, body = _read_varint(payload, position)
             end = body + length
             if length <= 0 or end > len(payload):
                 raise DecodeError(f"a record of {length} bytes where {len(payload) - body} are left")
-            timestamp_delta, after_timestamp = _varint(payload, body + 1)
-            offset_delta, cursor = _varint(payload, after_timestamp)
-            key_length, cursor = _varint(payload, cursor)
+            timestamp_delta, after_timestamp = _read_varint(payload, body + 1)
+            offset_delta, cursor = _read_varint(payload, after_timestamp)
+            key_length, cursor = _read_varint(payload, cursor)
             key = payload[cursor : cursor + key_length] if key_length >= 0 else None
-            value_length, cursor = _varint(payload, cursor + max(0, key_length))
+            value_length, cursor = _read_varint(payload, cursor + max(0, key_length))
             if cursor + max(0, value_length) > end or (key is not None and len(key) < key_length):
                 raise DecodeError("a record's key or value is longer than the record")
             yield Record(position, end, offset_delta, timestamp_delta, after_timestamp, key, value_length < 0)
@@ -88,23 +88,23 @@ def records_of(count: int, payload: bytes) -> Iterator[Record]:
         raise DecodeError(f"{len(payload) - position} bytes follow the last record")
 
 
-def payload_of(header: Header, batch: bytes) -> bytes:
-    return unpack(header.compression, batch[HEADER_BYTES : header.size], RECORDS_BYTES_MAX)
+def decompress_payload(header: BatchHeader, batch: bytes) -> bytes:
+    return decompress_records(header.compression, batch[HEADER_BYTES : header.size], RECORDS_BYTES_MAX)
 
 
-def check_keys(header: Header, batch: bytes) -> int:
+def count_missing_keys(header: BatchHeader, batch: bytes) -> int:
     """Return the number of records that have no key. Raise DecodeError if the batch cannot be parsed.
 
     Return 0 if the compression codec is not installed, because the keys cannot be inspected.
     """
     try:
-        payload = payload_of(header, batch)
+        payload = decompress_payload(header, batch)
     except MissingCodecError:
         return 0
-    return sum(record.key is None for record in records_of(header.records, payload))
+    return sum(record.key is None for record in iter_records(header.records, payload))
 
 
-class Kept(NamedTuple):
+class FilteredBatch(NamedTuple):
     """A batch after filtering: its bytes, its record count and its delete horizon (0 if it has no tombstones)."""
 
     batch: bytes
@@ -113,23 +113,23 @@ class Kept(NamedTuple):
 
 
 def filter_batch(
-    header: Header,
+    header: BatchHeader,
     batch: bytes,
     keep: Callable[[int, bytes], bool],
     *,
     horizon_ms: int,
     now_ms: int,
-) -> Kept:
+) -> FilteredBatch:
     """Keep the records for which `keep(offset, key)` is true, and all records without a key.
 
     A batch that keeps a tombstone and has no delete horizon gets `horizon_ms` as its horizon; pass 0 to set none. A
     batch whose horizon is at or before `now_ms` loses its tombstones; pass 0 to keep them all.
     """
-    payload = payload_of(header, batch)
+    payload = decompress_payload(header, batch)
     has_horizon = header.attributes & DELETE_HORIZON
     expired = bool(has_horizon) and now_ms > 0 and header.base_timestamp <= now_ms
     retained: list[Record] = []
-    for record in records_of(header.records, payload):
+    for record in iter_records(header.records, payload):
         if record.key is not None and not keep(header.base_offset + record.offset_delta, record.key):
             continue
         if record.tombstone and record.key is not None and expired:
@@ -139,13 +139,13 @@ def filter_batch(
     new_horizon = horizon_ms if has_tombstones and not has_horizon else 0
     horizon = (header.base_timestamp if has_horizon else new_horizon) if has_tombstones else 0
     if len(retained) == header.records and not new_horizon:
-        return Kept(batch, header.records, horizon)
+        return FilteredBatch(batch, header.records, horizon)
     if not retained:
-        return Kept(b"", 0, 0)
-    return Kept(_rewritten(header, payload, retained, new_horizon), len(retained), horizon)
+        return FilteredBatch(b"", 0, 0)
+    return FilteredBatch(_rebuild_batch(header, payload, retained, new_horizon), len(retained), horizon)
 
 
-def _rewritten(header: Header, payload: bytes, retained: list[Record], new_horizon_ms: int) -> bytes:
+def _rebuild_batch(header: BatchHeader, payload: bytes, retained: list[Record], new_horizon_ms: int) -> bytes:
     """Build a batch from the `retained` records, with the original compression."""
     new_header = header._replace(records=len(retained))
     if not header.log_append_time:
@@ -153,29 +153,29 @@ def _rewritten(header: Header, payload: bytes, retained: list[Record], new_horiz
         new_header = new_header._replace(max_timestamp=latest)
     if new_horizon_ms:
         shift = header.base_timestamp - new_horizon_ms
-        parts = [_moved(payload, record, shift) for record in retained]
+        parts = [_shift_timestamp(payload, record, shift) for record in retained]
         new_header = new_header._replace(base_timestamp=new_horizon_ms, attributes=header.attributes | DELETE_HORIZON)
     else:
         parts = [payload[record.start : record.end] for record in retained]
-    return _sealed(new_header, pack(header.compression, b"".join(parts)))
+    return _assemble_batch(new_header, compress_records(header.compression, b"".join(parts)))
 
 
-def _moved(payload: bytes, record: Record, shift: int) -> bytes:
+def _shift_timestamp(payload: bytes, record: Record, shift: int) -> bytes:
     """Return the encoded record with `shift` added to its timestamp delta."""
-    _, body = _varint(payload, record.start)
-    new_body = payload[body : body + 1] + _zigzag(record.timestamp_delta + shift)
+    _, body = _read_varint(payload, record.start)
+    new_body = payload[body : body + 1] + _encode_varint(record.timestamp_delta + shift)
     new_body += payload[record.after_timestamp : record.end]
-    return _zigzag(len(new_body)) + new_body
+    return _encode_varint(len(new_body)) + new_body
 
 
-def empty_batch(header: Header) -> bytes:
+def build_empty_batch(header: BatchHeader) -> bytes:
     """Return a batch without records that keeps the offsets, producer id, epoch and sequence numbers of `header`."""
     attributes = header.attributes & ~(_COMPRESSION | DELETE_HORIZON)
     base = header.max_timestamp if header.attributes & DELETE_HORIZON else header.base_timestamp
-    return _sealed(header._replace(records=0, attributes=attributes, base_timestamp=base), b"")
+    return _assemble_batch(header._replace(records=0, attributes=attributes, base_timestamp=base), b"")
 
 
-def _sealed(header: Header, records: bytes) -> bytes:
+def _assemble_batch(header: BatchHeader, records: bytes) -> bytes:
     """Join the header and the records, updating the header's length and checksum."""
     length = HEADER_BYTES + len(records) - (header.size - header.length)
     header = header._replace(length=length)

@@ -19,19 +19,19 @@ import crc32c as _crc32c
 
 from edgewater.errors import DecodeError
 
-from .error_codes import Code, ProtocolError
+from .error_codes import ErrorCode, ProtocolError
 
 __all__ = [
     "DELETE_HORIZON",
     "HEADER_BYTES",
+    "BatchHeader",
     "Buffer",
-    "Header",
-    "append_header",
-    "checksum",
+    "compute_checksum",
+    "find_record_by_time",
     "pack_header",
     "parse_header",
-    "record_at",
-    "validate",
+    "stamp_header",
+    "validate_batch",
 ]
 
 HEADER_BYTES = 61
@@ -54,7 +54,7 @@ _SEQUENCE_MODULUS = 1 << 31
 Buffer = bytes | bytearray | memoryview
 
 
-class Header(NamedTuple):
+class BatchHeader(NamedTuple):
     """The fields of a batch header, in wire order. Timestamps are Unix milliseconds, or -1 if absent."""
 
     base_offset: int
@@ -97,11 +97,11 @@ class Header(NamedTuple):
         return self.attributes & _COMPRESSION
 
 
-def parse_header(data: Buffer, position: int = 0) -> Header:
+def parse_header(data: Buffer, position: int = 0) -> BatchHeader:
     """Parse the header at `position`, without reading the records. Raise DecodeError if its fields are invalid."""
     if len(data) - position < HEADER_BYTES:
         raise DecodeError(f"a record batch needs {HEADER_BYTES} bytes of header; there are {len(data) - position}")
-    header = Header._make(_HEADER.unpack_from(data, position))
+    header = BatchHeader._make(_HEADER.unpack_from(data, position))
     if header.magic != _MAGIC:
         raise DecodeError(f"record batch has format {header.magic}; this log keeps format {_MAGIC} only")
     if header.size < HEADER_BYTES:
@@ -111,55 +111,61 @@ def parse_header(data: Buffer, position: int = 0) -> Header:
     return header
 
 
-def pack_header(header: Header) -> bytes:
+def pack_header(header: BatchHeader) -> bytes:
     return _HEADER.pack(*header)
 
 
-def checksum(data: Buffer, position: int, size: int) -> int:
+def compute_checksum(data: Buffer, position: int, size: int) -> int:
     """Return the CRC-32C of the batch at `position`, which covers everything after the `crc` field."""
     return _crc32c.crc32c(memoryview(data)[position + _CRC_FROM : position + size])
 
 
-def validate(data: Buffer) -> Header:
+def validate_batch(data: Buffer) -> BatchHeader:
     """Check that `data` is exactly one intact batch that a producer may send, and return its header.
 
     Raise ProtocolError with the matching Kafka error code otherwise.
     """
     if len(data) > _LENGTH_FROM + 4 and data[_LENGTH_FROM + 4] != _MAGIC:
         message = f"record format {data[_LENGTH_FROM + 4]} is not supported; use a client that writes format {_MAGIC}"
-        raise ProtocolError(Code.UNSUPPORTED_FOR_MESSAGE_FORMAT, message)
+        raise ProtocolError(ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT, message)
     try:
         header = parse_header(data)
     except DecodeError as error:
-        raise ProtocolError(Code.CORRUPT_MESSAGE, str(error)) from None
+        raise ProtocolError(ErrorCode.CORRUPT_MESSAGE, str(error)) from None
     if header.size > len(data):
         raise ProtocolError(
-            Code.CORRUPT_MESSAGE, f"batch of {header.size} bytes arrived with {len(data)}; send it again"
+            ErrorCode.CORRUPT_MESSAGE, f"batch of {header.size} bytes arrived with {len(data)}; send it again"
         )
     if header.size < len(data):
-        raise ProtocolError(Code.INVALID_RECORD, "a produce request carries exactly one record batch per partition")
-    if checksum(data, 0, header.size) != header.crc:
-        raise ProtocolError(Code.CORRUPT_MESSAGE, "the batch's CRC-32C does not match its bytes; send it again")
+        raise ProtocolError(
+            ErrorCode.INVALID_RECORD, "a produce request carries exactly one record batch per partition"
+        )
+    if compute_checksum(data, 0, header.size) != header.crc:
+        raise ProtocolError(ErrorCode.CORRUPT_MESSAGE, "the batch's CRC-32C does not match its bytes; send it again")
     if header.attributes & (_TRANSACTIONAL | _CONTROL):
-        raise ProtocolError(Code.INVALID_RECORD, "transactional and control batches are not supported by this log")
+        raise ProtocolError(ErrorCode.INVALID_RECORD, "transactional and control batches are not supported by this log")
     if header.attributes & DELETE_HORIZON:
-        raise ProtocolError(Code.INVALID_RECORD, "a delete horizon is set by the log only, not by a producer")
+        raise ProtocolError(ErrorCode.INVALID_RECORD, "a delete horizon is set by the log only, not by a producer")
     if header.compression > _CODECS_MAX:
-        raise ProtocolError(Code.UNSUPPORTED_COMPRESSION_TYPE, f"there is no compression type {header.compression}")
+        raise ProtocolError(
+            ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"there is no compression type {header.compression}"
+        )
     if header.records != header.last_offset_delta + 1:
         message = f"batch says {header.records} records with offsets up to {header.last_offset_delta}"
-        raise ProtocolError(Code.INVALID_RECORD, message)
+        raise ProtocolError(ErrorCode.INVALID_RECORD, message)
     max_records = (len(data) - HEADER_BYTES) // _RECORD_BYTES_MIN if not header.compression else _COMPRESSED_RECORDS_MAX
     if header.records > max_records:
         message = f"batch of {len(data)} bytes says it has {header.records} records; at most {max_records} fit"
-        raise ProtocolError(Code.INVALID_RECORD, message)
+        raise ProtocolError(ErrorCode.INVALID_RECORD, message)
     if header.producer_id >= 0 and (header.producer_epoch < 0 or header.base_sequence < 0):
         message = f"producer {header.producer_id} sent epoch {header.producer_epoch}, sequence {header.base_sequence}"
-        raise ProtocolError(Code.INVALID_RECORD, message)
+        raise ProtocolError(ErrorCode.INVALID_RECORD, message)
     return header
 
 
-def append_header(header: Header, batch: Buffer, base_offset: int, append_time_ms: int | None) -> tuple[Header, bytes]:
+def stamp_header(
+    header: BatchHeader, batch: Buffer, base_offset: int, append_time_ms: int | None
+) -> tuple[BatchHeader, bytes]:
     """Return the header with which `batch` is stored, both parsed and packed.
 
     Pass `append_time_ms` only for topics with LogAppendTime.
@@ -180,7 +186,7 @@ def append_header(header: Header, batch: Buffer, base_offset: int, append_time_m
     return stamped, packed
 
 
-def _varint(data: Buffer, position: int) -> tuple[int, int]:
+def _read_varint(data: Buffer, position: int) -> tuple[int, int]:
     """Read a zigzag varint of at most 10 bytes. Return its value and the position after it."""
     value = 0
     for count in range(10):
@@ -194,7 +200,7 @@ def _varint(data: Buffer, position: int) -> tuple[int, int]:
     raise DecodeError("record batch has a truncated or overlong varint")
 
 
-def record_at(header: Header, batch: Buffer, timestamp_ms: int) -> tuple[int, int]:
+def find_record_by_time(header: BatchHeader, batch: Buffer, timestamp_ms: int) -> tuple[int, int]:
     """Return the offset and timestamp of the first record at or after `timestamp_ms`. The batch must contain one.
 
     A compressed batch is not decompressed: the result is its first offset and its maximum timestamp, so a consumer
@@ -204,12 +210,12 @@ def record_at(header: Header, batch: Buffer, timestamp_ms: int) -> tuple[int, in
         return header.base_offset, header.max_timestamp
     position = HEADER_BYTES
     for _ in range(header.records):
-        length, body = _varint(batch, position)
+        length, body = _read_varint(batch, position)
         if length <= 0:
             raise DecodeError(f"record of {length} bytes")
-        delta_ms, after = _varint(batch, body + 1)
+        delta_ms, after = _read_varint(batch, body + 1)
         if header.base_timestamp + delta_ms >= timestamp_ms:
-            offset_delta, _ = _varint(batch, after)
+            offset_delta, _ = _read_varint(batch, after)
             return header.base_offset + offset_delta, header.base_timestamp + delta_ms
         position = body + length
     return header.base_offset, header.max_timestamp

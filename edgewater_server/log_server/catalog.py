@@ -23,7 +23,7 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.system.crash_points import crash_point
 
-__all__ = ["Catalog", "CommittedOffset", "Offsets", "TopicRow"]
+__all__ = ["CommittedOffset", "OffsetStore", "TopicCatalog", "TopicRow"]
 
 _PRODUCER_ID_BLOCK = 1000
 _VERSION = 2
@@ -74,7 +74,7 @@ class CommittedOffset:
     metadata: str = ""
 
 
-def _open(path: Path, schema: str, *, journal: str, synchronous: str) -> sqlite3.Connection:
+def _open_database(path: Path, schema: str, *, journal: str, synchronous: str) -> sqlite3.Connection:
     try:
         connection = sqlite3.connect(path, isolation_level=None)
         connection.execute(f"PRAGMA journal_mode = {journal}")
@@ -99,9 +99,9 @@ class _Database:
     """A SQLite connection that remembers why its last transaction failed."""
 
     def __init__(self, path: Path, schema: str, *, journal: str, synchronous: str) -> None:
-        self._connection = _open(path, schema, journal=journal, synchronous=synchronous)
+        self._connection = _open_database(path, schema, journal=journal, synchronous=synchronous)
         self._name = path.name
-        self.refusal = ""
+        self.write_error = ""
         """The error message of the last failed transaction. A successful transaction clears it."""
 
     @contextmanager
@@ -115,16 +115,16 @@ class _Database:
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
             if isinstance(error, sqlite3.OperationalError):
-                self.refusal = f"{self._name} cannot be written: {error}; free some space or check the disk"
+                self.write_error = f"{self._name} cannot be written: {error}; free some space or check the disk"
             raise
-        self.refusal = ""
+        self.write_error = ""
 
     def close(self) -> None:
         """Close the database, which also checkpoints its write-ahead log if it has one."""
         self._connection.close()
 
 
-class Catalog(_Database):
+class TopicCatalog(_Database):
     """The file `catalog.sqlite`. Each method is one transaction and is synced before it returns.
 
     The journal file is kept between transactions (journal_mode=PERSIST). Deleting records needs a transaction, and must
@@ -133,16 +133,16 @@ class Catalog(_Database):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / "catalog.sqlite", _CATALOG, journal="PERSIST", synchronous="FULL")
-        self.cluster_id = str(self._fact("cluster_id", uuid.uuid4().hex[:22]))
-        self._next_producer_id = self._reserved = int(str(self._fact("next_producer_id", 1)))
+        self.cluster_id = str(self._get_or_create_fact("cluster_id", uuid.uuid4().hex[:22]))
+        self._next_producer_id = self._reserved = int(str(self._get_or_create_fact("next_producer_id", 1)))
 
-    def _fact(self, name: str, default: object) -> object:
+    def _get_or_create_fact(self, name: str, default: object) -> object:
         with self._transaction() as connection:
             connection.execute("INSERT OR IGNORE INTO facts VALUES (?, ?)", (name, default))
             row: tuple[object] = connection.execute("SELECT value FROM facts WHERE name = ?", (name,)).fetchone()
         return row[0]
 
-    def producer_id(self) -> int:
+    def allocate_producer_id(self) -> int:
         """Return a new producer id. Ids are reserved in blocks; a restart skips the unused rest of a block."""
         if self._next_producer_id >= self._reserved:
             reserved = self._reserved + _PRODUCER_ID_BLOCK
@@ -153,7 +153,7 @@ class Catalog(_Database):
         self._next_producer_id += 1
         return producer_id
 
-    def topics(self) -> list[TopicRow]:
+    def load_topics(self) -> list[TopicRow]:
         """Return all topics, sorted by name."""
         configs: dict[str, dict[str, str]] = {}
         starts: dict[str, dict[int, int]] = {}
@@ -218,17 +218,17 @@ class Catalog(_Database):
                 "INSERT OR IGNORE INTO doomed VALUES (?)", [(directory,) for directory in directories]
             )
 
-    def doomed(self) -> list[str]:
+    def list_pending_removals(self) -> list[str]:
         """Return the names of deleted topics' directories that still have to be removed."""
         return [name for (name,) in self._connection.execute("SELECT directory FROM doomed")]
 
-    def removed(self, directories: Iterable[str]) -> None:
+    def mark_removed(self, directories: Iterable[str]) -> None:
         """Take `directories` off the list of pending removals."""
         with self._transaction() as connection:
             connection.executemany("DELETE FROM doomed WHERE directory = ?", [(name,) for name in directories])
 
 
-class Offsets(_Database):
+class OffsetStore(_Database):
     """The file `offsets.sqlite`, which holds the committed offsets of consumer groups."""
 
     def __init__(self, directory: Path) -> None:
@@ -249,14 +249,14 @@ class Offsets(_Database):
             crash_point("log.offsets.before_commit")
         crash_point("log.offsets.after_commit")
 
-    def committed(self, group: str) -> dict[tuple[str, int], CommittedOffset]:
+    def load_committed(self, group: str) -> dict[tuple[str, int], CommittedOffset]:
         """Return the group's committed offsets, keyed by (topic, partition)."""
         rows = self._connection.execute(
             'SELECT topic, partition, offset, leader_epoch, metadata FROM offsets WHERE "group" = ?', (group,)
         )
         return {(row[0], row[1]): CommittedOffset(*row) for row in rows}
 
-    def groups(self) -> list[str]:
+    def list_groups(self) -> list[str]:
         """Return the names of the groups that have committed offsets."""
         return [name for (name,) in self._connection.execute('SELECT DISTINCT "group" FROM offsets')]
 

@@ -12,13 +12,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-__all__ = ["LOGGED_MAX", "WINDOW_S", "Complaints", "Kind"]
+__all__ = ["LOGGED_MAX", "WINDOW_S", "ViolationKind", "ViolationTracker"]
 
 WINDOW_S = 60.0
 LOGGED_MAX = 5
 
 
-class Kind(Enum):
+class ViolationKind(Enum):
     """A kind of violation. Its value is the counter's name in the status file and the description used in the alert."""
 
     REFUSED = "connections_refused", "connection{s} rejected at connections_max"
@@ -39,7 +39,7 @@ class Kind(Enum):
 
 
 @dataclass
-class _Tally:
+class _ViolationCounter:
     total: int = 0
     window_from_s: float = float("-inf")
     in_window: int = 0
@@ -47,15 +47,15 @@ class _Tally:
     since_quiet: int = 0
 
 
-class Complaints:
+class ViolationTracker:
     """Counters for all kinds of violation. Times are seconds on any monotonic clock."""
 
     def __init__(self) -> None:
-        self._tallies = {kind: _Tally() for kind in Kind}
+        self._counters = {kind: _ViolationCounter() for kind in ViolationKind}
 
-    def add(self, kind: Kind, now_s: float) -> bool:
+    def add(self, kind: ViolationKind, now_s: float) -> bool:
         """Count a violation, and return True if it should be logged."""
-        counter = self._tallies[kind]
+        counter = self._counters[kind]
         if now_s - counter.last_s >= WINDOW_S:
             counter.since_quiet = 0
         if now_s - counter.window_from_s >= WINDOW_S:
@@ -66,10 +66,10 @@ class Complaints:
         counter.last_s = now_s
         return counter.in_window <= LOGGED_MAX
 
-    def unsaid(self, now_s: float) -> list[str]:
+    def pop_suppressed_summaries(self, now_s: float) -> list[str]:
         """Return, once, a log line for each finished window in which violations were suppressed."""
         lines = []
-        for kind, counter in self._tallies.items():
+        for kind, counter in self._counters.items():
             suppressed = counter.in_window - LOGGED_MAX
             if suppressed > 0 and now_s - counter.window_from_s >= WINDOW_S:
                 lines.append(f"{suppressed} more {kind.describe(suppressed)} in {WINDOW_S:.0f} s")
@@ -78,13 +78,13 @@ class Complaints:
 
     def counts(self) -> Mapping[str, int]:
         """Return the totals since the process started, keyed by counter name."""
-        return {kind.counter: counter.total for kind, counter in self._tallies.items()}
+        return {kind.counter: counter.total for kind, counter in self._counters.items()}
 
-    def alarm(self, now_s: float) -> str:
+    def format_alert(self, now_s: float) -> str:
         """Return a one-sentence alert, or "" if there was no violation in the last WINDOW_S seconds."""
         recent = [
             f"{counter.since_quiet} {kind.describe(counter.since_quiet)}"
-            for kind, counter in self._tallies.items()
+            for kind, counter in self._counters.items()
             if now_s - counter.last_s < WINDOW_S
         ]
         return f"clients: {', '.join(recent)}; see the log server's standard error for examples" if recent else ""

@@ -81,7 +81,14 @@ from kafka.protocol.producer import (
 
 from edgewater.errors import DecodeError
 
-from .request_validation import Array, Plan, Tags, Text, check_shape, joined
+from .request_validation import (
+    ArrayField,
+    RequestLayout,
+    StringField,
+    TaggedFields,
+    merge_fixed_fields,
+    validate_layout,
+)
 
 __all__ = [
     "API_VERSIONS_KEY",
@@ -103,6 +110,7 @@ __all__ = [
     "IncrementalAlterConfigsResponse",
     "InitProducerIdResponse",
     "JoinGroupResponse",
+    "KafkaRequest",
     "LeaveGroupResponse",
     "ListGroupsResponse",
     "ListOffsetsResponse",
@@ -111,12 +119,11 @@ __all__ = [
     "OffsetDeleteResponse",
     "OffsetFetchResponse",
     "ProduceResponse",
-    "Request",
     "SyncGroupResponse",
     "UnsupportedRequestError",
-    "advertised",
     "decode_request",
     "encode_response",
+    "list_advertised_versions",
 ]
 
 PRODUCE_KEY = 0
@@ -169,7 +176,7 @@ class UnsupportedRequestError(DecodeError):
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class KafkaRequest:
     """A decoded request. `body` has the message's fields as snake_case attributes."""
 
     key: int
@@ -180,7 +187,7 @@ class Request:
     body: Any
 
 
-def advertised() -> list[tuple[int, int, int]]:
+def list_advertised_versions() -> list[tuple[int, int, int]]:
     """Return (API key, minimum version, maximum version) for the ApiVersions response.
 
     Produce is advertised from version 0, because librdkafka otherwise treats the broker as unusable (KAFKA-18659).
@@ -192,36 +199,42 @@ def advertised() -> list[tuple[int, int, int]]:
 
 
 @functools.cache
-def _plan(key: int, version: int) -> Plan:
+def _get_request_layout(key: int, version: int) -> RequestLayout:
     """Return the layout of the bytes that follow the client id in this kind of request."""
     request_class = SUPPORTED[key][0]
     flexible = request_class.flexible_version_q(version)
-    body = _plan_of(request_class.fields.values(), version, flexible=flexible)
-    return (Tags(), *body) if flexible else body
+    body = _build_layout(request_class.fields.values(), version, flexible=flexible)
+    return (TaggedFields(), *body) if flexible else body
 
 
-def _plan_of(fields: Any, version: int, *, flexible: bool) -> Plan:
-    steps: list[int | Text | Array | Tags] = []
+def _build_layout(fields: Any, version: int, *, flexible: bool) -> RequestLayout:
+    steps: list[int | StringField | ArrayField | TaggedFields] = []
     for field in fields:
         if not field.for_version_q(version) or field.tagged_field_q(version):
             continue
         nullable = field.nullable_for_version_q(version)
         if field.is_struct_array():
-            steps.append(Array(flexible, nullable, _plan_of(field.fields.values(), version, flexible=flexible)))
+            steps.append(
+                ArrayField(flexible, nullable, _build_layout(field.fields.values(), version, flexible=flexible))
+            )
         elif field.is_array():
-            steps.append(Array(flexible, nullable, (_simple(field.array_of.type_str, flexible, nullable=False),)))
+            steps.append(
+                ArrayField(
+                    flexible, nullable, (_build_scalar_field(field.array_of.type_str, flexible, nullable=False),)
+                )
+            )
         else:
-            steps.append(_simple(field.type_str, flexible, nullable))
+            steps.append(_build_scalar_field(field.type_str, flexible, nullable))
     if flexible:
-        steps.append(Tags())
-    return joined(steps)
+        steps.append(TaggedFields())
+    return merge_fixed_fields(steps)
 
 
-def _simple(kind: str, flexible: bool, nullable: bool) -> int | Text:
-    return _FIXED_BYTES.get(kind) or Text(_WIDE[kind], flexible, nullable)
+def _build_scalar_field(kind: str, flexible: bool, nullable: bool) -> int | StringField:
+    return _FIXED_BYTES.get(kind) or StringField(_WIDE[kind], flexible, nullable)
 
 
-def decode_request(frame: memoryview, client_host: str = "") -> Request:
+def decode_request(frame: memoryview, client_host: str = "") -> KafkaRequest:
     """Decode `frame`, which excludes the length prefix. The result keeps no reference to `frame`.
 
     Raise DecodeError if the request is malformed, and UnsupportedRequestError if it is not in SUPPORTED.
@@ -237,16 +250,16 @@ def decode_request(frame: memoryview, client_host: str = "") -> Request:
         raise DecodeError(f"client id of {client_bytes} bytes; at most {_CLIENT_ID_BYTES_MAX}, within the request")
     try:
         client_id = str(frame[_HEAD.size : position], "utf-8")
-        position = check_shape(_plan(key, version), frame, position)
+        position = validate_layout(_get_request_layout(key, version), frame, position)
         body = request_class.decode(frame[position:], version=version)
     except DecodeError as error:
         raise DecodeError(f"request {key} v{version}: {error}") from None
     except (struct.error, ValueError, IndexError, TypeError, OverflowError) as error:
         raise DecodeError(f"request {key} v{version} cannot be decoded: {error}") from None
-    return Request(key, version, correlation_id, client_id, client_host, body)
+    return KafkaRequest(key, version, correlation_id, client_id, client_host, body)
 
 
-def encode_response(request: Request, response: Any, version: int | None = None) -> bytearray:
+def encode_response(request: KafkaRequest, response: Any, version: int | None = None) -> bytearray:
     """Encode the response to `request` as a frame, including the length prefix."""
     response.API_VERSION = request.version if version is None else version
     response.with_header(request.correlation_id)

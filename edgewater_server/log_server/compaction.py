@@ -38,40 +38,40 @@ from edgewater.errors import DecodeError, RetryError
 from edgewater.system.crash_points import crash_point
 from edgewater.system.durable_folders import sync_folder
 
-from .batch_records import empty_batch, filter_batch, payload_of, records_of
-from .batches import Header, parse_header
+from .batch_records import build_empty_batch, decompress_payload, filter_batch, iter_records
+from .batches import BatchHeader, parse_header
 from .index import SparseIndex
-from .segment import CLEANED, Segment
-from .segment_summary import load_seal, store_seal
+from .segment import CLEANED_SUFFIX, LogSegment
+from .segment_summary import load_summary, store_summary
 from .topic_config import TopicConfig
 
 __all__ = [
-    "Cleaned",
-    "Counts",
-    "LastOffsets",
-    "NoRoomError",
-    "Pace",
-    "Pass",
-    "StoppedError",
-    "choose",
-    "groups",
-    "last_offsets",
+    "CompactedSegment",
+    "CompactionCounters",
+    "CompactionDiskSpaceError",
+    "CompactionPass",
+    "CompactionStoppedError",
+    "CompactionThrottle",
+    "OffsetMap",
+    "build_offset_map",
+    "group_segments",
     "rewrite",
+    "select_segments",
 ]
 
 _WRITE_BUFFER_BYTES = 1 << 20
 _DIGEST_BYTES = 16
 
 
-class StoppedError(RetryError):
+class CompactionStoppedError(RetryError):
     """The server is shutting down or the partition was closed. The pass is abandoned and starts over later."""
 
 
-class NoRoomError(RetryError):
+class CompactionDiskSpaceError(RetryError):
     """There is not enough free disk space for the new file. The remaining space is left for appends."""
 
 
-class Pace:
+class CompactionThrottle:
     """Limits compaction I/O to `bytes_per_s` by sleeping."""
 
     def __init__(self, bytes_per_s: int) -> None:
@@ -83,16 +83,16 @@ class Pace:
         """Make current and future calls of `consume()` raise CompactionStoppedError. Any thread may call this."""
         self._stop.set()
 
-    def spend(self, count: int) -> None:
+    def consume(self, count: int) -> None:
         """Account for `count` bytes, and sleep until the rate limit allows them."""
         now_s = time.monotonic()
         self._free_at_s = max(self._free_at_s, now_s) + count / self._bytes_per_s
         if self._stop.wait(max(0.0, self._free_at_s - now_s)):
-            raise StoppedError("the log is shutting down")
+            raise CompactionStoppedError("the log is shutting down")
 
 
 @dataclass(kw_only=True)
-class Counts:
+class CompactionCounters:
     """Compaction totals, for one pass or since the server started."""
 
     passes: int = 0
@@ -103,10 +103,10 @@ class Counts:
 
 
 @dataclass(kw_only=True)
-class Pass:
+class CompactionPass:
     """The inputs and running results of one pass over a partition, which proceeds in offset order."""
 
-    segments: list[Segment]
+    segments: list[LogSegment]
     clean_offset: int
     now_ms: int
     delete_retention_ms: int
@@ -114,55 +114,55 @@ class Pass:
     """The base offsets of the batches whose headers the producer table needs."""
     horizon_ms: int = 0
     """The earliest delete horizon of the remaining tombstones, or 0 if there is none."""
-    counts: Counts = field(default_factory=Counts)
+    counts: CompactionCounters = field(default_factory=CompactionCounters)
 
-    def note_horizon(self, horizon_ms: int) -> None:
+    def record_horizon(self, horizon_ms: int) -> None:
         """Record the delete horizon of a batch that is retained."""
         if horizon_ms and not self.counts.batches_undecodable:
             self.horizon_ms = min(self.horizon_ms or horizon_ms, horizon_ms)
 
 
 @dataclass(frozen=True)
-class LastOffsets:
+class OffsetMap:
     """Maps the digest of each key to its latest offset. The map is complete for offsets below `end_offset`."""
 
     by_key: dict[bytes, int]
     end_offset: int
 
-    def keeps(self, offset: int, key: bytes) -> bool:
+    def is_latest(self, offset: int, key: bytes) -> bool:
         """Return True if the map has no later record with this key."""
-        return self.by_key.get(_digest(key), -1) <= offset
+        return self.by_key.get(_hash_key(key), -1) <= offset
 
 
 @dataclass(frozen=True, kw_only=True)
-class Cleaned:
+class CompactedSegment:
     """A complete compacted file at `temporary`. Once renamed, it becomes `segment` and replaces `old`."""
 
-    segment: Segment
+    segment: LogSegment
     temporary: Path
-    old: list[Segment]
+    old: list[LogSegment]
 
     def discard(self) -> None:
         """Delete the new file and its summary."""
         self.temporary.unlink(missing_ok=True)
-        self.segment.seal_path.unlink(missing_ok=True)
+        self.segment.summary_path.unlink(missing_ok=True)
 
-    def settle(self) -> None:
+    def finish_replacement(self) -> None:
         """Make the rename durable, then delete the old files."""
         sync_folder(self.segment.path.parent)
         for segment in self.old:
             segment.path.unlink(missing_ok=True)
             crash_point("log.compaction.removing")
-            segment.seal_path.unlink(missing_ok=True)
+            segment.summary_path.unlink(missing_ok=True)
 
 
-def _digest(key: bytes) -> bytes:
+def _hash_key(key: bytes) -> bytes:
     return blake2b(key, digest_size=_DIGEST_BYTES).digest()
 
 
-def choose(
-    finished: Sequence[Segment], config: TopicConfig, *, clean_offset: int, horizon_ms: int, now_ms: int
-) -> list[Segment]:
+def select_segments(
+    finished: Sequence[LogSegment], config: TopicConfig, *, clean_offset: int, horizon_ms: int, now_ms: int
+) -> list[LogSegment]:
     """Return the segments to compact now, or an empty list if no pass is due.
 
     A pass is due if the share of uncompacted bytes exceeds min.cleanable.dirty.ratio, if the first uncompacted record
@@ -184,9 +184,9 @@ def choose(
     return eligible if overdue or dirty_bytes > config.min_dirty_ratio * all_bytes else []
 
 
-def groups(segments: Sequence[Segment], end_offset: int, segment_bytes: int) -> Iterator[list[Segment]]:
+def group_segments(segments: Sequence[LogSegment], end_offset: int, segment_bytes: int) -> Iterator[list[LogSegment]]:
     """Split the segments that start below `end_offset` into groups of at most `segment_bytes`, or of one segment."""
-    group: list[Segment] = []
+    group: list[LogSegment] = []
     for segment in segments:
         if segment.base_offset >= end_offset:
             break
@@ -198,13 +198,15 @@ def groups(segments: Sequence[Segment], end_offset: int, segment_bytes: int) -> 
         yield group
 
 
-def _batches(segment: Segment, throttle: Pace, next_offset: int = 0) -> Iterator[tuple[Header, bytes]]:
+def _read_batches(
+    segment: LogSegment, throttle: CompactionThrottle, next_offset: int = 0
+) -> Iterator[tuple[BatchHeader, bytes]]:
     """Yield the batches of a closed segment that end above `next_offset`. Raise DecodeError if the file is corrupt."""
     descriptor = os.open(segment.path, os.O_RDONLY | os.O_CLOEXEC)
     end = 0
     try:
         for position, header in segment.scan(descriptor, 0, segment.size):
-            throttle.spend(header.size)
+            throttle.consume(header.size)
             if header.next_offset > next_offset:
                 yield header, os.pread(descriptor, header.size, position)
             end = position + header.size
@@ -214,39 +216,39 @@ def _batches(segment: Segment, throttle: Pace, next_offset: int = 0) -> Iterator
         raise DecodeError(f"{segment.path} is damaged at byte {end}; it is left as it is")
 
 
-def last_offsets(current_pass: Pass, keys_max: int, throttle: Pace) -> LastOffsets:
+def build_offset_map(current_pass: CompactionPass, keys_max: int, throttle: CompactionThrottle) -> OffsetMap:
     """Map each uncompacted key to its latest offset. Batches are read whole, so the last one may exceed `keys_max`."""
     by_key: dict[bytes, int] = {}
     end_offset = current_pass.clean_offset
     for segment in current_pass.segments:
         if segment.next_offset <= current_pass.clean_offset:
             continue
-        for header, batch in _batches(segment, throttle, current_pass.clean_offset):
+        for header, batch in _read_batches(segment, throttle, current_pass.clean_offset):
             if len(by_key) >= keys_max:
-                return LastOffsets(by_key, end_offset)
+                return OffsetMap(by_key, end_offset)
             with contextlib.suppress(DecodeError):  # `rewrite` counts it
-                for record in records_of(header.records, payload_of(header, batch)):
+                for record in iter_records(header.records, decompress_payload(header, batch)):
                     if record.key is not None:
-                        by_key[_digest(record.key)] = header.base_offset + record.offset_delta
+                        by_key[_hash_key(record.key)] = header.base_offset + record.offset_delta
             end_offset = header.next_offset
         end_offset = max(end_offset, segment.next_offset)
-    return LastOffsets(by_key, end_offset)
+    return OffsetMap(by_key, end_offset)
 
 
-class _File:
+class _SegmentWriter:
     """Writes the compacted file for one group of segments."""
 
-    def __init__(self, group: Sequence[Segment]) -> None:
+    def __init__(self, group: Sequence[LogSegment]) -> None:
         first = group[0]
         generation = max(segment.generation for segment in group) + 1
-        self.segment = Segment(first.path.parent, first.base_offset, SparseIndex(), generation=generation)
-        self.temporary = self.segment.path.with_suffix(CLEANED)
+        self.segment = LogSegment(first.path.parent, first.base_offset, SparseIndex(), generation=generation)
+        self.temporary = self.segment.path.with_suffix(CLEANED_SUFFIX)
         self._file = self.temporary.open("wb", buffering=_WRITE_BUFFER_BYTES)
 
-    def write(self, batch: bytes, throttle: Pace) -> None:
-        throttle.spend(len(batch))
+    def write(self, batch: bytes, throttle: CompactionThrottle) -> None:
+        throttle.consume(len(batch))
         self._file.write(batch)
-        self.segment.note(parse_header(batch))
+        self.segment.register_batch(parse_header(batch))
 
     def finish(self) -> None:
         """Sync and close."""
@@ -260,22 +262,24 @@ class _File:
         with contextlib.suppress(OSError):
             self._file.close()
         self.temporary.unlink(missing_ok=True)
-        self.segment.seal_path.unlink(missing_ok=True)
+        self.segment.summary_path.unlink(missing_ok=True)
 
 
-def rewrite(current_pass: Pass, group: list[Segment], offset_map: LastOffsets, throttle: Pace) -> Cleaned | None:
+def rewrite(
+    current_pass: CompactionPass, group: list[LogSegment], offset_map: OffsetMap, throttle: CompactionThrottle
+) -> CompactedSegment | None:
     """Write the compacted file for one group. Return None if it would be the same as the existing file.
 
     On OSError (such as a full disk) or DecodeError, no file is left behind.
     """
-    writer = _File(group)
+    writer = _SegmentWriter(group)
     try:
-        changed = _copy(current_pass, group, offset_map, writer, throttle)
+        changed = _copy_retained_batches(current_pass, group, offset_map, writer, throttle)
         if not changed and len(group) == 1:
             writer.abandon()
             return None
         writer.finish()
-        _store_seal(writer.segment, group[-1])
+        _write_group_summary(writer.segment, group[-1])
         sync_folder(writer.segment.path.parent)
     except BaseException:
         writer.abandon()
@@ -283,28 +287,34 @@ def rewrite(current_pass: Pass, group: list[Segment], offset_map: LastOffsets, t
     crash_point("log.compaction.written")
     current_pass.counts.bytes_removed += sum(segment.size for segment in group) - writer.segment.size
     writer.segment.drop_index()
-    return Cleaned(segment=writer.segment, temporary=writer.temporary, old=group)
+    return CompactedSegment(segment=writer.segment, temporary=writer.temporary, old=group)
 
 
-def _copy(current_pass: Pass, group: list[Segment], offset_map: LastOffsets, writer: _File, throttle: Pace) -> bool:
+def _copy_retained_batches(
+    current_pass: CompactionPass,
+    group: list[LogSegment],
+    offset_map: OffsetMap,
+    writer: _SegmentWriter,
+    throttle: CompactionThrottle,
+) -> bool:
     """Write the retained batches of the group, and return True if any batch changed."""
     changed = False
-    dropped: Header | None = None
+    dropped: BatchHeader | None = None
     for segment in group:
-        for header, batch in _batches(segment, throttle):
+        for header, batch in _read_batches(segment, throttle):
             retained = (
                 batch
                 if header.base_offset >= offset_map.end_offset
-                else _filtered(current_pass, header, batch, offset_map)
+                else _compact_batch(current_pass, header, batch, offset_map)
             )
             if not retained and header.base_offset in current_pass.remembered:
-                retained = empty_batch(header)
+                retained = build_empty_batch(header)
             if retained:
                 writer.write(retained, throttle)
             dropped = None if retained else header
             changed = changed or retained != batch
     if dropped is not None:
-        retained = empty_batch(dropped)
+        retained = build_empty_batch(dropped)
         writer.write(retained, throttle)
     if writer.segment.next_offset != group[-1].next_offset:
         message = f"{writer.temporary} ends at {writer.segment.next_offset}, not at {group[-1].next_offset}"
@@ -312,7 +322,7 @@ def _copy(current_pass: Pass, group: list[Segment], offset_map: LastOffsets, wri
     return changed
 
 
-def _filtered(current_pass: Pass, header: Header, batch: bytes, offset_map: LastOffsets) -> bytes:
+def _compact_batch(current_pass: CompactionPass, header: BatchHeader, batch: bytes, offset_map: OffsetMap) -> bytes:
     """Return the batch without its superseded records, or b"" if no record remains."""
     if not header.records:
         return b""
@@ -321,7 +331,7 @@ def _filtered(current_pass: Pass, header: Header, batch: bytes, offset_map: Last
         filtered = filter_batch(
             header,
             batch,
-            offset_map.keeps,
+            offset_map.is_latest,
             horizon_ms=0 if after_undecodable else current_pass.now_ms + current_pass.delete_retention_ms,
             now_ms=0 if after_undecodable else current_pass.now_ms,
         )
@@ -329,16 +339,16 @@ def _filtered(current_pass: Pass, header: Header, batch: bytes, offset_map: Last
         current_pass.counts.batches_undecodable += 1
         return batch
     current_pass.counts.records_removed += header.records - filtered.records
-    current_pass.note_horizon(filtered.horizon_ms)
+    current_pass.record_horizon(filtered.horizon_ms)
     return filtered.batch
 
 
-def _store_seal(segment: Segment, last: Segment) -> None:
+def _write_group_summary(segment: LogSegment, last: LogSegment) -> None:
     """Write the new file's summary, with the producer table from the summary of `last`, the group's last segment.
 
     Write nothing if `last` has no complete summary. The file is synced, because after deletions it may be the only
     trace of some producers.
     """
-    summary = load_seal(last.seal_path, last.base_offset, last.size)
+    summary = load_summary(last.summary_path, last.base_offset, last.size)
     if summary is not None and summary.size == last.size:
-        store_seal(segment.seal_path, segment.seal(summary.producers), sync=True)
+        store_summary(segment.summary_path, segment.build_summary(summary.producers), sync=True)

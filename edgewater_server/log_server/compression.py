@@ -19,7 +19,7 @@ from typing import Any
 
 from edgewater.errors import DecodeError
 
-__all__ = ["CODECS", "MissingCodecError", "pack", "unpack"]
+__all__ = ["CODECS", "MissingCodecError", "compress_records", "decompress_records"]
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 """Codec names, indexed by their number in a batch's attributes."""
@@ -39,7 +39,7 @@ class MissingCodecError(DecodeError):
 
 
 @functools.cache
-def _arrow() -> Any:
+def _import_pyarrow() -> Any:
     try:
         import pyarrow as pa
     except ImportError:
@@ -48,11 +48,11 @@ def _arrow() -> Any:
 
 
 @functools.cache
-def _codec(name: str) -> Any:
-    return _arrow().Codec(name)
+def _get_codec(name: str) -> Any:
+    return _import_pyarrow().Codec(name)
 
 
-def unpack(codec: int, data: bytes, bytes_max: int) -> bytes:
+def decompress_records(codec: int, data: bytes, bytes_max: int) -> bytes:
     """Decompress `data`.
 
     Raise DecodeError if it is corrupt or expands to more than `bytes_max`, and MissingCodecError if the codec is not
@@ -64,9 +64,9 @@ def unpack(codec: int, data: bytes, bytes_max: int) -> bytes:
         if codec == _GZIP:
             payload = _gunzip(data, bytes_max)
         elif codec == _SNAPPY:
-            payload = _unsnappy(data, bytes_max)
+            payload = _decompress_snappy(data, bytes_max)
         elif codec in {_LZ4, _ZSTD}:
-            pa = _arrow()
+            pa = _import_pyarrow()
             with pa.CompressedInputStream(pa.BufferReader(data), CODECS[codec]) as stream:
                 payload = stream.read(bytes_max + 1)
         else:
@@ -86,9 +86,9 @@ def _gunzip(data: bytes, bytes_max: int) -> bytes:
     return payload
 
 
-def _unsnappy(data: bytes, bytes_max: int) -> bytes:
+def _decompress_snappy(data: bytes, bytes_max: int) -> bytes:
     if not data.startswith(_XERIAL_MAGIC):
-        return _snappy_block(data, bytes_max)
+        return _decompress_snappy_block(data, bytes_max)
     parts: list[bytes] = []
     position, remaining = len(_XERIAL_HEADER), bytes_max
     while position < len(data):
@@ -97,13 +97,13 @@ def _unsnappy(data: bytes, bytes_max: int) -> bytes:
         block = data[position : position + length]
         if len(block) < length:
             raise DecodeError("snappy data ends early")
-        parts.append(_snappy_block(block, remaining))
+        parts.append(_decompress_snappy_block(block, remaining))
         remaining -= len(parts[-1])
         position += length
     return b"".join(parts)
 
 
-def _snappy_block(block: bytes, bytes_max: int) -> bytes:
+def _decompress_snappy_block(block: bytes, bytes_max: int) -> bytes:
     """Decompress a raw snappy block. Its length prefix is checked first, so an oversized block is never expanded."""
     length = 0
     for count, byte in enumerate(block[:5]):
@@ -114,37 +114,37 @@ def _snappy_block(block: bytes, bytes_max: int) -> bytes:
         raise DecodeError("snappy block without a length")
     if length > bytes_max:
         raise DecodeError(f"records decompress to more than {bytes_max} bytes")
-    payload: bytes = _codec("snappy").decompress(block, decompressed_size=length, asbytes=True)
+    payload: bytes = _get_codec("snappy").decompress(block, decompressed_size=length, asbytes=True)
     return payload
 
 
-def pack(codec: int, data: bytes) -> bytes:
+def compress_records(codec: int, data: bytes) -> bytes:
     """Compress `data`. Raise MissingCodecError if the codec is not installed."""
     if codec == _GZIP:
         return gzip.compress(data, 6, mtime=0)
     if codec == _SNAPPY:
         parts = [_XERIAL_HEADER]
         for start in range(0, len(data), _XERIAL_BLOCK_BYTES):
-            block = _compressed("snappy", data[start : start + _XERIAL_BLOCK_BYTES])
+            block = _compress_with_arrow("snappy", data[start : start + _XERIAL_BLOCK_BYTES])
             parts += [struct.pack(">I", len(block)), block]
         return b"".join(parts)
     if codec == _LZ4:
-        return _pack_lz4(data)
+        return _compress_lz4(data)
     if codec == _ZSTD:
-        return _compressed("zstd", data)
+        return _compress_with_arrow("zstd", data)
     return data
 
 
-def _compressed(name: str, data: bytes) -> bytes:
-    compressed: bytes = _codec(name).compress(data, asbytes=True)
+def _compress_with_arrow(name: str, data: bytes) -> bytes:
+    compressed: bytes = _get_codec(name).compress(data, asbytes=True)
     return compressed
 
 
-def _pack_lz4(data: bytes) -> bytes:
+def _compress_lz4(data: bytes) -> bytes:
     parts = [_LZ4_HEADER]
     for start in range(0, len(data), _LZ4_BLOCK_BYTES):
         plain = data[start : start + _LZ4_BLOCK_BYTES]
-        block = _compressed("lz4_raw", plain)
+        block = _compress_with_arrow("lz4_raw", plain)
         if len(block) < len(plain):
             parts += [struct.pack("<I", len(block)), block]
         else:

@@ -19,31 +19,31 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from .client_violations import Complaints, Kind
-from .memory_budget import Room
+from .client_violations import ViolationKind, ViolationTracker
+from .memory_budget import MemoryBudget
 from .request_frames import BACKLOG_BYTES
 from .settings import LogSettings
 
-__all__ = ["PRESSED_STALL_S", "Client", "Connections"]
+__all__ = ["CONTENDED_STALL_S", "ConnectionPool", "PooledConnection"]
 
 _LOG = logging.getLogger(__name__)
-UNPROVEN_PART = 8
-PRESSED_STALL_S = 1.0
+UNVALIDATED_BUDGET_DIVISOR = 8
+CONTENDED_STALL_S = 1.0
 
 
-class Client(Protocol):
+class PooledConnection(Protocol):
     """The interface that the pool needs from a connection."""
 
     @property
-    def holds_room(self) -> bool:
+    def holds_budget(self) -> bool:
         """Whether the connection uses part of a shared memory budget."""
         ...
 
-    def overdue(self, now_s: float, stall_s: float, idle_s: float) -> tuple[Kind | None, str] | None:
+    def check_timeouts(self, now_s: float, stall_s: float, idle_s: float) -> tuple[ViolationKind | None, str] | None:
         """Return the violation kind and the reason if the connection has timed out, otherwise None."""
         ...
 
-    def end(self, kind: Kind | None, reason: str) -> None:
+    def disconnect(self, kind: ViolationKind | None, reason: str) -> None:
         """Close the connection, and count a violation of `kind`."""
         ...
 
@@ -53,42 +53,44 @@ class Client(Protocol):
 
 
 @dataclass(eq=False)
-class Connections:
+class ConnectionPool:
     """The open connections and the state that they share."""
 
     settings: LogSettings
-    open: set[Client] = field(default_factory=set)
+    open: set[PooledConnection] = field(default_factory=set)
     requests: int = 0
     idle_closed: int = 0
-    complaints: Complaints = field(default_factory=Complaints)
+    violations: ViolationTracker = field(default_factory=ViolationTracker)
     shared: memoryview = field(default_factory=lambda: memoryview(bytearray(BACKLOG_BYTES)))
     """The read buffer that all connections use; see `request_frames.py`."""
 
     def __post_init__(self) -> None:
-        self.incoming = Room(self.settings.incoming_bytes_max)
-        self.unproven = Room(self.settings.incoming_bytes_max // UNPROVEN_PART)
-        self.unsent = Room(self.settings.unsent_bytes_max)
-        self._rooms = (self.incoming, self.unproven, self.unsent)
+        self.incoming = MemoryBudget(self.settings.incoming_bytes_max)
+        self.unvalidated = MemoryBudget(self.settings.incoming_bytes_max // UNVALIDATED_BUDGET_DIVISOR)
+        self.unsent = MemoryBudget(self.settings.unsent_bytes_max)
+        self._budgets = (self.incoming, self.unvalidated, self.unsent)
 
-    def forget(self, waiter: Callable[[], None]) -> None:
+    def remove_waiter(self, waiter: Callable[[], None]) -> None:
         """Stop `waiter` from waiting for any budget."""
-        for budget in self._rooms:
+        for budget in self._budgets:
             budget.waiters.pop(waiter, None)
 
-    def complain(self, kind: Kind, message: str, now_s: float) -> None:
+    def report_violation(self, kind: ViolationKind, message: str, now_s: float) -> None:
         """Count a violation and log `message`, subject to the rate limit."""
-        if self.complaints.add(kind, now_s):
+        if self.violations.add(kind, now_s):
             _LOG.warning("%s", message)
 
-    def sweep(self, now_s: float) -> None:
+    def close_timed_out(self, now_s: float) -> None:
         """Close the connections that have timed out. Call this about twice a second."""
         settings = self.settings
         stall_s, idle_s = settings.client_stall_ms / 1000, settings.connections_idle_ms / 1000
-        contended = any(budget.waiters or not budget.left for budget in self._rooms)
-        contended_stall_s = min(stall_s, PRESSED_STALL_S)
+        contended = any(budget.waiters or not budget.available for budget in self._budgets)
+        contended_stall_s = min(stall_s, CONTENDED_STALL_S)
         for client in list(self.open):
-            timeout = client.overdue(now_s, contended_stall_s if contended and client.holds_room else stall_s, idle_s)
+            timeout = client.check_timeouts(
+                now_s, contended_stall_s if contended and client.holds_budget else stall_s, idle_s
+            )
             if timeout is not None:
-                client.end(*timeout)
-        for line in self.complaints.unsaid(now_s):
+                client.disconnect(*timeout)
+        for line in self.violations.pop_suppressed_summaries(now_s):
             _LOG.warning("%s", line)

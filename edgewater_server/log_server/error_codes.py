@@ -10,10 +10,10 @@ from enum import IntEnum
 
 from edgewater.errors import RejectError
 
-__all__ = ["Code", "ProtocolError"]
+__all__ = ["ErrorCode", "ProtocolError"]
 
 
-class Code(IntEnum):
+class ErrorCode(IntEnum):
     """The error codes that this server uses, named as in the protocol guide."""
 
     NONE = 0
@@ -59,6 +59,6 @@ class Code(IntEnum):
 class ProtocolError(RejectError):
     """Rejects a request, or part of one, with `code`. The message is sent if the response has a field for it."""
 
-    def __init__(self, code: Code, message: str) -> None:
+    def __init__(self, code: ErrorCode, message: str) -> None:
         super().__init__(message)
         self.code = code

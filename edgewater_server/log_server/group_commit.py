@@ -26,9 +26,9 @@ from dataclasses import dataclass
 from edgewater.system.crash_points import crash_point
 from edgewater.system.durable_folders import sync_folder
 
-from .partition import Partition, SyncJob
+from .partition import LogPartition, SyncJob
 
-__all__ = ["Durability", "SyncCounters", "sync_job"]
+__all__ = ["GroupCommitter", "SyncCounters", "run_sync_job"]
 
 SYNCS_AT_ONCE = 8
 Results = list[OSError | None]
@@ -45,7 +45,7 @@ class SyncCounters:
     seconds_max: float = 0.0
 
 
-def sync_job(job: SyncJob) -> OSError | None:
+def run_sync_job(job: SyncJob) -> OSError | None:
     """Sync one partition's directory and files. Return the error, or None on success."""
     try:
         if job.directory is not None:
@@ -60,17 +60,19 @@ def sync_job(job: SyncJob) -> OSError | None:
     return None
 
 
-class Durability:
+class GroupCommitter:
     """Schedules sync rounds and runs them in a thread. Call its methods only from the event loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, sync: Callable[[SyncJob], OSError | None] = sync_job) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, sync: Callable[[SyncJob], OSError | None] = run_sync_job
+    ) -> None:
         self._loop = loop
         self._sync = sync
-        self._marked: dict[Partition, None] = {}
+        self._dirty: dict[LogPartition, None] = {}
         self._round: list[SyncJob] = []
         self._round_began_s = 0.0
         self._scheduled = False
-        self._idle: list[asyncio.Future[None]] = []
+        self._drain_waiters: list[asyncio.Future[None]] = []
         self._queue: queue.SimpleQueue[list[SyncJob] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="log-sync", daemon=True)
         self._thread.start()
@@ -81,28 +83,28 @@ class Durability:
             while (jobs := self._queue.get()) is not None:
                 results = [self._sync(jobs[0])] if len(jobs) == 1 else list(pool.map(self._sync, jobs))
                 try:
-                    self._loop.call_soon_threadsafe(self._finish, results)
+                    self._loop.call_soon_threadsafe(self._finish_round, results)
                 except RuntimeError:
                     return  # The loop is closed, so nothing waits for this round.
 
-    def mark(self, partition: Partition) -> None:
+    def mark_dirty(self, partition: LogPartition) -> None:
         """Include `partition` in the next round."""
-        self._marked[partition] = None
+        self._dirty[partition] = None
         if not self._round and not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._begin)
+            self._loop.call_soon(self._start_round)
 
-    def _begin(self) -> None:
+    def _start_round(self) -> None:
         self._scheduled = False
-        dirty, self._marked = self._marked, {}
+        dirty, self._dirty = self._dirty, {}
         jobs = [job for partition in dirty if (job := partition.begin_sync()) is not None]
         if jobs:
             self._round, self._round_began_s = jobs, time.monotonic()
             self._queue.put(jobs)
         else:
-            self._tell_idle()
+            self._notify_drained()
 
-    def _finish(self, results: Results) -> None:
+    def _finish_round(self, results: Results) -> None:
         jobs, self._round = self._round, []
         seconds = time.monotonic() - self._round_began_s
         self.counters.rounds += 1
@@ -112,13 +114,13 @@ class Durability:
         self.counters.seconds_max = max(self.counters.seconds_max, seconds)
         for job, error in zip(jobs, results, strict=True):
             job.partition.finish_sync(job, error)
-        if self._marked and not self._scheduled:
-            self._begin()
+        if self._dirty and not self._scheduled:
+            self._start_round()
         elif not self._scheduled:
-            self._tell_idle()
+            self._notify_drained()
 
-    def _tell_idle(self) -> None:
-        waiters, self._idle = self._idle, []
+    def _notify_drained(self) -> None:
+        waiters, self._drain_waiters = self._drain_waiters, []
         for future in waiters:
             if not future.done():
                 future.set_result(None)
@@ -130,9 +132,9 @@ class Durability:
 
     async def drain(self) -> None:
         """Wait until no partition is dirty and no round is running."""
-        if self._marked or self._round or self._scheduled:
+        if self._dirty or self._round or self._scheduled:
             future: asyncio.Future[None] = self._loop.create_future()
-            self._idle.append(future)
+            self._drain_waiters.append(future)
             await future
 
     def stop(self) -> None:

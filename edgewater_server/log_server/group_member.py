@@ -6,16 +6,25 @@ import struct
 from dataclasses import dataclass
 from enum import Enum
 
-from .error_codes import Code
+from .error_codes import ErrorCode
 
-__all__ = ["JoinReply", "Joining", "Member", "Replies", "State", "SyncReply", "renamed", "subscription"]
+__all__ = [
+    "GroupMember",
+    "GroupState",
+    "JoinReply",
+    "JoinRequest",
+    "Replies",
+    "SyncReply",
+    "parse_subscription",
+    "with_member_id",
+]
 
 _VERSION_BYTES = 2
 _COUNT = struct.Struct(">i")
 _SIZE = struct.Struct(">H")
 
 
-class State(Enum):
+class GroupState(Enum):
     """The state of a group. The values are the names that ListGroups and DescribeGroups use."""
 
     EMPTY = "Empty"
@@ -25,7 +34,7 @@ class State(Enum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Joining:
+class JoinRequest:
     """The fields of a JoinGroup request. `protocols` holds (name, metadata) pairs in order of preference."""
 
     member_id: str
@@ -42,7 +51,7 @@ class Joining:
 class JoinReply:
     """The reply to JoinGroup. Only the leader gets `members`, as (member id, instance id, metadata)."""
 
-    code: Code
+    code: ErrorCode
     member_id: str = ""
     generation: int = -1
     protocol: str = ""
@@ -54,7 +63,7 @@ class JoinReply:
 class SyncReply:
     """The reply to SyncGroup."""
 
-    code: Code
+    code: ErrorCode
     assignment: bytes = b""
 
 
@@ -62,10 +71,10 @@ Replies = list[tuple[int, JoinReply | SyncReply]]
 
 
 @dataclass
-class Member:
+class GroupMember:
     """A member of a group. Its session expires at `deadline_s` unless it sends another request."""
 
-    joining: Joining
+    joining: JoinRequest
     deadline_s: float
     assignment: bytes = b""
     join_ticket: int | None = None
@@ -76,7 +85,7 @@ class Member:
         return self.joining.member_id
 
     @property
-    def waiting(self) -> bool:
+    def has_pending_request(self) -> bool:
         """Whether the member is waiting for a reply. Its session cannot expire meanwhile."""
         return self.join_ticket is not None or self.sync_ticket is not None
 
@@ -89,11 +98,11 @@ class Member:
     def protocol_names(self) -> set[str]:
         return {name for name, _ in self.joining.protocols}
 
-    def metadata(self, protocol: str) -> bytes:
+    def get_metadata(self, protocol: str) -> bytes:
         return dict(self.joining.protocols).get(protocol, b"")
 
 
-def subscription(metadata: bytes) -> set[str] | None:
+def parse_subscription(metadata: bytes) -> set[str] | None:
     """Return the topics in a consumer's metadata, or None if it is malformed.
 
     The format is ConsumerProtocolSubscription: an int16 version followed by an array of strings.
@@ -111,8 +120,8 @@ def subscription(metadata: bytes) -> set[str] | None:
     return topics if position <= len(metadata) else None
 
 
-def renamed(joining: Joining, member_id: str) -> Joining:
+def with_member_id(joining: JoinRequest, member_id: str) -> JoinRequest:
     """Return a copy of `joining` with another member id."""
-    return Joining(
-        **{**{name: getattr(joining, name) for name in Joining.__dataclass_fields__}, "member_id": member_id}
+    return JoinRequest(
+        **{**{name: getattr(joining, name) for name in JoinRequest.__dataclass_fields__}, "member_id": member_id}
     )

@@ -32,28 +32,30 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 
 from . import compaction
-from .partition import Partition
-from .segment import Segment
+from .partition import LogPartition
+from .segment import LogSegment
 from .settings import LogSettings
-from .store import Store, Topic
+from .store import LogStore, LogTopic
 from .topic_config import TopicConfig
 
-__all__ = ["Upkeep", "expired_below"]
+__all__ = ["LogMaintenance", "find_retention_cutoff"]
 
 _LOG = logging.getLogger(__name__)
 T = TypeVar("T")
-SEAL_BYTES = 256 * 1024
+SUMMARY_THRESHOLD_BYTES = 256 * 1024
 
 
 @dataclass(kw_only=True)
-class Expired:
+class RetentionCounters:
     """The totals that retention has deleted since the server started. `records` counts offsets."""
 
     records: int = 0
     bytes: int = 0
 
 
-def expired_below(segments: Sequence[Segment], config: TopicConfig, *, synced_offset: int, now_ms: int) -> int:
+def find_retention_cutoff(
+    segments: Sequence[LogSegment], config: TopicConfig, *, synced_offset: int, now_ms: int
+) -> int:
     """Return the offset below which whole segments are past the topic's retention, or 0 if none is.
 
     The active segment expires only by age, and only if it is fully synced. Reading a file's modification time may raise
@@ -63,7 +65,7 @@ def expired_below(segments: Sequence[Segment], config: TopicConfig, *, synced_of
     remaining_bytes = sum(segment.size for segment in segments)
     for number, segment in enumerate(segments):
         is_active = number + 1 == len(segments)
-        too_old = 0 <= config.retention_ms < now_ms - _written_ms(segment)
+        too_old = 0 <= config.retention_ms < now_ms - _get_last_write_ms(segment)
         over_size = not is_active and 0 <= config.retention_bytes <= remaining_bytes - segment.size
         if not segment.size or not (too_old or over_size) or (is_active and segment.next_offset != synced_offset):
             break
@@ -72,88 +74,93 @@ def expired_below(segments: Sequence[Segment], config: TopicConfig, *, synced_of
     return cutoff
 
 
-def _written_ms(segment: Segment) -> int:
+def _get_last_write_ms(segment: LogSegment) -> int:
     """Return the segment's maximum timestamp, or the file's modification time if its records have no timestamps."""
     return segment.max_timestamp if segment.max_timestamp >= 0 else int(segment.path.stat().st_mtime * 1000)
 
 
-class Upkeep:
+class LogMaintenance:
     """Runs the maintenance steps periodically. Await `run()` until it is cancelled, then call `close()`."""
 
-    def __init__(self, store: Store, settings: LogSettings, clock: Clock) -> None:
+    def __init__(self, store: LogStore, settings: LogSettings, clock: Clock) -> None:
         self._store = store
         self._settings = settings
         self._clock = clock
         self._thread = ThreadPoolExecutor(1, "log-upkeep")
-        self._pace = compaction.Pace(settings.compaction_bytes_per_s)
-        self._quiet: dict[Partition, int] = {}
-        self._failed: dict[str, str] = {}
-        self.counts = compaction.Counts()
-        self.expired = Expired()
+        self._throttle = compaction.CompactionThrottle(settings.compaction_bytes_per_s)
+        self._previous_end_offsets: dict[LogPartition, int] = {}
+        self._failures: dict[str, str] = {}
+        self.counts = compaction.CompactionCounters()
+        self.expired = RetentionCounters()
 
     @property
-    def alarms(self) -> list[str]:
+    def alerts(self) -> list[str]:
         """The messages for the steps that failed in the last run."""
-        return list(self._failed.values())
+        return list(self._failures.values())
 
     async def run(self) -> None:
         """Run maintenance every upkeep_interval_ms until cancelled."""
         while True:
             await asyncio.sleep(self._settings.upkeep_interval_ms / 1000)
-            await self.look()
+            await self.run_once()
 
-    async def look(self) -> None:
+    async def run_once(self) -> None:
         """Run all four steps once."""
         now_ms = self._clock.time_us() // 1000
-        previous_failures, self._failed = self._failed, {}
-        for topic, partition in self._partitions():
+        previous_failures, self._failures = self._failures, {}
+        for topic, partition in self._iter_partitions():
             await asyncio.sleep(0)  # Let client requests run between partitions.
             task = f"maintenance of {partition.topic}-{partition.number}"
             try:
-                self._tidy(topic, partition, now_ms)
+                self._maintain_partition(topic, partition, now_ms)
             except (OSError, sqlite3.Error) as error:
-                self._note_failure(task, error)
+                self._record_failure(task, error)
             compaction_task = f"compaction of {partition.topic}-{partition.number}"
             if compaction_task in previous_failures:
-                self._failed[compaction_task] = previous_failures[compaction_task]
-        self._quiet = {partition: partition.next_offset for _, partition in self._partitions()}
-        for topic, partition in self._partitions():
+                self._failures[compaction_task] = previous_failures[compaction_task]
+        self._previous_end_offsets = {partition: partition.next_offset for _, partition in self._iter_partitions()}
+        for topic, partition in self._iter_partitions():
             if topic.config.compact and not partition.is_closed() and not partition.failure:
                 await self._compact(topic, partition)
         self._store.remove_doomed()
 
-    def _partitions(self) -> Iterator[tuple[Topic, Partition]]:
+    def _iter_partitions(self) -> Iterator[tuple[LogTopic, LogPartition]]:
         for topic in list(self._store.topics.values()):
             for partition in list(topic.partitions):
                 yield topic, partition
 
-    def _note_failure(self, task: str, error: Exception) -> None:
+    def _record_failure(self, task: str, error: Exception) -> None:
         # SQLite's errors do not name the file.
         where = f"a database in {self._settings.dir}: " if isinstance(error, sqlite3.Error) else ""
-        advice = "" if isinstance(error, compaction.NoRoomError) else "check the disk and the space on it; "
+        advice = (
+            "" if isinstance(error, compaction.CompactionDiskSpaceError) else "check the disk and the space on it; "
+        )
         message = f"{task} failed: {where}{error}; {advice}it will be retried"
-        if task not in self._failed:
+        if task not in self._failures:
             _LOG.warning("%s", message)
-        self._failed[task] = message
+        self._failures[task] = message
 
     # --- steps 1 to 3 ---------------------------------------------------------------------------------------------
 
-    def _tidy(self, topic: Topic, partition: Partition, now_ms: int) -> None:
+    def _maintain_partition(self, topic: LogTopic, partition: LogPartition, now_ms: int) -> None:
         if partition.failure:
             return
         config = topic.config
         if config.delete:
-            self._expire(partition, config, now_ms)
+            self._apply_retention(partition, config, now_ms)
         active = partition.segments[-1]
         if config.compact and 0 <= active.first_timestamp() < now_ms - config.max_compaction_lag_ms:
             partition.roll()
-        if self._quiet.get(partition) == partition.next_offset or partition.unsealed >= SEAL_BYTES:
+        if (
+            self._previous_end_offsets.get(partition) == partition.next_offset
+            or partition.unsummarized_bytes >= SUMMARY_THRESHOLD_BYTES
+        ):
             partition.checkpoint()
         # Retry deletions that failed earlier because there was no space for a new segment file.
         partition.delete_before(partition.log_start_offset)
 
-    def _expire(self, partition: Partition, config: TopicConfig, now_ms: int) -> None:
-        cutoff = expired_below(partition.segments, config, synced_offset=partition.synced_offset, now_ms=now_ms)
+    def _apply_retention(self, partition: LogPartition, config: TopicConfig, now_ms: int) -> None:
+        cutoff = find_retention_cutoff(partition.segments, config, synced_offset=partition.synced_offset, now_ms=now_ms)
         start = partition.log_start_offset
         if cutoff <= start:
             return
@@ -165,26 +172,26 @@ class Upkeep:
 
     # --- step 4 ---------------------------------------------------------------------------------------------------
 
-    async def _compact(self, topic: Topic, partition: Partition) -> None:
+    async def _compact(self, topic: LogTopic, partition: LogPartition) -> None:
         """Run compaction passes on one partition until none is due."""
         where = f"{partition.topic}-{partition.number}"
         try:
-            while await self._pass(topic, partition):
+            while await self._run_compaction_pass(topic, partition):
                 _LOG.debug("%s: compaction pass finished, up to offset %d", where, partition.clean_offset)
-        except compaction.StoppedError:
+        except compaction.CompactionStoppedError:
             return
-        except (OSError, sqlite3.Error, DecodeError, compaction.NoRoomError) as error:
+        except (OSError, sqlite3.Error, DecodeError, compaction.CompactionDiskSpaceError) as error:
             if not partition.is_closed():
-                self._note_failure(f"compaction of {where}", error)
+                self._record_failure(f"compaction of {where}", error)
         else:
-            self._failed.pop(f"compaction of {where}", None)
+            self._failures.pop(f"compaction of {where}", None)
 
-    async def _pass(self, topic: Topic, partition: Partition) -> bool:
+    async def _run_compaction_pass(self, topic: LogTopic, partition: LogPartition) -> bool:
         """Run one pass if it is due, and return True if it completed."""
         now_ms = self._clock.time_us() // 1000
         config = topic.config
-        segments = compaction.choose(
-            partition.finished,
+        segments = compaction.select_segments(
+            partition.closed_segments,
             config,
             clean_offset=partition.clean_offset,
             horizon_ms=partition.horizon_ms,
@@ -192,22 +199,24 @@ class Upkeep:
         )
         if not segments or partition.is_closed():
             return False
-        current_pass = compaction.Pass(
+        current_pass = compaction.CompactionPass(
             segments=segments,
             clean_offset=partition.clean_offset,
             now_ms=now_ms,
             delete_retention_ms=config.delete_retention_ms,
-            remembered=partition.producers.batches(),
+            remembered=partition.producers.get_base_offsets(),
         )
-        partition.hold(segments)
+        partition.pin_segments(segments)
         try:
             keys_max = self._settings.compaction_keys_max
-            offset_map = await self._in_thread(lambda: compaction.last_offsets(current_pass, keys_max, self._pace))
-            for group in compaction.groups(segments, offset_map.end_offset, config.segment_bytes):
-                if not await self._clean(current_pass, partition, group, offset_map):
+            offset_map = await self._run_in_thread(
+                lambda: compaction.build_offset_map(current_pass, keys_max, self._throttle)
+            )
+            for group in compaction.group_segments(segments, offset_map.end_offset, config.segment_bytes):
+                if not await self._compact_group(current_pass, partition, group, offset_map):
                     return False
         finally:
-            partition.release()
+            partition.unpin_segments()
         crash_point("log.compaction.settled")
         if partition.is_closed():
             return False
@@ -222,39 +231,41 @@ class Upkeep:
         self.counts.batches_undecodable += current_pass.counts.batches_undecodable
         return True
 
-    async def _clean(
+    async def _compact_group(
         self,
-        current_pass: compaction.Pass,
-        partition: Partition,
-        group: list[Segment],
-        offset_map: compaction.LastOffsets,
+        current_pass: compaction.CompactionPass,
+        partition: LogPartition,
+        group: list[LogSegment],
+        offset_map: compaction.OffsetMap,
     ) -> bool:
         """Rewrite one group of segments and swap it in. Return False if the partition was closed meanwhile."""
         needed = sum(segment.size for segment in group)
         free = shutil.disk_usage(partition.directory).free
         if free < needed:
-            raise compaction.NoRoomError(
+            raise compaction.CompactionDiskSpaceError(
                 f"{needed} bytes of disk space are needed and {free} are free; free some space"
             )
-        compacted = await self._in_thread(lambda: compaction.rewrite(current_pass, group, offset_map, self._pace))
+        compacted = await self._run_in_thread(
+            lambda: compaction.rewrite(current_pass, group, offset_map, self._throttle)
+        )
         if partition.is_closed():
             if compacted is not None:
                 compacted.discard()
             return False
         if compacted is not None:
             try:
-                partition.replace(compacted.old, compacted.segment, compacted.temporary)
+                partition.replace_segments(compacted.old, compacted.segment, compacted.temporary)
             except OSError:
                 compacted.discard()
                 raise
             crash_point("log.compaction.renamed")
-            await self._in_thread(compacted.settle)
+            await self._run_in_thread(compacted.finish_replacement)
         return not partition.is_closed()
 
-    async def _in_thread(self, step: Callable[[], T]) -> T:
+    async def _run_in_thread(self, step: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, step)
 
     def close(self) -> None:
         """Stop the compaction thread. Call this after `run()` has ended."""
-        self._pace.stop()
+        self._throttle.stop()
         self._thread.shutdown(wait=True)

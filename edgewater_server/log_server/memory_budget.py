@@ -8,36 +8,36 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-__all__ = ["Room"]
+__all__ = ["MemoryBudget"]
 
 
-class Room:
+class MemoryBudget:
     """Tracks how many of `bytes_max` bytes are in use. A release calls each of the `waiters` once and removes it."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self.held = 0
+        self.used = 0
         self.waiters: dict[Callable[[], None], None] = {}
 
     @property
-    def left(self) -> int:
-        return max(0, self.bytes_max - self.held)
+    def available(self) -> int:
+        return max(0, self.bytes_max - self.used)
 
-    def take(self, size: int) -> bool:
+    def try_acquire(self, size: int) -> bool:
         """Acquire `size` bytes if all of them are available, and return whether that succeeded."""
-        if size > self.left:
+        if size > self.available:
             return False
-        self.held += size
+        self.used += size
         return True
 
-    def hold(self, size: int) -> None:
+    def force_acquire(self, size: int) -> None:
         """Count `size` bytes that are already in memory, even if that exceeds the budget."""
-        self.held += size
+        self.used += size
 
-    def give(self, size: int) -> None:
+    def release(self, size: int) -> None:
         """Release `size` bytes, and wake the waiters in arrival order."""
-        assert 0 <= size <= self.held, f"{size} bytes given back of {self.held}"
-        self.held -= size
+        assert 0 <= size <= self.used, f"{size} bytes given back of {self.used}"
+        self.used -= size
         if size and self.waiters:
             waiters, self.waiters = self.waiters, {}
             for waiter in waiters:

@@ -13,16 +13,16 @@ from __future__ import annotations
 
 import ctypes
 
-__all__ = ["give_back_large_blocks"]
+__all__ = ["set_malloc_thresholds"]
 
-LARGE_BYTES = 4 * 1024 * 1024
-KEPT_BYTES = 16 * 1024 * 1024
+MMAP_THRESHOLD_BYTES = 4 * 1024 * 1024
+TRIM_THRESHOLD_BYTES = 16 * 1024 * 1024
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
-def give_back_large_blocks() -> None:
+def set_malloc_thresholds() -> None:
     """Fix the mmap and trim thresholds for this process. This has no effect without glibc."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
-        mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
-        mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
+        mallopt(_M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)

@@ -17,15 +17,15 @@ from edgewater.errors import StopError
 
 from .settings import LogSettings
 
-__all__ = ["SPARE", "check_partitions", "fitted", "raise_limit"]
+__all__ = ["RESERVED_FILES", "check_partitions", "fit_settings_to_file_limit", "raise_open_file_limit"]
 
 FILES_MAX = 65_536
-SPARE = 64
+RESERVED_FILES = 64
 """Descriptors reserved for databases, locks, standard streams and files that are being read or synced."""
 _CONNECTIONS_PART = 4
 
 
-def raise_limit() -> int:
+def raise_open_file_limit() -> int:
     """Raise the soft limit on open files to the hard limit (at most FILES_MAX), and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     target = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
@@ -35,17 +35,19 @@ def raise_limit() -> int:
     return FILES_MAX if soft == resource.RLIM_INFINITY else soft
 
 
-def fitted(settings: LogSettings, files: int) -> tuple[LogSettings, str]:
+def fit_settings_to_file_limit(settings: LogSettings, files: int) -> tuple[LogSettings, str]:
     """Return settings that need at most `files` open files, and an alert if they had to be lowered (otherwise "").
 
     Raise StopError if the limit is too low to run at all.
     """
-    needed = settings.partitions_max + settings.connections_max + SPARE
+    needed = settings.partitions_max + settings.connections_max + RESERVED_FILES
     if needed <= files:
         return settings, ""
-    available = files - SPARE
+    available = files - RESERVED_FILES
     if available < _CONNECTIONS_PART:
-        raise StopError(f"the limit on open files is {files}; the log needs more than {SPARE}: raise it (ulimit -n)")
+        raise StopError(
+            f"the limit on open files is {files}; the log needs more than {RESERVED_FILES}: raise it (ulimit -n)"
+        )
     connections = min(
         settings.connections_max, max(available // _CONNECTIONS_PART, available - settings.partitions_max)
     )
@@ -60,7 +62,7 @@ def fitted(settings: LogSettings, files: int) -> tuple[LogSettings, str]:
 
 def check_partitions(partitions: int, settings: LogSettings, files: int) -> None:
     """Raise StopError if the existing partitions and a few connections need more than `files` open files."""
-    needed = partitions + min(settings.connections_max, _CONNECTIONS_PART) + SPARE
+    needed = partitions + min(settings.connections_max, _CONNECTIONS_PART) + RESERVED_FILES
     if needed > files:
         raise StopError(
             f"the log has {partitions} partitions and needs {needed} open files; the limit is {files}: raise it "

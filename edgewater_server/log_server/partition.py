@@ -26,25 +26,25 @@ from pathlib import Path
 
 from edgewater.system.crash_points import crash_point
 
-from .batches import Buffer, Header, append_header
-from .error_codes import Code, ProtocolError
-from .producers import Appended
-from .recovery import recover
-from .segment import Segment
-from .segment_summary import Seal, store_seal
+from .batches import BatchHeader, Buffer, stamp_header
+from .error_codes import ErrorCode, ProtocolError
+from .producers import AppendedBatch
+from .recovery import recover_partition
+from .segment import LogSegment
+from .segment_summary import SegmentSummary, store_summary
 
-__all__ = ["Partition", "SyncJob", "Usage", "Waiter"]
+__all__ = ["LogPartition", "SegmentUsage", "SyncJob", "Waiter"]
 
-INDEXES_KEPT = 4
-SEAL_EVERY_BYTES = 4 * 1024 * 1024
+MAX_CACHED_INDEXES = 4
+SUMMARY_INTERVAL_BYTES = 4 * 1024 * 1024
 """A summary is written after this many bytes, which is roughly the most that recovery scans after kill -9."""
-_HINTS_KEPT = 16
+_MAX_READ_HINTS = 16
 
-Waiter = Callable[[Code], None]
+Waiter = Callable[[ErrorCode], None]
 
 
 @dataclass
-class Usage:
+class SegmentUsage:
     """The total size of the segments of all partitions that share this object."""
 
     bytes: int = 0
@@ -54,20 +54,27 @@ class Usage:
 class SyncJob:
     """One partition's work in a sync round: sync `directory` if it is set, then `files` in order."""
 
-    partition: Partition
+    partition: LogPartition
     next_offset: int
     files: tuple[int, ...]
     directory: Path | None
-    sizes: tuple[tuple[Segment, int], ...]
+    sizes: tuple[tuple[LogSegment, int], ...]
 
 
-class Partition:
+class LogPartition:
     """Partition `number` of `topic`. The constructor runs crash recovery on `directory`."""
 
     def __init__(
-        self, directory: Path, topic: str, number: int, *, log_start_offset: int, segment_bytes: int, usage: Usage
+        self,
+        directory: Path,
+        topic: str,
+        number: int,
+        *,
+        log_start_offset: int,
+        segment_bytes: int,
+        usage: SegmentUsage,
     ) -> None:
-        recovered = recover(directory, log_start_offset)
+        recovered = recover_partition(directory, log_start_offset)
         self.directory = directory
         self.topic = topic
         self.number = number
@@ -80,9 +87,9 @@ class Partition:
         self.synced_offset = self.next_offset
         self.failure = ""
         """The reason why appends are rejected until a restart, or "" if the partition is healthy."""
-        self.refusal = ""
+        self.write_error = ""
         """The error message of the last append that the disk rejected. A successful append clears it."""
-        self.mark: Callable[[Partition], None] = lambda _: None
+        self.mark_dirty: Callable[[LogPartition], None] = lambda _: None
         """Called after each append that has to be synced."""
         self.watchers: set[Callable[[], None]] = set()
         """Callbacks that are called once when `synced_offset` advances or the partition fails or is closed."""
@@ -95,19 +102,19 @@ class Partition:
         """The time from which the next tombstones may be removed (ms since the epoch), or 0 if there are none."""
         self._usage = usage
         self._usage.bytes += self.bytes_stored
-        self._bases = [segment.base_offset for segment in self.segments]
+        self._base_offsets = [segment.base_offset for segment in self.segments]
         self._waiters: deque[tuple[int, Waiter]] = deque()
-        self._unsynced: list[Segment] = []
-        self._names_new = False
-        self._names_unknown = True
+        self._unsynced: list[LogSegment] = []
+        self._directory_dirty = False
+        self._directory_never_synced = True
         """True until the first sync round, because the previous process may have died before syncing the directory."""
-        self._seals: list[Seal] = []
+        self._pending_summaries: list[SegmentSummary] = []
         self._syncing = False
         self._closed = False
-        self._busy: frozenset[Segment] = frozenset()
-        self._sealed_size = recovered.sealed_size
-        self._hints: dict[int, tuple[Segment, int]] = {}
-        self._indexed: deque[Segment] = deque()
+        self._pinned: frozenset[LogSegment] = frozenset()
+        self._summarized_size = recovered.sealed_size
+        self._read_hints: dict[int, tuple[LogSegment, int]] = {}
+        self._indexed: deque[LogSegment] = deque()
 
     @property
     def next_offset(self) -> int:
@@ -122,50 +129,52 @@ class Partition:
         return self._closed
 
     @property
-    def finished(self) -> list[Segment]:
+    def closed_segments(self) -> list[LogSegment]:
         """The leading segments that are complete and synced."""
         return list(takewhile(lambda segment: segment.descriptor < 0, self.segments[:-1]))
 
-    def append(self, header: Header, batch: Buffer, append_time_ms: int | None) -> Appended:
+    def append(self, header: BatchHeader, batch: Buffer, append_time_ms: int | None) -> AppendedBatch:
         """Append a validated batch. If an idempotent producer repeats a batch, return the original's position.
 
         Pass `append_time_ms` for topics with LogAppendTime. Raise ProtocolError with the error code for the producer.
         """
         if self.failure:
-            raise ProtocolError(Code.KAFKA_STORAGE_ERROR, self.failure)
+            raise ProtocolError(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
         duplicate = self.producers.check(header)
         if duplicate is not None:
             return duplicate
         try:
-            if self._is_full(header, append_time_ms):
+            if self._needs_roll(header, append_time_ms):
                 self._roll()
             active = self.segments[-1]
-            stamped, packed = append_header(header, batch, active.next_offset, append_time_ms)
+            stamped, packed = stamp_header(header, batch, active.next_offset, append_time_ms)
             active.append(packed, stamped, memoryview(batch))
         except OSError as error:
-            raise ProtocolError(Code.KAFKA_STORAGE_ERROR, self._append_failed(error)) from None
-        self.refusal = ""
+            raise ProtocolError(ErrorCode.KAFKA_STORAGE_ERROR, self._handle_append_error(error)) from None
+        self.write_error = ""
         self._usage.bytes += stamped.size
         self.producers.record(stamped)
-        if self.unsealed >= SEAL_EVERY_BYTES:
-            self._seal_when_synced()
+        if self.unsummarized_bytes >= SUMMARY_INTERVAL_BYTES:
+            self._queue_summary()
         if not self._unsynced or self._unsynced[-1] is not active:
             self._unsynced.append(active)
-        self.mark(self)
+        self.mark_dirty(self)
         time_ms = stamped.max_timestamp if append_time_ms is not None else -1
-        return Appended(stamped.base_sequence, stamped.last_sequence, stamped.base_offset, stamped.next_offset, time_ms)
+        return AppendedBatch(
+            stamped.base_sequence, stamped.last_sequence, stamped.base_offset, stamped.next_offset, time_ms
+        )
 
     @property
-    def unsealed(self) -> int:
+    def unsummarized_bytes(self) -> int:
         """The bytes of the active segment that recovery would have to scan after kill -9."""
-        return self.segments[-1].size - self._sealed_size
+        return self.segments[-1].size - self._summarized_size
 
-    def _seal_when_synced(self) -> None:
+    def _queue_summary(self) -> None:
         active = self.segments[-1]
-        self._sealed_size = active.size
-        self._seals.append(active.seal(self.producers.to_bytes()))
+        self._summarized_size = active.size
+        self._pending_summaries.append(active.build_summary(self.producers.to_bytes()))
 
-    def _is_full(self, header: Header, append_time_ms: int | None) -> bool:
+    def _needs_roll(self, header: BatchHeader, append_time_ms: int | None) -> bool:
         """Return True if this batch would take the active segment past its size limit or its time span."""
         active = self.segments[-1]
         if not active.size:
@@ -176,7 +185,7 @@ class Partition:
         time_ms = header.max_timestamp if append_time_ms is None else append_time_ms
         return first_ms >= 0 and time_ms - first_ms > self.segment_ms
 
-    def _append_failed(self, error: OSError) -> str:
+    def _handle_append_error(self, error: OSError) -> str:
         """Record a failed append, and return the error message.
 
         The producer may retry, for example after a full disk. If the file's length is now uncertain, the partition
@@ -185,13 +194,13 @@ class Partition:
         active = self.segments[-1]
         message = f"append to {self.topic}-{self.number} failed: {error.strerror}; free some space or check the disk"
         try:
-            active.finish()
+            active.trim_preallocation()
             size_intact = os.fstat(active.descriptor).st_size == active.size
         except OSError:
             size_intact = False
         if not size_intact:
             self.fail(message)
-        self.refusal = message
+        self.write_error = message
         return message
 
     def roll(self) -> None:
@@ -202,29 +211,29 @@ class Partition:
         """
         if self.segments[-1].size and not self.failure:
             self._roll()
-            self.mark(self)
+            self.mark_dirty(self)
 
     def _roll(self) -> None:
         """Start a new segment. Both segments get their summaries after the sync round that covers them."""
         active = self.segments[-1]
-        new_segment = Segment(self.directory, active.next_offset)
+        new_segment = LogSegment(self.directory, active.next_offset)
         new_segment.open(create=True)
         crash_point("log.roll.created")
-        active.finish()
+        active.trim_preallocation()
         producers = self.producers.to_bytes()
-        self._seals += [active.seal(producers), new_segment.seal(producers)]
+        self._pending_summaries += [active.build_summary(producers), new_segment.build_summary(producers)]
         self.segments.append(new_segment)
-        self._bases.append(new_segment.base_offset)
+        self._base_offsets.append(new_segment.base_offset)
         self._unsynced.append(new_segment)
-        self._names_new = True
-        self._sealed_size = 0
+        self._directory_dirty = True
+        self._summarized_size = 0
 
     def when_synced(self, next_offset: int, waiter: Waiter) -> None:
         """Call `waiter` with NONE once everything below `next_offset` is synced, or with an error code on failure."""
         if self.failure and next_offset > self.synced_offset:
-            waiter(Code.KAFKA_STORAGE_ERROR)
+            waiter(ErrorCode.KAFKA_STORAGE_ERROR)
         elif next_offset <= self.synced_offset:
-            waiter(Code.NONE)
+            waiter(ErrorCode.NONE)
         else:
             self._waiters.append((next_offset, waiter))
 
@@ -234,10 +243,10 @@ class Partition:
             return None
         self._syncing = True
         sizes = tuple((segment, segment.size) for segment in self._unsynced)
-        directory = self.directory if self._names_new or self._names_unknown else None
+        directory = self.directory if self._directory_dirty or self._directory_never_synced else None
         self._unsynced = []
-        self._names_new = False
-        self._names_unknown = False
+        self._directory_dirty = False
+        self._directory_never_synced = False
         return SyncJob(self, self.next_offset, tuple(segment.descriptor for segment, _ in sizes), directory, sizes)
 
     def finish_sync(self, job: SyncJob, error: OSError | None) -> None:
@@ -257,37 +266,37 @@ class Partition:
         self._delete_segments()
         crash_point("log.acknowledge.before")
         while self._waiters and self._waiters[0][0] <= self.synced_offset:
-            self._waiters.popleft()[1](Code.NONE)
+            self._waiters.popleft()[1](ErrorCode.NONE)
         crash_point("log.acknowledge.after")
-        self._wake()
+        self._notify_watchers()
 
     def _finish_segments(self) -> None:
         """Write the summaries whose data is now synced, and close the segments that are complete."""
-        ready = [summary for summary in self._seals if summary.next_offset <= self.synced_offset]
-        self._seals = self._seals[len(ready) :]
+        ready = [summary for summary in self._pending_summaries if summary.next_offset <= self.synced_offset]
+        self._pending_summaries = self._pending_summaries[len(ready) :]
         by_base = {segment.base_offset: segment for segment in self.segments}
         for summary in ready:
             segment = by_base.get(summary.base_offset)
             if segment is None:
                 continue
-            self._write_seal(segment, summary)
+            self._write_summary(segment, summary)
             if segment is not self.segments[-1] and segment.descriptor >= 0 and segment.synced_size == segment.size:
                 segment.close()
-                self._remember_index(segment)
+                self._cache_index(segment)
 
     @staticmethod
-    def _write_seal(segment: Segment, summary: Seal) -> None:
+    def _write_summary(segment: LogSegment, summary: SegmentSummary) -> None:
         """Write a summary, ignoring disk errors, because a summary only makes startup faster."""
         try:
-            store_seal(segment.seal_path, summary)
+            store_summary(segment.summary_path, summary)
         except OSError:
-            segment.seal_path.with_suffix(".seal.tmp").unlink(missing_ok=True)
+            segment.summary_path.with_suffix(".seal.tmp").unlink(missing_ok=True)
 
-    def _remember_index(self, segment: Segment) -> None:
+    def _cache_index(self, segment: LogSegment) -> None:
         if segment.descriptor >= 0 or segment in self._indexed:
             return
         self._indexed.append(segment)
-        if len(self._indexed) > INDEXES_KEPT:
+        if len(self._indexed) > MAX_CACHED_INDEXES:
             self._indexed.popleft().drop_index()
 
     def fail(self, reason: str) -> None:
@@ -295,16 +304,16 @@ class Partition:
         self.failure = reason
         waiters, self._waiters = self._waiters, deque()
         for _, waiter in waiters:
-            waiter(Code.KAFKA_STORAGE_ERROR)
-        self._wake()
+            waiter(ErrorCode.KAFKA_STORAGE_ERROR)
+        self._notify_watchers()
 
-    def _wake(self) -> None:
+    def _notify_watchers(self) -> None:
         watchers, self.watchers = self.watchers, set()
         for watcher in watchers:
             watcher()
 
-    def _segment_of(self, offset: int) -> Segment:
-        return self.segments[max(0, bisect_right(self._bases, offset) - 1)]
+    def _find_segment(self, offset: int) -> LogSegment:
+        return self.segments[max(0, bisect_right(self._base_offsets, offset) - 1)]
 
     def read(self, offset: int, bytes_max: int, *, whole_first: bool) -> bytes:
         """Return complete, synced batches, starting with the one that contains `offset`.
@@ -316,26 +325,26 @@ class Partition:
         if not self.log_start_offset <= offset <= self.next_offset:
             span = f"{self.log_start_offset} to {self.next_offset}"
             raise ProtocolError(
-                Code.OFFSET_OUT_OF_RANGE, f"offset {offset} is not in {span} of {self.topic}-{self.number}"
+                ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {offset} is not in {span} of {self.topic}-{self.number}"
             )
         if offset >= self.synced_offset:
             return b""
-        segment, position = self._located(offset)
+        segment, position = self._locate(offset)
         data = segment.read(position, bytes_max, whole_first=whole_first)
-        self._remember_index(segment)
-        self._hint(offset, segment, position, data)
+        self._cache_index(segment)
+        self._update_read_hint(offset, segment, position, data)
         return data
 
-    def _located(self, offset: int) -> tuple[Segment, int]:
-        hint = self._hints.get(offset)
+    def _locate(self, offset: int) -> tuple[LogSegment, int]:
+        hint = self._read_hints.get(offset)
         if hint is not None and hint[0].next_offset > offset:
             return hint
-        segment = self._segment_of(offset)
+        segment = self._find_segment(offset)
         return segment, segment.locate(offset)
 
-    def _hint(self, offset: int, segment: Segment, position: int, data: bytes) -> None:
+    def _update_read_hint(self, offset: int, segment: LogSegment, position: int, data: bytes) -> None:
         """Cache the file position of a consumer's next read, if it has reached the synced end of the active segment."""
-        self._hints.pop(offset, None)
+        self._read_hints.pop(offset, None)
         end = position + len(data)
         if (
             data
@@ -343,18 +352,18 @@ class Partition:
             and end == segment.synced_size
             and segment.next_offset == self.synced_offset
         ):
-            self._hints[self.synced_offset] = (segment, end)
-            if len(self._hints) > _HINTS_KEPT:
-                del self._hints[next(iter(self._hints))]
+            self._read_hints[self.synced_offset] = (segment, end)
+            if len(self._read_hints) > _MAX_READ_HINTS:
+                del self._read_hints[next(iter(self._read_hints))]
 
-    def offset_at(self, timestamp_ms: int) -> tuple[int, int] | None:
+    def find_offset_by_time(self, timestamp_ms: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first synced record at or after `timestamp_ms`, or None.
 
         The offset is never below the log start offset.
         """
         for segment in self.segments:
             if segment.max_timestamp >= timestamp_ms and segment.next_offset > self.log_start_offset:
-                match = segment.first_at(timestamp_ms)
+                match = segment.find_record_by_time(timestamp_ms)
                 if match is not None:
                     return max(match[0], self.log_start_offset), match[1]
         return None
@@ -379,30 +388,30 @@ class Partition:
 
         A closed segment is complete and synced, and its successor's directory entry and summary have been written.
         """
-        if self._names_new or self._syncing:
+        if self._directory_dirty or self._syncing:
             return
         while len(self.segments) > 1 and self.segments[1].base_offset <= self.log_start_offset:
             segment = self.segments[0]
-            if segment.descriptor >= 0 or segment in self._busy:
+            if segment.descriptor >= 0 or segment in self._pinned:
                 break
-            del self.segments[0], self._bases[0]
+            del self.segments[0], self._base_offsets[0]
             self._usage.bytes -= segment.size
             segment.path.unlink(missing_ok=True)
             crash_point("log.delete.unlinked")
-            segment.seal_path.unlink(missing_ok=True)
-            self._hints.clear()
+            segment.summary_path.unlink(missing_ok=True)
+            self._read_hints.clear()
 
-    def hold(self, segments: Sequence[Segment]) -> None:
+    def pin_segments(self, segments: Sequence[LogSegment]) -> None:
         """Protect `segments` from deletion until `unpin_segments()`, while compaction reads them."""
-        self._busy = frozenset(segments)
+        self._pinned = frozenset(segments)
 
-    def release(self) -> None:
+    def unpin_segments(self) -> None:
         """Lift the protection, and carry out the deletions that it delayed."""
-        self._busy = frozenset()
+        self._pinned = frozenset()
         if not self._closed:
             self._delete_segments()
 
-    def replace(self, old: Sequence[Segment], new: Segment, temporary: Path) -> None:
+    def replace_segments(self, old: Sequence[LogSegment], new: LogSegment, temporary: Path) -> None:
         """Replace the pinned segments `old` with `new`, whose synced contents are in `temporary`.
 
         The rename is the commit point: recovery uses the old files before it and the new file after it. The caller
@@ -412,21 +421,21 @@ class Partition:
         assert self.segments[first : first + len(old)] == list(old), "held segments are neither moved nor deleted"
         temporary.rename(new.path)
         self.segments[first : first + len(old)] = [new]
-        self._bases = [segment.base_offset for segment in self.segments]
+        self._base_offsets = [segment.base_offset for segment in self.segments]
         self._usage.bytes += new.size - sum(segment.size for segment in old)
-        self._hints.clear()
+        self._read_hints.clear()
         self._indexed = deque(segment for segment in self._indexed if segment not in old)
 
     def checkpoint(self) -> None:
         """Write the active segment's summary, now or after the next sync round, so that recovery need not scan it."""
         active = self.segments[-1]
-        if self.failure or not self.unsealed:
+        if self.failure or not self.unsummarized_bytes:
             return
         if active.synced_size == active.size and not self._unsynced and not self._syncing:
-            self._write_seal(active, active.seal(self.producers.to_bytes()))
-            self._sealed_size = active.size
+            self._write_summary(active, active.build_summary(self.producers.to_bytes()))
+            self._summarized_size = active.size
         else:
-            self._seal_when_synced()
+            self._queue_summary()
 
     def close(self) -> None:
         """Fail all waiters, and close the files as soon as no sync round is using them."""

@@ -20,10 +20,10 @@ from typing import NamedTuple
 
 from edgewater.errors import DecodeError
 
-from .batches import Header
-from .error_codes import Code, ProtocolError
+from .batches import BatchHeader
+from .error_codes import ErrorCode, ProtocolError
 
-__all__ = ["PRODUCERS_MAX", "Appended", "ProducerTable"]
+__all__ = ["PRODUCERS_MAX", "AppendedBatch", "ProducerTable"]
 
 PRODUCERS_MAX = 1000
 _BATCHES_KEPT = 5
@@ -33,7 +33,7 @@ _BATCH = struct.Struct("<iiqqq")
 _COUNT = struct.Struct("<I")
 
 
-class Appended(NamedTuple):
+class AppendedBatch(NamedTuple):
     """The position of a batch in the log. `append_time_ms` is -1 unless the topic uses LogAppendTime."""
 
     first_sequence: int
@@ -44,22 +44,22 @@ class Appended(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Producer:
+class _ProducerState:
     epoch: int
-    batches: deque[Appended] = field(default_factory=lambda: deque(maxlen=_BATCHES_KEPT))
+    batches: deque[AppendedBatch] = field(default_factory=lambda: deque(maxlen=_BATCHES_KEPT))
 
 
 class ProducerTable:
     """The producers of one partition."""
 
     def __init__(self, producers_max: int = PRODUCERS_MAX) -> None:
-        self._producers: dict[int, _Producer] = {}
+        self._producers: dict[int, _ProducerState] = {}
         self._producers_max = producers_max
 
     def __len__(self) -> int:
         return len(self._producers)
 
-    def check(self, header: Header) -> Appended | None:
+    def check(self, header: BatchHeader) -> AppendedBatch | None:
         """Return the original append if the batch is a duplicate, or None if it may be appended.
 
         Raise ProtocolError with INVALID_PRODUCER_EPOCH or OUT_OF_ORDER_SEQUENCE_NUMBER if it is neither.
@@ -69,7 +69,7 @@ class ProducerTable:
             return None
         if header.producer_epoch < producer.epoch:
             message = f"producer {header.producer_id} has epoch {producer.epoch}, this batch {header.producer_epoch}"
-            raise ProtocolError(Code.INVALID_PRODUCER_EPOCH, message)
+            raise ProtocolError(ErrorCode.INVALID_PRODUCER_EPOCH, message)
         if header.producer_epoch > producer.epoch:
             expected = 0
         else:
@@ -79,18 +79,18 @@ class ProducerTable:
             expected = (producer.batches[-1].last_sequence + 1) % _SEQUENCE_MODULUS
         if header.base_sequence != expected:
             message = f"producer {header.producer_id}: sequence {header.base_sequence} where {expected} is next"
-            raise ProtocolError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, message)
+            raise ProtocolError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, message)
         return None
 
-    def record(self, header: Header) -> None:
+    def record(self, header: BatchHeader) -> None:
         """Register a batch that is in the log. `header` is the header as stored, with its final offset."""
         if header.producer_id < 0:
             return
         producer = self._producers.pop(header.producer_id, None)
         if producer is None or producer.epoch != header.producer_epoch:
-            producer = _Producer(header.producer_epoch)
+            producer = _ProducerState(header.producer_epoch)
         append_time_ms = header.max_timestamp if header.log_append_time else -1
-        batch = Appended(
+        batch = AppendedBatch(
             header.base_sequence, header.last_sequence, header.base_offset, header.next_offset, append_time_ms
         )
         producer.batches.append(batch)
@@ -98,7 +98,7 @@ class ProducerTable:
         if len(self._producers) > self._producers_max:
             del self._producers[next(iter(self._producers))]
 
-    def batches(self) -> frozenset[int]:
+    def get_base_offsets(self) -> frozenset[int]:
         """Return the base offsets of all batches in the table."""
         return frozenset(batch.base_offset for producer in self._producers.values() for batch in producer.batches)
 
@@ -120,9 +120,9 @@ class ProducerTable:
             for _ in range(count):
                 producer_id, epoch, batches = _ENTRY.unpack_from(data, position)
                 position += _ENTRY.size
-                producer = table._producers[producer_id] = _Producer(epoch)
+                producer = table._producers[producer_id] = _ProducerState(epoch)
                 for _ in range(batches):
-                    producer.batches.append(Appended._make(_BATCH.unpack_from(data, position)))
+                    producer.batches.append(AppendedBatch._make(_BATCH.unpack_from(data, position)))
                     position += _BATCH.size
                 if not producer.batches:
                     raise DecodeError(f"producer {producer_id} has no batch")

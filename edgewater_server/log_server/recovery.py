@@ -29,19 +29,19 @@ from edgewater.system.durable_folders import sync_folder
 
 from .index import SparseIndex
 from .producers import ProducerTable
-from .segment import AHEAD_BYTES, CLEANED, Segment, parse_name
-from .segment_summary import load_seal, store_seal
+from .segment import CLEANED_SUFFIX, PREALLOCATE_BYTES, LogSegment, parse_segment_name
+from .segment_summary import load_summary, store_summary
 
-__all__ = ["Recovered", "recover"]
+__all__ = ["RecoveredPartition", "recover_partition"]
 
 SET_ASIDE = ".cut"
 
 
 @dataclass
-class Recovered:
+class RecoveredPartition:
     """The result of recovery. The last segment is open. `set_aside` is the number of `.cut` files in the directory."""
 
-    segments: list[Segment]
+    segments: list[LogSegment]
     producers: ProducerTable
     bytes_cut: int = 0
     set_aside: int = 0
@@ -49,15 +49,15 @@ class Recovered:
     sealed_size: int = 0
 
 
-def recover(directory: Path, log_start_offset: int) -> Recovered:
+def recover_partition(directory: Path, log_start_offset: int) -> RecoveredPartition:
     """Recover the partition in `directory`, creating it if needed. An empty partition starts at `log_start_offset`.
 
     The caller syncs the parent directory, once for all partitions. New files in `directory` are synced by the first
     sync round.
     """
     directory.mkdir(parents=True, exist_ok=True)
-    names = _newest(directory)
-    recovered = Recovered([], ProducerTable())
+    names = _list_current_segments(directory)
+    recovered = RecoveredPartition([], ProducerTable())
     superseded: list[tuple[int, int]] = []
     for number, (base, generation) in enumerate(names):
         if recovered.segments:
@@ -65,23 +65,23 @@ def recover(directory: Path, log_start_offset: int) -> Recovered:
             if previous.generation and base < previous.next_offset:
                 superseded.append((base, generation))
                 continue
-            _finish(recovered)
+            _close_last_segment(recovered)
         intact = _recover_segment(recovered, directory, base, generation)
-        later = [name for name in names[number + 1 :] if not (generation and name[0] < _next_offset(recovered))]
-        if later and not (intact and _next_offset(recovered) == later[0][0]):
+        later = [name for name in names[number + 1 :] if not (generation and name[0] < _get_next_offset(recovered))]
+        if later and not (intact and _get_next_offset(recovered) == later[0][0]):
             if later[0][0] <= log_start_offset:
-                _forget(recovered)
+                _delete_reappeared_segments(recovered)
                 continue
             _set_aside(recovered, directory, later)
             break
     crash_point("log.recover.read")
     _remove(directory, superseded)
-    if recovered.segments and _next_offset(recovered) < log_start_offset:
+    if recovered.segments and _get_next_offset(recovered) < log_start_offset:
         recovered.segments[-1].close()
         _set_aside(recovered, directory, [(segment.base_offset, segment.generation) for segment in recovered.segments])
         recovered.segments.clear()
     if not recovered.segments:
-        segment = Segment(directory, log_start_offset)
+        segment = LogSegment(directory, log_start_offset)
         segment.open(create=True)
         recovered.segments.append(segment)
     # Count the `.cut` files of earlier runs too, because a run may have been killed before it reported them.
@@ -89,17 +89,17 @@ def recover(directory: Path, log_start_offset: int) -> Recovered:
     return recovered
 
 
-def _newest(directory: Path) -> list[tuple[int, int]]:
+def _list_current_segments(directory: Path) -> list[tuple[int, int]]:
     """Return (base offset, newest generation) for each segment, and delete older generations and unfinished files."""
     generations: dict[int, int] = {}
     older: list[tuple[int, int]] = []
     with os.scandir(directory) as entries:
         names = {entry.name for entry in entries}
     for name in names:
-        parsed = parse_name(name)
+        parsed = parse_segment_name(name)
         if parsed is None:
             orphan = name.endswith(".seal") and name[: -len(".seal")] + ".log" not in names
-            if orphan or name.endswith((CLEANED, ".tmp")):
+            if orphan or name.endswith((CLEANED_SUFFIX, ".tmp")):
                 crash_point("log.start.unfinished.before")
                 (directory / name).unlink(missing_ok=True)
                 crash_point("log.start.unfinished.after")
@@ -119,47 +119,47 @@ def _remove(directory: Path, names: list[tuple[int, int]]) -> None:
         return
     sync_folder(directory)
     for base, generation in names:
-        segment = Segment(directory, base, generation=generation)
+        segment = LogSegment(directory, base, generation=generation)
         crash_point("log.start.superseded.before")
         segment.path.unlink(missing_ok=True)
         crash_point("log.start.superseded.after")
-        segment.seal_path.unlink(missing_ok=True)
+        segment.summary_path.unlink(missing_ok=True)
 
 
-def _finish(recovered: Recovered) -> None:
+def _close_last_segment(recovered: RecoveredPartition) -> None:
     """Close the segment that was recovered last, first writing its summary if that is missing or incomplete."""
     segment = recovered.segments[-1]
     if recovered.sealed_size < segment.size:
         # A summary only makes the next start faster, so a full disk must not prevent this one.
         with contextlib.suppress(OSError):
-            store_seal(segment.seal_path, segment.seal(recovered.producers.to_bytes()))
+            store_summary(segment.summary_path, segment.build_summary(recovered.producers.to_bytes()))
     segment.close()
     segment.drop_index()
 
 
-def _forget(recovered: Recovered) -> None:
+def _delete_reappeared_segments(recovered: RecoveredPartition) -> None:
     """Delete the segments recovered so far. They lie below the log start offset and reappeared after a power loss."""
     for segment in recovered.segments:
         segment.close()
         crash_point("log.start.deleted.before")
         segment.path.unlink()
         crash_point("log.start.deleted.after")
-        segment.seal_path.unlink(missing_ok=True)
+        segment.summary_path.unlink(missing_ok=True)
     recovered.segments.clear()
 
 
-def _next_offset(recovered: Recovered) -> int:
+def _get_next_offset(recovered: RecoveredPartition) -> int:
     return recovered.segments[-1].next_offset
 
 
-def _recover_segment(recovered: Recovered, directory: Path, base: int, generation: int) -> bool:
+def _recover_segment(recovered: RecoveredPartition, directory: Path, base: int, generation: int) -> bool:
     """Recover the segment at `base` and add it to `recovered`. Return False if damaged bytes had to be truncated."""
-    segment = Segment(directory, base, SparseIndex(), generation=generation)
+    segment = LogSegment(directory, base, SparseIndex(), generation=generation)
     size = segment.path.stat().st_size
-    summary = load_seal(segment.seal_path, base, size)
+    summary = load_summary(segment.summary_path, base, size)
     if summary is not None:
         recovered.producers = ProducerTable.from_bytes(summary.producers)
-        segment = Segment(directory, base, SparseIndex.from_bytes(summary.index), generation=generation)
+        segment = LogSegment(directory, base, SparseIndex.from_bytes(summary.index), generation=generation)
         segment.size = summary.size
         segment.next_offset = summary.next_offset
         segment.max_timestamp = segment.index.max_timestamp
@@ -171,7 +171,7 @@ def _recover_segment(recovered: Recovered, directory: Path, base: int, generatio
         # After a failed sync the page cache can hold what the disk does not: drop it, so that the scan reads the disk.
         os.posix_fadvise(segment.descriptor, segment.size, 0, os.POSIX_FADV_DONTNEED)
         for _, header in segment.scan(segment.descriptor, segment.size, size, segment.next_offset):
-            segment.note(header)
+            segment.register_batch(header)
             recovered.producers.record(header)
         if _is_zeros(segment.descriptor, segment.size, size):
             os.ftruncate(segment.descriptor, segment.size)
@@ -190,20 +190,20 @@ def _recover_segment(recovered: Recovered, directory: Path, base: int, generatio
 def _is_zeros(descriptor: int, start: int, end: int) -> bool:
     """Return True if the range contains only zeros, which is the space that an active segment preallocates."""
     while start < end:
-        content = os.pread(descriptor, min(AHEAD_BYTES, end - start), start)
+        content = os.pread(descriptor, min(PREALLOCATE_BYTES, end - start), start)
         if not content or content.count(0) < len(content):
             return False
         start += len(content)
     return True
 
 
-def _set_aside(recovered: Recovered, directory: Path, names: list[tuple[int, int]]) -> None:
+def _set_aside(recovered: RecoveredPartition, directory: Path, names: list[tuple[int, int]]) -> None:
     """Rename the segments to `.cut`, and delete their summaries."""
     for base, generation in names:
-        segment = Segment(directory, base, generation=generation)
+        segment = LogSegment(directory, base, generation=generation)
         recovered.bytes_cut += segment.path.stat().st_size
         crash_point("log.start.aside.before")
-        segment.seal_path.unlink(missing_ok=True)
+        segment.summary_path.unlink(missing_ok=True)
         segment.path.rename(segment.path.with_suffix(SET_ASIDE))
         crash_point("log.start.aside.after")
     sync_folder(directory)

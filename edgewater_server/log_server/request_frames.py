@@ -14,100 +14,100 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
-from edgewater.errors import DecodeError, quoted
+from edgewater.errors import DecodeError, quote_value
 
-from .memory_budget import Room
+from .memory_budget import MemoryBudget
 
-__all__ = ["BACKLOG_BYTES", "PIECE_BYTES", "Frames"]
+__all__ = ["BACKLOG_BYTES", "INITIAL_ALLOCATION_BYTES", "FrameReader"]
 
 BACKLOG_BYTES = 64 * 1024
-PIECE_BYTES = 256 * 1024
+INITIAL_ALLOCATION_BYTES = 256 * 1024
 _LENGTH_AND_KEY = struct.Struct(">ih")
 _LENGTH_BYTES = 4
 _NO_BYTES = memoryview(b"")
 
 
-class Frames:
+class FrameReader:
     """Assembles the frames of one connection.
 
     `shared` is the common read buffer of BACKLOG_BYTES. `allowed(api_key)` returns the maximum frame length for that
     request type.
     """
 
-    def __init__(self, shared: memoryview, allowed: Callable[[int], int], room: Room) -> None:
+    def __init__(self, shared: memoryview, allowed: Callable[[int], int], room: MemoryBudget) -> None:
         self._shared = shared
         self._allowed = allowed
-        self.room = room
+        self.budget = room
         """The memory budget for large frames. Change it only while no large frame is buffered."""
-        self._kept = _NO_BYTES
+        self._buffer = _NO_BYTES
         self._start = 0
         self._borrowed = False
         self._large: memoryview | None = None
         self._length = 0
         self._filled = 0
-        self.waits_for_room = False
-        self.taken = 0
+        self.waits_for_budget = False
+        self.frame_count = 0
         """The number of frames returned so far."""
         self.bytes_in = 0
 
     @property
-    def _have(self) -> int:
-        return len(self._kept) - self._start
+    def _buffered_bytes(self) -> int:
+        return len(self._buffer) - self._start
 
     @property
-    def held(self) -> int:
+    def budget_bytes(self) -> int:
         """The bytes of the memory budget that this connection holds."""
         return 0 if self._large is None else self._length
 
     @property
     def is_empty(self) -> bool:
         """Whether no received bytes are buffered."""
-        return self._large is None and not self._have
+        return self._large is None and not self._buffered_bytes
 
     @property
     def is_full(self) -> bool:
         """Whether reading must pause until a frame is consumed or the memory budget has space."""
         if self._large is not None:
             return self._filled == len(self._large)
-        return self.waits_for_room or self._have >= BACKLOG_BYTES
+        return self.waits_for_budget or self._buffered_bytes >= BACKLOG_BYTES
 
     @property
-    def is_part(self) -> bool:
+    def has_partial_frame(self) -> bool:
         """Whether the next frame has started to arrive but is incomplete."""
         if self._large is not None:
             return self._filled < self._length
-        if self._have < _LENGTH_BYTES:
-            return self._have > 0
-        (length,) = struct.unpack_from(">i", self._kept, self._start)
-        return self._have < _LENGTH_BYTES + int(length)
+        if self._buffered_bytes < _LENGTH_BYTES:
+            return self._buffered_bytes > 0
+        (length,) = struct.unpack_from(">i", self._buffer, self._start)
+        return self._buffered_bytes < _LENGTH_BYTES + int(length)
 
-    def space(self) -> memoryview:
+    def get_buffer(self) -> memoryview:
         """Return the buffer for the next read. It is empty only if `is_full`."""
         if self._large is not None:
             return self._large[self._filled :]
-        return self._shared[: BACKLOG_BYTES - self._have]
+        return self._shared[: BACKLOG_BYTES - self._buffered_bytes]
 
-    def received(self, size: int) -> None:
+    def on_received(self, size: int) -> None:
         """Record that `size` bytes were written to the buffer from `get_buffer()`."""
         self.bytes_in += size
         if self._large is not None:
             self._filled += size
-        elif self._have:
-            self._kept = memoryview(bytes(self._kept[self._start :]) + bytes(self._shared[:size]))
+        elif self._buffered_bytes:
+            self._buffer = memoryview(bytes(self._buffer[self._start :]) + bytes(self._shared[:size]))
             self._start = 0
         else:
-            self._kept = self._shared[:size]
+            self._buffer = self._shared[:size]
             self._start = 0
             self._borrowed = True
 
-    def keep(self) -> None:
+    def copy_leftover(self) -> None:
         """Copy the unconsumed bytes out of the shared buffer. Call this before another connection reads."""
         if self._borrowed:
-            self._kept = memoryview(bytes(self._kept[self._start :]))
+            self._buffer = memoryview(bytes(self._buffer[self._start :]))
             self._start = 0
             self._borrowed = False
-        elif not self._have:
-            self._kept, self._start = _NO_BYTES, 0
+        elif not self._buffered_bytes:
+            self._buffer, self._start = _NO_BYTES, 0
 
     def next_key(self) -> int | None:
         """Return the API key of the next frame if it is complete, else None. Raise DecodeError if its length is
@@ -115,50 +115,51 @@ class Frames:
         """
         if self._large is not None:
             return self._next_large()
-        if self._have < _LENGTH_AND_KEY.size:
+        if self._buffered_bytes < _LENGTH_AND_KEY.size:
             return None
-        length, key = _LENGTH_AND_KEY.unpack_from(self._kept, self._start)
+        length, key = _LENGTH_AND_KEY.unpack_from(self._buffer, self._start)
         allowed = self._allowed(key)
         if not _LENGTH_AND_KEY.size <= length <= allowed:
-            head = bytes(self._kept[self._start : self._start + 16])
+            head = bytes(self._buffer[self._start : self._start + 16])
             raise DecodeError(
-                f"{quoted(head)} begins a request of {length} bytes; at most {allowed} are allowed here{_hint(head)}"
+                f"{quote_value(head)} begins a request of {length} bytes; "
+                f"at most {allowed} are allowed here{_describe_wrong_protocol(head)}"
             )
-        if self._have >= _LENGTH_BYTES + length:
+        if self._buffered_bytes >= _LENGTH_BYTES + length:
             return int(key)
         if _LENGTH_BYTES + length > BACKLOG_BYTES:
             self._begin_large(length)
         return None
 
-    def take(self) -> memoryview:
+    def pop_frame(self) -> memoryview:
         """Return the frame that `next_key()` announced, without its length prefix. It is valid until the next call."""
-        self.taken += 1
+        self.frame_count += 1
         if self._large is not None:
             frame, self._large = self._large, None
-            self.room.give(len(frame))
+            self.budget.release(len(frame))
             return frame
-        (length,) = struct.unpack_from(">i", self._kept, self._start)
+        (length,) = struct.unpack_from(">i", self._buffer, self._start)
         begin = self._start + _LENGTH_BYTES
         self._start = begin + length
-        return self._kept[begin : self._start]
+        return self._buffer[begin : self._start]
 
-    def drop(self) -> None:
+    def discard(self) -> None:
         """Discard the buffered bytes, and release their memory budget."""
-        budget_bytes = self.held
+        budget_bytes = self.budget_bytes
         self._large = None
-        self._kept = _NO_BYTES
+        self._buffer = _NO_BYTES
         self._start = 0
-        self.room.give(budget_bytes)
+        self.budget.release(budget_bytes)
 
     def _begin_large(self, length: int) -> None:
-        self.waits_for_room = not self.room.take(length)
-        if self.waits_for_room:
+        self.waits_for_budget = not self.budget.try_acquire(length)
+        if self.waits_for_budget:
             return
-        self._large, self._length = memoryview(bytearray(min(length, PIECE_BYTES))), length
+        self._large, self._length = memoryview(bytearray(min(length, INITIAL_ALLOCATION_BYTES))), length
         begin = self._start + _LENGTH_BYTES
-        self._filled = len(self._kept) - begin
-        self._large[: self._filled] = self._kept[begin:]
-        self._kept = _NO_BYTES
+        self._filled = len(self._buffer) - begin
+        self._large[: self._filled] = self._buffer[begin:]
+        self._buffer = _NO_BYTES
         self._start = 0
         self._borrowed = False
 
@@ -173,7 +174,7 @@ class Frames:
         return None
 
 
-def _hint(head: bytes) -> str:
+def _describe_wrong_protocol(head: bytes) -> str:
     """Return a hint for the error message if `head` looks like TLS or HTTP, otherwise ""."""
     if head.startswith(b"\x16\x03"):
         return " (this is TLS, but the log has no certificate; set `identity` on both sides or on neither)"

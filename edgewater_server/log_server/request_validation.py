@@ -16,7 +16,16 @@ from dataclasses import dataclass
 
 from edgewater.errors import DecodeError
 
-__all__ = ["ELEMENTS_MAX", "TAGGED_MAX", "Array", "Plan", "Tags", "Text", "check_shape", "joined"]
+__all__ = [
+    "ELEMENTS_MAX",
+    "TAGGED_MAX",
+    "ArrayField",
+    "RequestLayout",
+    "StringField",
+    "TaggedFields",
+    "merge_fixed_fields",
+    "validate_layout",
+]
 
 ELEMENTS_MAX = 50_000
 """Enough for a fetch of 20,000 partitions of as many topics."""
@@ -27,7 +36,7 @@ _VARINT_BYTES_MAX = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Text:
+class StringField:
     """A string field, or a bytes field if `wide`. A `compact` length is a varint holding the length plus one."""
 
     wide: bool
@@ -36,26 +45,26 @@ class Text:
 
 
 @dataclass(frozen=True, slots=True)
-class Array:
+class ArrayField:
     """An array whose elements all have the layout `element`."""
 
     compact: bool
     nullable: bool
-    element: Plan
+    element: RequestLayout
 
 
 @dataclass(frozen=True, slots=True)
-class Tags:
+class TaggedFields:
     """A group of tagged fields."""
 
 
-Plan = tuple["int | Text | Array | Tags", ...]
+RequestLayout = tuple["int | StringField | ArrayField | TaggedFields", ...]
 """The fields of a structure in wire order. An int stands for that many bytes of fixed-size fields."""
 
 
-def joined(steps: Iterable[int | Text | Array | Tags]) -> Plan:
+def merge_fixed_fields(steps: Iterable[int | StringField | ArrayField | TaggedFields]) -> RequestLayout:
     """Return `steps` as a layout in which adjacent fixed-size fields are merged."""
-    layout: list[int | Text | Array | Tags] = []
+    layout: list[int | StringField | ArrayField | TaggedFields] = []
     for step in steps:
         previous = layout[-1] if layout else None
         if isinstance(step, int) and isinstance(previous, int):
@@ -65,37 +74,37 @@ def joined(steps: Iterable[int | Text | Array | Tags]) -> Plan:
     return tuple(layout)
 
 
-def check_shape(plan: Plan, frame: memoryview, position: int) -> int:
+def validate_layout(plan: RequestLayout, frame: memoryview, position: int) -> int:
     """Raise DecodeError unless `frame`, from `position` on, matches `plan` and stays within the limits.
 
     Return the position of the request body. That is `position`, unless `plan` starts with the header's tagged fields.
     """
-    validator = _Walk(frame)
+    validator = _LayoutValidator(frame)
     try:
-        body = validator.go(plan[:1], position) if plan and isinstance(plan[0], Tags) else position
-        validator.go(plan, position)
+        body = validator.skip_fields(plan[:1], position) if plan and isinstance(plan[0], TaggedFields) else position
+        validator.skip_fields(plan, position)
         return body
     except (struct.error, IndexError):
         raise DecodeError("request ends early") from None
 
 
-class _Walk:
+class _LayoutValidator:
     def __init__(self, frame: memoryview) -> None:
         self._frame = frame
-        self._elements = ELEMENTS_MAX
-        self._tagged = TAGGED_MAX
+        self._elements_left = ELEMENTS_MAX
+        self._tagged_left = TAGGED_MAX
 
-    def go(self, plan: Plan, position: int) -> int:
+    def skip_fields(self, plan: RequestLayout, position: int) -> int:
         for step in plan:
             if isinstance(step, int):
                 position = self._skip(step, position)
-            elif isinstance(step, Text):
+            elif isinstance(step, StringField):
                 size, position = self._size(step, position)
                 position = self._skip(size, position)
-            elif isinstance(step, Array):
-                position = self._array(step, position)
+            elif isinstance(step, ArrayField):
+                position = self._skip_array(step, position)
             else:
-                position = self._tags(position)
+                position = self._skip_tagged_fields(position)
         return position
 
     def _skip(self, size: int, position: int) -> int:
@@ -103,17 +112,17 @@ class _Walk:
             raise DecodeError(f"request says {size} bytes follow where {len(self._frame) - position} do")
         return position + size
 
-    def _count(self, elements: int) -> None:
-        self._elements -= elements
-        if self._elements < 0:
+    def _count_elements(self, elements: int) -> None:
+        self._elements_left -= elements
+        if self._elements_left < 0:
             raise DecodeError(f"request says it has more than {ELEMENTS_MAX} elements; ask for fewer at once")
 
-    def _size(self, step: Text | Array, position: int) -> tuple[int, int]:
+    def _size(self, step: StringField | ArrayField, position: int) -> tuple[int, int]:
         """Return the length prefix of a string or array (0 for null), and the position after it."""
         if step.compact:
-            size, position = self._varint(position)
+            size, position = self._read_varint(position)
             size -= 1
-        elif isinstance(step, Text) and not step.wide:
+        elif isinstance(step, StringField) and not step.wide:
             size, position = _SHORT.unpack_from(self._frame, position)[0], position + 2
         else:
             size, position = _INT.unpack_from(self._frame, position)[0], position + 4
@@ -121,30 +130,30 @@ class _Walk:
             raise DecodeError(f"request has a length of {size}; expected {0 - step.nullable} or more")
         return max(0, size), position
 
-    def _array(self, step: Array, position: int) -> int:
+    def _skip_array(self, step: ArrayField, position: int) -> int:
         count, position = self._size(step, position)
-        self._count(count)
+        self._count_elements(count)
         if len(step.element) == 1 and isinstance(step.element[0], int):
             return self._skip(count * step.element[0], position)
         for _ in range(count):
-            position = self.go(step.element, position)
+            position = self.skip_fields(step.element, position)
         return position
 
-    def _tags(self, position: int) -> int:
-        count, position = self._varint(position)
+    def _skip_tagged_fields(self, position: int) -> int:
+        count, position = self._read_varint(position)
         if not count:
             return position
-        self._count(count)
-        self._tagged -= 1
-        if self._tagged < 0:
+        self._count_elements(count)
+        self._tagged_left -= 1
+        if self._tagged_left < 0:
             raise DecodeError(f"request has tagged fields in more than {TAGGED_MAX} places")
         for _ in range(count):
-            _, position = self._varint(position)
-            size, position = self._varint(position)
+            _, position = self._read_varint(position)
+            size, position = self._read_varint(position)
             position = self._skip(size, position)
         return position
 
-    def _varint(self, position: int) -> tuple[int, int]:
+    def _read_varint(self, position: int) -> tuple[int, int]:
         value = 0
         for count in range(_VARINT_BYTES_MAX):
             byte = self._frame[position]

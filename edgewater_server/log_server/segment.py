@@ -24,15 +24,15 @@ from pathlib import Path
 from edgewater.errors import DecodeError
 from edgewater.system.crash_points import crash_point
 
-from .batches import HEADER_BYTES, Header, checksum, parse_header, record_at
+from .batches import HEADER_BYTES, BatchHeader, compute_checksum, find_record_by_time, parse_header
 from .index import SparseIndex
-from .segment_summary import Seal, load_seal
+from .segment_summary import SegmentSummary, load_summary
 
-__all__ = ["AHEAD_BYTES", "CLEANED", "Segment", "parse_name", "scan", "segment_path"]
+__all__ = ["CLEANED_SUFFIX", "PREALLOCATE_BYTES", "LogSegment", "parse_segment_name", "scan_batches", "segment_path"]
 
 SCAN_BYTES = 1 << 20
-AHEAD_BYTES = 64 * 1024
-CLEANED = ".cleaned"
+PREALLOCATE_BYTES = 64 * 1024
+CLEANED_SUFFIX = ".cleaned"
 """The suffix of a compacted file that has not been renamed into place."""
 _WALK_BYTES = 32 * 1024
 _NAME = re.compile(r"(\d{20})(?:\.(\d{1,9}))?\.log")
@@ -43,13 +43,15 @@ def segment_path(directory: Path, base_offset: int, generation: int = 0) -> Path
     return directory / (f"{base_offset:020d}.{generation}.log" if generation else f"{base_offset:020d}.log")
 
 
-def parse_name(name: str) -> tuple[int, int] | None:
+def parse_segment_name(name: str) -> tuple[int, int] | None:
     """Return (base offset, generation) for a segment's file name, or None for any other name."""
     match = _NAME.fullmatch(name)
     return (int(match[1]), int(match[2] or 0)) if match else None
 
 
-def scan(descriptor: int, start: int, end: int, next_offset: int, *, gaps: bool) -> Iterator[tuple[int, Header]]:
+def scan_batches(
+    descriptor: int, start: int, end: int, next_offset: int, *, gaps: bool
+) -> Iterator[tuple[int, BatchHeader]]:
     """Yield (position, header) for each batch from `start`, stopping at the first one that is not intact.
 
     A batch is intact if it is complete, its checksum matches, and its offsets continue those of the previous batch.
@@ -71,27 +73,27 @@ def scan(descriptor: int, start: int, end: int, next_offset: int, *, gaps: bool)
         if len(window) - offset < header.size:
             length = min(max(SCAN_BYTES, header.size), end - position)
             window, window_start, offset = os.pread(descriptor, length, position), position, 0
-        if len(window) - offset < header.size or checksum(window, offset, header.size) != header.crc:
+        if len(window) - offset < header.size or compute_checksum(window, offset, header.size) != header.crc:
             return
         yield position, header
         position += header.size
         next_offset = header.next_offset
 
 
-class Segment:
+class LogSegment:
     """A segment file and its metadata. The active segment of a partition keeps its file open for appending."""
 
     def __init__(
         self, directory: Path, base_offset: int, index: SparseIndex | None = None, *, generation: int = 0
     ) -> None:
         self.path = segment_path(directory, base_offset, generation)
-        self.seal_path = self.path.with_suffix(".seal")
+        self.summary_path = self.path.with_suffix(".seal")
         self.base_offset = base_offset
         self.generation = generation
         self.next_offset = base_offset
         self.size = 0
         self.synced_size = 0
-        self._length = 0
+        self._file_length = 0
         """The length of the file including preallocated zeros, as far as this process has written it."""
         self.max_timestamp = -1
         self.descriptor = -1
@@ -101,7 +103,7 @@ class Segment:
     def open(self, *, create: bool = False) -> None:
         """Open the file for reading and appending. With `create`, it must not exist, and a stale summary is deleted."""
         if create:
-            self.seal_path.unlink(missing_ok=True)
+            self.summary_path.unlink(missing_ok=True)
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         self.descriptor = os.open(self.path, flags, 0o640)
         if create:
@@ -111,15 +113,15 @@ class Segment:
         """Close the file. Later reads open it temporarily."""
         if self.descriptor >= 0:
             with suppress(OSError):  # Recovery trims the file if this fails.
-                self.finish()
+                self.trim_preallocation()
             os.close(self.descriptor)
             self.descriptor = -1
 
-    def finish(self) -> None:
+    def trim_preallocation(self) -> None:
         """Truncate the preallocated zeros. Raise OSError if that fails."""
-        if self._length > self.size:
+        if self._file_length > self.size:
             os.ftruncate(self.descriptor, self.size)
-            self._length = self.size
+            self._file_length = self.size
 
     @property
     def index(self) -> SparseIndex:
@@ -128,11 +130,11 @@ class Segment:
             self._index = self._load_index()
         return self._index
 
-    def seal(self, producers: bytes) -> Seal:
+    def build_summary(self, producers: bytes) -> SegmentSummary:
         """Summarize the bytes written so far, with the producer table at that point. Store it only after they are
         synced.
         """
-        return Seal(
+        return SegmentSummary(
             base_offset=self.base_offset,
             size=self.size,
             next_offset=self.next_offset,
@@ -146,7 +148,7 @@ class Segment:
             self._index = None
 
     def _load_index(self) -> SparseIndex:
-        summary = load_seal(self.seal_path, self.base_offset, self.size)
+        summary = load_summary(self.summary_path, self.base_offset, self.size)
         if summary is not None and summary.size == self.size:
             return SparseIndex.from_bytes(summary.index)
         index = SparseIndex()
@@ -160,10 +162,10 @@ class Segment:
 
     def scan(
         self, descriptor: int, start: int, end: int, next_offset: int | None = None
-    ) -> Iterator[tuple[int, Header]]:
+    ) -> Iterator[tuple[int, BatchHeader]]:
         """Run `scan_batches` on this segment, expecting `next_offset` (by default the base offset) at `start`."""
         first = self.base_offset if next_offset is None else next_offset
-        return scan(descriptor, start, end, first, gaps=self.generation > 0)
+        return scan_batches(descriptor, start, end, first, gaps=self.generation > 0)
 
     def first_timestamp(self) -> int:
         """Return the first batch's maximum timestamp (cached), or -1 if there is no batch or its header is corrupt."""
@@ -174,7 +176,7 @@ class Segment:
                 self._first_timestamp = -1
         return -1 if self._first_timestamp is None else self._first_timestamp
 
-    def append(self, packed_header: bytes, header: Header, batch: memoryview) -> None:
+    def append(self, packed_header: bytes, header: BatchHeader, batch: memoryview) -> None:
         """Append one batch. On OSError, truncate the file to its previous size if possible, and re-raise."""
         crash_point("log.append.before")
         parts: list[bytes | memoryview] = [packed_header, batch[HEADER_BYTES:]]
@@ -186,18 +188,18 @@ class Segment:
                     parts = [memoryview(packed_header + bytes(batch[HEADER_BYTES:]))[written:]]
         except OSError:
             os.ftruncate(self.descriptor, self.size)
-            self._length = self.size
+            self._file_length = self.size
             raise
-        if self.size + total > self._length:
-            self._length = self.size + total
-            if total < AHEAD_BYTES:
+        if self.size + total > self._file_length:
+            self._file_length = self.size + total
+            if total < PREALLOCATE_BYTES:
                 # If there is no space to preallocate, the file grows with each batch instead.
                 with suppress(OSError):
-                    self._length += os.pwrite(self.descriptor, bytes(AHEAD_BYTES), self._length)
+                    self._file_length += os.pwrite(self.descriptor, bytes(PREALLOCATE_BYTES), self._file_length)
         crash_point("log.append.after")
-        self.note(header)
+        self.register_batch(header)
 
-    def note(self, header: Header) -> None:
+    def register_batch(self, header: BatchHeader) -> None:
         """Update the index, size and offsets for a batch that has been written at the end of the file."""
         if not self.size:
             self._first_timestamp = header.max_timestamp
@@ -219,7 +221,7 @@ class Segment:
         finally:
             os.close(descriptor)
 
-    def _walk(self, position: int) -> Iterator[tuple[int, Header]]:
+    def _iter_headers(self, position: int) -> Iterator[tuple[int, BatchHeader]]:
         """Yield (position, header) for the synced batches from `position` on, without verifying checksums."""
         window, window_start = b"", position
         while position < self.synced_size:
@@ -232,7 +234,7 @@ class Segment:
 
     def locate(self, offset: int) -> int:
         """Return the position of the batch that contains `offset`, or the synced size if `offset` is beyond it."""
-        for position, header in self._walk(self.index.position_before(offset)):
+        for position, header in self._iter_headers(self.index.position_before(offset)):
             if header.next_offset > offset:
                 return position
         return self.synced_size
@@ -245,7 +247,7 @@ class Segment:
         end = self.index.boundary_at_or_before(limit)
         if end <= position:
             end = position
-            for start, header in self._walk(position):
+            for start, header in self._iter_headers(position):
                 if start + header.size > limit and not (whole_first and start == position):
                     break
                 end = start + header.size
@@ -253,9 +255,9 @@ class Segment:
                     break
         return self.read_at(position, end - position)
 
-    def first_at(self, timestamp_ms: int) -> tuple[int, int] | None:
+    def find_record_by_time(self, timestamp_ms: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first synced record at or after `timestamp_ms`, or None."""
-        for position, header in self._walk(self.index.position_before_time(timestamp_ms)):
+        for position, header in self._iter_headers(self.index.position_before_time(timestamp_ms)):
             if header.records and header.max_timestamp >= timestamp_ms:
-                return record_at(header, self.read_at(position, header.size), timestamp_ms)
+                return find_record_by_time(header, self.read_at(position, header.size), timestamp_ms)
         return None

@@ -33,16 +33,16 @@ from edgewater.system.crash_points import crash_point
 from .index import SparseIndex
 from .producers import ProducerTable
 
-__all__ = ["SEAL_BYTES_MAX", "Seal", "decode_seal", "encode_seal", "load_seal", "store_seal"]
+__all__ = ["SUMMARY_BYTES_MAX", "SegmentSummary", "decode_summary", "encode_summary", "load_summary", "store_summary"]
 
-SEAL_BYTES_MAX = 64 * 1024 * 1024
+SUMMARY_BYTES_MAX = 64 * 1024 * 1024
 _MAGIC = b"EWSEAL01"
 _HEAD = struct.Struct("<8sqqqII")
 _CRC = struct.Struct("<I")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Seal:
+class SegmentSummary:
     """The index, producer table and next offset for the first `size` bytes of a segment."""
 
     base_offset: int
@@ -52,7 +52,7 @@ class Seal:
     producers: bytes
 
 
-def encode_seal(summary: Seal) -> bytes:
+def encode_summary(summary: SegmentSummary) -> bytes:
     lengths = len(summary.index), len(summary.producers)
     body = (
         _HEAD.pack(_MAGIC, summary.base_offset, summary.size, summary.next_offset, *lengths)
@@ -62,7 +62,7 @@ def encode_seal(summary: Seal) -> bytes:
     return body + _CRC.pack(_crc32c.crc32c(body))
 
 
-def decode_seal(data: bytes) -> Seal:
+def decode_summary(data: bytes) -> SegmentSummary:
     """Parse a summary file. Raise DecodeError if it is corrupt or has another format version."""
     if len(data) < _HEAD.size + _CRC.size:
         raise DecodeError(f"a segment summary of {len(data)} bytes is too short")
@@ -78,25 +78,25 @@ def decode_seal(data: bytes) -> Seal:
     ProducerTable.from_bytes(producers)
     if size < 0 or next_offset < base_offset:
         raise DecodeError(f"invalid segment summary: {size} bytes, offsets {base_offset} to {next_offset}")
-    return Seal(base_offset=base_offset, size=size, next_offset=next_offset, index=index, producers=producers)
+    return SegmentSummary(base_offset=base_offset, size=size, next_offset=next_offset, index=index, producers=producers)
 
 
-def load_seal(path: Path, base_offset: int, segment_size: int) -> Seal | None:
+def load_summary(path: Path, base_offset: int, segment_size: int) -> SegmentSummary | None:
     """Return the summary at `path`, or None if it is missing, corrupt or does not match the segment."""
     try:
-        if path.stat().st_size > SEAL_BYTES_MAX:
+        if path.stat().st_size > SUMMARY_BYTES_MAX:
             return None
-        summary = decode_seal(path.read_bytes())
+        summary = decode_summary(path.read_bytes())
     except (FileNotFoundError, DecodeError):
         return None
     return summary if summary.base_offset == base_offset and summary.size <= segment_size else None
 
 
-def store_seal(path: Path, summary: Seal, *, sync: bool = False) -> None:
+def store_summary(path: Path, summary: SegmentSummary, *, sync: bool = False) -> None:
     """Replace the summary at `path`. Syncing is optional, because the checksum detects a torn write."""
     temporary = path.with_suffix(".seal.tmp")
     with temporary.open("wb") as file:
-        file.write(encode_seal(summary))
+        file.write(encode_summary(summary))
         if sync:
             file.flush()
             os.fsync(file.fileno())

@@ -18,46 +18,46 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from edgewater.errors import SettingsError, StopError, quoted
+from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.system.clock import SystemClock
-from edgewater.system.listen_addresses import cannot_listen, is_loopback
+from edgewater.system.listen_addresses import is_loopback, listen_error
 from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
 
-from .connection import Connection
-from .connection_pool import Connections
-from .group_commit import Durability
-from .group_coordinator import Coordinator
-from .handlers import Broker
-from .maintenance import Upkeep
-from .memory_release import give_back_large_blocks
-from .open_file_limits import check_partitions, fitted, raise_limit
+from .connection import KafkaConnection
+from .connection_pool import ConnectionPool
+from .group_commit import GroupCommitter
+from .group_coordinator import GroupCoordinator
+from .handlers import BrokerContext
+from .maintenance import LogMaintenance
+from .memory_release import set_malloc_thresholds
+from .open_file_limits import check_partitions, fit_settings_to_file_limit, raise_open_file_limit
 from .settings import LogSettings
-from .store import Store
-from .tls_admission import Gate
-from .tls_transport import Guard
+from .store import LogStore
+from .tls_admission import TlsAdmission
+from .tls_transport import TlsServerProtocol
 
-__all__ = ["advertised_host", "check_settings", "run"]
+__all__ = ["check_settings", "get_advertised_host", "run"]
 
 _LOG = logging.getLogger(__name__)
 STATUS_INTERVAL_S = 0.5
-END_S = 5.0
+SHUTDOWN_TIMEOUT_S = 5.0
 SLOW_ROUND_S = 5.0
 REQUEST_FRAME_BYTES = 1024
-ACCEPTED_AT_ONCE = 512
+LISTEN_BACKLOG = 512
 
 
-class _Front(NamedTuple):
+class _ListenerState(NamedTuple):
     """The connection pool, the alert about a low open-file limit (or ""), and the TLS admission if TLS is on."""
 
-    connections: Connections
+    connections: ConnectionPool
     too_few_files: str
-    gate: Gate | None
+    gate: TlsAdmission | None
 
 
 def run(settings: LogSettings) -> int:
     """Serve until SIGTERM or SIGINT, and return exit status 0. Raise StopError if the log cannot start."""
-    give_back_large_blocks()
+    set_malloc_thresholds()
     return asyncio.run(_serve(settings))
 
 
@@ -81,7 +81,7 @@ def check_settings(settings: LogSettings) -> None:
         raise SettingsError(f"{message} of {settings.session_timeout_max_ms}; lower it")
 
 
-def advertised_host(settings: LogSettings) -> str:
+def get_advertised_host(settings: LogSettings) -> str:
     """Return the host that clients are told to connect to. Raise SettingsError if it cannot be determined."""
     if settings.advertised_host:
         return settings.advertised_host
@@ -95,30 +95,30 @@ def advertised_host(settings: LogSettings) -> str:
 async def _serve(settings: LogSettings) -> int:
     started_s = time.monotonic()
     check_settings(settings)
-    host = advertised_host(settings)
-    files = raise_limit()
-    settings, file_limit_alert = fitted(settings, files)
+    host = get_advertised_host(settings)
+    files = raise_open_file_limit()
+    settings, file_limit_alert = fit_settings_to_file_limit(settings, files)
     if file_limit_alert:
         _LOG.warning("%s", file_limit_alert)
-    connections = Connections(settings)
+    connections = ConnectionPool(settings)
     loop = asyncio.get_running_loop()
-    admission = Gate(Path(settings.identity), host, connections, loop) if settings.identity else None
-    committer = Durability(loop)
+    admission = TlsAdmission(Path(settings.identity), host, connections, loop) if settings.identity else None
+    committer = GroupCommitter(loop)
     try:
-        with _opened(settings, committer, files) as store:
-            broker = Broker(
+        with _open_store(settings, committer, files) as store:
+            broker = BrokerContext(
                 settings=settings,
                 store=store,
-                coordinator=Coordinator(settings, store.offsets, loop),
+                coordinator=GroupCoordinator(settings, store.offsets, loop),
                 clock=SystemClock(),
                 loop=loop,
                 host=host,
                 port=settings.port,
                 unsent=connections.unsent,
             )
-            check_partitions(store.partitions, settings, files)
-            maintenance = Upkeep(store, settings, broker.clock)
-            listener = _Front(connections, file_limit_alert, admission)
+            check_partitions(store.partition_count, settings, files)
+            maintenance = LogMaintenance(store, settings, broker.clock)
+            listener = _ListenerState(connections, file_limit_alert, admission)
             try:
                 await _listen(broker, committer, maintenance, listener, started_s)
             finally:
@@ -128,9 +128,9 @@ async def _serve(settings: LogSettings) -> int:
     return 0
 
 
-def _opened(settings: LogSettings, committer: Durability, files: int) -> Store:
+def _open_store(settings: LogSettings, committer: GroupCommitter, files: int) -> LogStore:
     try:
-        return Store(settings, committer)
+        return LogStore(settings, committer)
     except OSError as error:
         if error.errno != errno.EMFILE:
             raise
@@ -139,7 +139,11 @@ def _opened(settings: LogSettings, committer: Durability, files: int) -> Store:
 
 
 async def _listen(
-    broker: Broker, committer: Durability, maintenance: Upkeep, listener: _Front, started_s: float
+    broker: BrokerContext,
+    committer: GroupCommitter,
+    maintenance: LogMaintenance,
+    listener: _ListenerState,
+    started_s: float,
 ) -> None:
     settings = broker.settings
     loop = broker.loop
@@ -149,20 +153,20 @@ async def _listen(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop_requested.set)
 
-    def create_connection() -> Connection:
-        return Connection(broker, connections)
+    def create_connection() -> KafkaConnection:
+        return KafkaConnection(broker, connections)
 
     try:
         server = await loop.create_server(
-            create_connection if admission is None else lambda: Guard(admission, create_connection),
+            create_connection if admission is None else lambda: TlsServerProtocol(admission, create_connection),
             settings.host,
             settings.port,
             start_serving=False,
-            backlog=ACCEPTED_AT_ONCE,
+            backlog=LISTEN_BACKLOG,
         )
     except OSError as error:
-        raise cannot_listen(settings.host, settings.port, error) from None
-    _check_private([str(sock.getsockname()[0]) for sock in server.sockets], settings)
+        raise listen_error(settings.host, settings.port, error) from None
+    _require_tls_unless_loopback([str(sock.getsockname()[0]) for sock in server.sockets], settings)
     broker.port = server.sockets[0].getsockname()[1]
     await server.start_serving()
     start_s = time.monotonic() - started_s
@@ -170,10 +174,10 @@ async def _listen(
     maintenance_task = loop.create_task(maintenance.run())
     status = StatusFile(Path(settings.run_dir) if settings.run_dir else None, "log")
     while not stop_requested.is_set():
-        connections.sweep(loop.time())
+        connections.close_timed_out(loop.time())
         if admission is not None:
             admission.refresh()
-        status.write(**_status(broker, committer, maintenance, listener, start_s))
+        status.write(**_build_status(broker, committer, maintenance, listener, start_s))
         if maintenance_task.done():
             maintenance_task.result()
         try:
@@ -184,10 +188,10 @@ async def _listen(
     server.close()
     maintenance_task.cancel()
     try:
-        async with asyncio.timeout(END_S):
+        async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
             await committer.drain()
     except TimeoutError:
-        _LOG.error("the last syncs took longer than %.0f s; their records were not acknowledged", END_S)
+        _LOG.error("the last syncs took longer than %.0f s; their records were not acknowledged", SHUTDOWN_TIMEOUT_S)
     broker.coordinator.close()
     for client in list(connections.open):
         client.close()
@@ -195,18 +199,23 @@ async def _listen(
     _LOG.info("log stopped")
 
 
-def _check_private(addresses: list[str], settings: LogSettings) -> None:
+def _require_tls_unless_loopback(addresses: list[str], settings: LogSettings) -> None:
     """Raise SettingsError if the server would serve plain text on an address that other machines can reach."""
     external = [address for address in addresses if not is_loopback(address)]
     if external and not settings.identity:
         raise SettingsError(
-            f"host {quoted(settings.host)} can be reached from other machines, and without an identity the log speaks "
+            f"host {quote_value(settings.host)} can be reached from other machines, "
+            "and without an identity the log speaks "
             "plain text to anybody; give --identity, the folder with its certificate, or --host 127.0.0.1"
         )
 
 
-def _status(
-    broker: Broker, committer: Durability, maintenance: Upkeep, listener: _Front, start_s: float
+def _build_status(
+    broker: BrokerContext,
+    committer: GroupCommitter,
+    maintenance: LogMaintenance,
+    listener: _ListenerState,
+    start_s: float,
 ) -> dict[str, Any]:
     store = broker.store
     counters = committer.counters
@@ -216,7 +225,7 @@ def _status(
         "port": broker.port,
         "start_s": round(start_s, 3),
         "topics": len(store.topics),
-        "partitions": store.partitions,
+        "partitions": store.partition_count,
         "bytes": store.usage.bytes,
         "bytes_max": broker.settings.bytes_max,
         "appends": store.appends,
@@ -234,25 +243,27 @@ def _status(
         "connections_max": broker.settings.connections_max,
         "connections_idle": connections.idle_closed,
         "requests": connections.requests,
-        **connections.complaints.counts(),
-        "bytes_incoming": connections.incoming.held + connections.unproven.held,
-        "bytes_unsent": connections.unsent.held,
+        **connections.violations.counts(),
+        "bytes_incoming": connections.incoming.used + connections.unvalidated.used,
+        "bytes_unsent": connections.unsent.used,
         "sync_rounds": counters.rounds,
         "sync_files": counters.files,
         "sync_failures": counters.failures,
         "sync_seconds_total": round(counters.seconds_total, 6),
         "sync_seconds_max": round(counters.seconds_max, 6),
-        "alarms": _alarms(broker, committer, maintenance, listener),
+        "alarms": _collect_alerts(broker, committer, maintenance, listener),
     }
 
 
-def _alarms(broker: Broker, committer: Durability, maintenance: Upkeep, listener: _Front) -> list[str]:
+def _collect_alerts(
+    broker: BrokerContext, committer: GroupCommitter, maintenance: LogMaintenance, listener: _ListenerState
+) -> list[str]:
     """Return the service alerts for the status file."""
     store = broker.store
-    client_alert = listener.connections.complaints.alarm(broker.loop.time())
-    certificate_alert = listener.gate.alarm if listener.gate is not None else ""
+    client_alert = listener.connections.violations.format_alert(broker.loop.time())
+    certificate_alert = listener.gate.alert if listener.gate is not None else ""
     listener_alerts = [alert for alert in (listener.too_few_files, certificate_alert, client_alert) if alert]
-    alerts = [*store.failures[:10], *maintenance.alarms[:10], *listener_alerts]
+    alerts = [*store.failures[:10], *maintenance.alerts[:10], *listener_alerts]
     if store.full:
         limit = broker.settings.bytes_max
         alerts.append(

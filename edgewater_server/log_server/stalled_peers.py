@@ -6,12 +6,12 @@ trickles single bytes is therefore stalled too.
 
 from __future__ import annotations
 
-__all__ = ["PACE_BYTES", "Pace"]
+__all__ = ["MIN_PROGRESS_BYTES", "StallDetector"]
 
-PACE_BYTES = 64 * 1024
+MIN_PROGRESS_BYTES = 64 * 1024
 
 
-class Pace:
+class StallDetector:
     """Watches one direction of one connection. Times are seconds on any monotonic clock."""
 
     def __init__(self) -> None:
@@ -19,17 +19,17 @@ class Pace:
         self._task = 0
         self._moved = 0
 
-    def rest(self) -> None:
+    def reset(self) -> None:
         """Record that no transfer is in progress."""
         self._since_s = None
 
-    def is_late(self, now_s: float, period_s: float, *, task: int, moved: int) -> bool:
+    def is_stalled(self, now_s: float, period_s: float, *, task: int, moved: int) -> bool:
         """Return True if the transfer made too little progress for `period_s`.
 
         `task` identifies the transfer; a new value restarts the period. `moved` is the total number of bytes
         transferred on the connection.
         """
-        if self._since_s is None or task != self._task or moved - self._moved >= PACE_BYTES:
+        if self._since_s is None or task != self._task or moved - self._moved >= MIN_PROGRESS_BYTES:
             self._since_s, self._task, self._moved = now_s, task, moved
             return False
         return now_s - self._since_s >= period_s

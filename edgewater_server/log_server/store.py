@@ -28,56 +28,56 @@ from edgewater.system.crash_points import crash_point
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater.text.plurals import count_of
 
-from .batch_records import check_keys
-from .batches import Buffer, Header, validate
-from .catalog import Catalog, Offsets, TopicRow
-from .error_codes import Code, ProtocolError
-from .group_commit import Durability
-from .partition import Partition, Usage
-from .producers import Appended
+from .batch_records import count_missing_keys
+from .batches import BatchHeader, Buffer, validate_batch
+from .catalog import OffsetStore, TopicCatalog, TopicRow
+from .error_codes import ErrorCode, ProtocolError
+from .group_commit import GroupCommitter
+from .partition import LogPartition, SegmentUsage
+from .producers import AppendedBatch
 from .settings import LogSettings
 from .topic_config import TopicConfig, check_configs
 
-__all__ = ["Store", "Topic"]
+__all__ = ["LogStore", "LogTopic"]
 
 _LOG = logging.getLogger(__name__)
-_OPEN_SHARE = 4
+_ACTIVE_SEGMENTS_DIVISOR = 4
 """Active segments cannot be deleted, so together they are limited to bytes_max divided by this number."""
 _SEGMENT_BYTES_MIN = 4096
 _TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 
 @dataclass
-class Topic:
+class LogTopic:
     """An open topic. `configs` holds its own settings as strings, and `config` the effective, parsed values."""
 
     name: str
     id: uuid.UUID
     configs: dict[str, str]
     config: TopicConfig
-    partitions: list[Partition] = field(default_factory=list)
+    partitions: list[LogPartition] = field(default_factory=list)
 
 
-class Store:
+class LogStore:
     """The log's persistent state. Use it only from the event loop; only the syncs run in another thread."""
 
-    def __init__(self, settings: LogSettings, durability: Durability) -> None:
+    def __init__(self, settings: LogSettings, durability: GroupCommitter) -> None:
         self._settings = settings
-        self._durability = durability
+        self._committer = durability
         self._directory = settings.dir
         make_folder(self._directory)
-        self._lock = _lock(self._directory)
-        self.usage = Usage()
-        self.topics: dict[str, Topic] = {}
+        self._lock = _lock_directory(self._directory)
+        self.usage = SegmentUsage()
+        self.topics: dict[str, LogTopic] = {}
         self.appends = 0
         self.bytes_cut = 0
         self.bytes_scanned = 0
         self.set_aside = 0
         try:
-            self.catalog = Catalog(self._directory)
-            self.offsets = Offsets(self._directory)
+            self.catalog = TopicCatalog(self._directory)
+            self.offsets = OffsetStore(self._directory)
             self.remove_doomed()
-            rows = self.catalog.topics()
+            rows = self.catalog.load_topics()
         except sqlite3.OperationalError as error:
             raise StopError(
                 f"the databases in {self._directory} cannot be used: {error}; free some space or check the disk, then "
@@ -85,7 +85,7 @@ class Store:
             ) from None
         for row in rows:
             self._open_topic(row)
-        self._size_segments()
+        self._update_segment_limits()
         sync_folder(self._directory)
 
     def __enter__(self) -> Self:
@@ -97,7 +97,7 @@ class Store:
         self.close()
 
     @property
-    def partitions(self) -> int:
+    def partition_count(self) -> int:
         """The number of partitions of all topics."""
         return sum(len(topic.partitions) for topic in self.topics.values())
 
@@ -105,12 +105,14 @@ class Store:
     def failures(self) -> list[str]:
         """The error messages of the partitions and databases that have failed or whose last write failed."""
         partition_errors = [
-            partition.failure or partition.refusal
+            partition.failure or partition.write_error
             for topic in self.topics.values()
             for partition in topic.partitions
-            if partition.failure or partition.refusal
+            if partition.failure or partition.write_error
         ]
-        return partition_errors + [database.refusal for database in (self.catalog, self.offsets) if database.refusal]
+        return partition_errors + [
+            database.write_error for database in (self.catalog, self.offsets) if database.write_error
+        ]
 
     @property
     def full(self) -> bool:
@@ -120,7 +122,7 @@ class Store:
     def remove_doomed(self) -> None:
         """Remove the directories of deleted topics. After an error, the next call tries again."""
         try:
-            pending = self.catalog.doomed()
+            pending = self.catalog.list_pending_removals()
             for name in pending:
                 crash_point("log.topic.remove.before")
                 shutil.rmtree(self._directory / name, ignore_errors=True)
@@ -129,7 +131,7 @@ class Store:
                 crash_point("log.topic.remove.gone")
                 # Sync first: a directory that reappeared after a power loss would no longer be listed for removal.
                 sync_folder(self._directory)
-                self.catalog.removed(removed)
+                self.catalog.mark_removed(removed)
                 crash_point("log.topic.remove.after")
         except (OSError, sqlite3.OperationalError) as error:
             _LOG.warning(
@@ -138,17 +140,17 @@ class Store:
                 error,
             )
 
-    def _open_topic(self, row: TopicRow) -> Topic:
-        config = TopicConfig.of(row.configs, self._settings)
-        topic = self.topics[row.name] = Topic(row.name, row.id, row.configs, config)
+    def _open_topic(self, row: TopicRow) -> LogTopic:
+        config = TopicConfig.from_configs(row.configs, self._settings)
+        topic = self.topics[row.name] = LogTopic(row.name, row.id, row.configs, config)
         for number in range(row.partitions):
             self._open_partition(topic, number, row.log_starts.get(number, 0))
             partition = topic.partitions[number]
             partition.clean_offset, partition.horizon_ms = row.cleaned.get(number, (0, 0))
         return topic
 
-    def _open_partition(self, topic: Topic, number: int, log_start_offset: int) -> None:
-        partition = Partition(
+    def _open_partition(self, topic: LogTopic, number: int, log_start_offset: int) -> None:
+        partition = LogPartition(
             self._directory / f"{topic.name}-{number}",
             topic.name,
             number,
@@ -156,7 +158,7 @@ class Store:
             segment_bytes=topic.config.segment_bytes,
             usage=self.usage,
         )
-        partition.mark = self._durability.mark
+        partition.mark_dirty = self._committer.mark_dirty
         topic.partitions.append(partition)
         partition.delete_before(partition.log_start_offset)
         self.bytes_cut += partition.bytes_cut
@@ -173,9 +175,9 @@ class Store:
                 count_of(partition.set_aside, "file"),
             )
 
-    def _size_segments(self) -> None:
+    def _update_segment_limits(self) -> None:
         """Set each partition's segment size and time span from its topic's settings and its share of bytes_max."""
-        share_bytes = self._settings.bytes_max // (_OPEN_SHARE * max(1, self.partitions))
+        share_bytes = self._settings.bytes_max // (_ACTIVE_SEGMENTS_DIVISOR * max(1, self.partition_count))
         for topic in self.topics.values():
             size = topic.config.segment_bytes
             if self._settings.bytes_max:
@@ -183,35 +185,35 @@ class Store:
             for partition in topic.partitions:
                 partition.segment_bytes, partition.segment_ms = size, topic.config.segment_ms
 
-    def topic(self, name: str) -> Topic:
+    def topic(self, name: str) -> LogTopic:
         """Return the topic. Raise ProtocolError (UNKNOWN_TOPIC_OR_PARTITION) if it does not exist."""
         topic = self.topics.get(name)
         if topic is None:
-            raise ProtocolError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name[:100]!r}")
+            raise ProtocolError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name[:100]!r}")
         return topic
 
-    def partition(self, name: str, number: int) -> Partition:
+    def partition(self, name: str, number: int) -> LogPartition:
         """Return the partition. Raise ProtocolError (UNKNOWN_TOPIC_OR_PARTITION) if it does not exist."""
         topic = self.topic(name)
         if not 0 <= number < len(topic.partitions):
-            raise ProtocolError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"topic {name} has no partition {number}")
+            raise ProtocolError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"topic {name} has no partition {number}")
         return topic.partitions[number]
 
-    def append(self, name: str, number: int, batch: Buffer, now_ms: int) -> tuple[Partition, Appended]:
+    def append(self, name: str, number: int, batch: Buffer, now_ms: int) -> tuple[LogPartition, AppendedBatch]:
         """Validate and append one batch from a producer. Raise ProtocolError if it is rejected."""
         partition = self.partition(name, number)
         config = self.topics[name].config
         if len(batch) > config.message_bytes_max:
             message = f"batch of {len(batch)} bytes exceeds max.message.bytes of {config.message_bytes_max}; send less"
-            raise ProtocolError(Code.MESSAGE_TOO_LARGE, message)
-        header: Header = validate(batch)
+            raise ProtocolError(ErrorCode.MESSAGE_TOO_LARGE, message)
+        header: BatchHeader = validate_batch(batch)
         if config.compact:
             _check_keys(name, header, batch)
         if self.full:
             message = (
                 f"{self.usage.bytes} bytes reach bytes_max of {self._settings.bytes_max}; delete records or raise it"
             )
-            raise ProtocolError(Code.KAFKA_STORAGE_ERROR, message)
+            raise ProtocolError(ErrorCode.KAFKA_STORAGE_ERROR, message)
         appended = partition.append(header, batch, now_ms if config.log_append_time else None)
         self.appends += 1
         return partition, appended
@@ -220,26 +222,26 @@ class Store:
         """Return the validated settings for a new topic. Raise ProtocolError if the topic cannot be created."""
         if not _TOPIC_NAME.fullmatch(name) or name in {".", ".."}:
             message = f"topic {name[:100]!r}: use 1 to 249 of the characters a-z A-Z 0-9 . _ -"
-            raise ProtocolError(Code.INVALID_TOPIC_EXCEPTION, message)
+            raise ProtocolError(ErrorCode.INVALID_TOPIC_EXCEPTION, message)
         if name in self.topics:
-            raise ProtocolError(Code.TOPIC_ALREADY_EXISTS, f"topic {name} exists already")
+            raise ProtocolError(ErrorCode.TOPIC_ALREADY_EXISTS, f"topic {name} exists already")
         self._check_partitions(partitions)
         checked = check_configs(configs)
         for number in range(partitions):
             if (self._directory / f"{name}-{number}").exists():
                 message = f"directory {name}-{number} already exists; move it out of the log's directory"
-                raise ProtocolError(Code.KAFKA_STORAGE_ERROR, message)
+                raise ProtocolError(ErrorCode.KAFKA_STORAGE_ERROR, message)
         return checked
 
     def _check_partitions(self, added: int) -> None:
         if added < 1:
-            raise ProtocolError(Code.INVALID_PARTITIONS, f"invalid partition count {added}; use 1 or more")
-        if self.partitions + added > self._settings.partitions_max:
+            raise ProtocolError(ErrorCode.INVALID_PARTITIONS, f"invalid partition count {added}; use 1 or more")
+        if self.partition_count + added > self._settings.partitions_max:
             limit = self._settings.partitions_max
-            message = f"{count_of(self.partitions, 'partition')} and {added} more exceed partitions_max of {limit}"
-            raise ProtocolError(Code.POLICY_VIOLATION, message)
+            message = f"{count_of(self.partition_count, 'partition')} and {added} more exceed partitions_max of {limit}"
+            raise ProtocolError(ErrorCode.POLICY_VIOLATION, message)
 
-    def create_topic(self, name: str, partitions: int, configs: Mapping[str, str | None]) -> Topic:
+    def create_topic(self, name: str, partitions: int, configs: Mapping[str, str | None]) -> LogTopic:
         """Create a topic. It is durable when this returns."""
         checked = self.check_topic(name, partitions, configs)
         crash_point("log.topic.create.before")
@@ -255,7 +257,7 @@ class Store:
             # Undo the partial creation. If the catalog cannot be written either, the next start completes the topic.
             self.delete_topic(name)
             raise
-        self._size_segments()
+        self._update_segment_limits()
         crash_point("log.topic.create.after")
         return topic
 
@@ -266,7 +268,7 @@ class Store:
             message = (
                 f"topic {name} already has {count_of(current, 'partition')}; use {current + 1} or more, not {count}"
             )
-            raise ProtocolError(Code.INVALID_PARTITIONS, message)
+            raise ProtocolError(ErrorCode.INVALID_PARTITIONS, message)
         self._check_partitions(count - current)
 
     def create_partitions(self, name: str, count: int) -> None:
@@ -278,7 +280,7 @@ class Store:
         topic = self.topics[name]
         for number in range(len(topic.partitions), count):
             self._open_partition(topic, number, 0)
-        self._size_segments()
+        self._update_segment_limits()
         sync_folder(self._directory)
         crash_point("log.topic.grow.after")
 
@@ -287,8 +289,8 @@ class Store:
         topic = self.topic(name)
         checked = check_configs(configs)
         self.catalog.set_configs(name, checked)
-        topic.configs, topic.config = checked, TopicConfig.of(checked, self._settings)
-        self._size_segments()
+        topic.configs, topic.config = checked, TopicConfig.from_configs(checked, self._settings)
+        self._update_segment_limits()
 
     def delete_topic(self, name: str) -> None:
         """Delete the topic, its records and its committed offsets."""
@@ -309,11 +311,11 @@ class Store:
         partition = self.partition(name, number)
         if not self.topics[name].config.delete:
             message = f"cleanup.policy of topic {name} lacks delete, so its records cannot be deleted by offset"
-            raise ProtocolError(Code.POLICY_VIOLATION, message)
+            raise ProtocolError(ErrorCode.POLICY_VIOLATION, message)
         new_start = partition.synced_offset if offset == -1 else offset
         if not 0 <= new_start <= partition.synced_offset:
             message = f"offset {new_start} is beyond the synced end {partition.synced_offset} of {name}-{number}"
-            raise ProtocolError(Code.OFFSET_OUT_OF_RANGE, message)
+            raise ProtocolError(ErrorCode.OFFSET_OUT_OF_RANGE, message)
         if new_start > partition.log_start_offset:
             crash_point("log.delete.before")
             self.catalog.set_log_start(name, number, new_start)
@@ -332,18 +334,18 @@ class Store:
         os.close(self._lock)
 
 
-def _check_keys(topic: str, header: Header, batch: Buffer) -> None:
+def _check_keys(topic: str, header: BatchHeader, batch: Buffer) -> None:
     """Raise ProtocolError (INVALID_RECORD) unless every record has a key, which a compacted topic requires."""
     try:
-        missing = check_keys(header, bytes(batch))
+        missing = count_missing_keys(header, bytes(batch))
     except DecodeError as error:
-        raise ProtocolError(Code.INVALID_RECORD, f"topic {topic} is compacted, and {error}") from None
+        raise ProtocolError(ErrorCode.INVALID_RECORD, f"topic {topic} is compacted, and {error}") from None
     if missing:
         message = f"topic {topic} is compacted and {missing} of {header.records} records have no key; give each a key"
-        raise ProtocolError(Code.INVALID_RECORD, message)
+        raise ProtocolError(ErrorCode.INVALID_RECORD, message)
 
 
-def _lock(directory: Path) -> int:
+def _lock_directory(directory: Path) -> int:
     """Lock the directory and return the lock's descriptor. The lock is released however the process exits."""
     descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
     try:

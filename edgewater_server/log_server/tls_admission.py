@@ -15,64 +15,68 @@ from typing import Protocol
 
 from edgewater.errors import SettingsError
 from edgewater.tls.identity import server_context
-from edgewater.tls.service_context import checked_name, state_of
+from edgewater.tls.service_context import stat_identity_files, verify_server_identity
 
-from .client_violations import Kind
-from .connection_pool import Connections
+from .client_violations import ViolationKind
+from .connection_pool import ConnectionPool
 
-__all__ = ["READ_BYTES", "Gate"]
+__all__ = ["READ_BYTES", "TlsAdmission"]
 
 _LOG = logging.getLogger(__name__)
 READ_BYTES = 32 * 1024
 
 
-class Arriving(Protocol):
+class PendingHandshake(Protocol):
     """The interface of a connection whose TLS handshake is in progress."""
 
-    def refuse(self, kind: Kind, reason: str) -> None:
+    def reject(self, kind: ViolationKind, reason: str) -> None:
         """Close the connection, and count a violation of `kind`."""
         ...
 
 
-class Gate:
+class TlsAdmission:
     """Holds the SSL context, the shared read buffer and the handshakes in progress."""
 
-    def __init__(self, directory: Path, host: str, connections: Connections, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, directory: Path, host: str, connections: ConnectionPool, loop: asyncio.AbstractEventLoop
+    ) -> None:
         """Load the TLS credentials in `directory`. Raise SettingsError if they are invalid or do not cover `host`."""
         directory = directory.expanduser()
-        checked_name(str(directory), host)
+        verify_server_identity(str(directory), host)
         self.connections = connections
         self.loop = loop
         self.shared = memoryview(bytearray(READ_BYTES))
-        self.arriving: dict[Arriving, None] = {}
+        self.handshakes: dict[PendingHandshake, None] = {}
         """The handshakes in progress, oldest first."""
-        self.alarm = ""
+        self.alert = ""
         self._directory = directory
-        self._seen = state_of(self._directory)
+        self._files_state = stat_identity_files(self._directory)
         self.context = server_context(directory)
 
     def refresh(self) -> None:
         """Reload the certificate and the revocation list if their files have changed."""
-        state = state_of(self._directory)
-        if state == self._seen:
+        state = stat_identity_files(self._directory)
+        if state == self._files_state:
             return
-        self._seen = state
+        self._files_state = state
         try:
-            self.context, self.alarm = server_context(self._directory), ""
+            self.context, self.alert = server_context(self._directory), ""
         except SettingsError as error:
-            self.alarm = f"{error}; the log keeps using the previous certificate"
-            _LOG.error("%s", self.alarm)
+            self.alert = f"{error}; the log keeps using the previous certificate"
+            _LOG.error("%s", self.alert)
         else:
             _LOG.info("reloaded the TLS credentials in %s", self._directory)
 
-    def admit(self, handshake: Arriving) -> bool:
+    def admit(self, handshake: PendingHandshake) -> bool:
         """Register a new handshake, evicting the oldest one at the connection limit. Return False if none can be
         evicted.
         """
         limit = self.connections.settings.connections_max
-        if len(self.connections.open) + len(self.arriving) >= limit:
-            if not self.arriving:
+        if len(self.connections.open) + len(self.handshakes) >= limit:
+            if not self.handshakes:
                 return False
-            next(iter(self.arriving)).refuse(Kind.STALLED, "closed: its TLS handshake was evicted at connections_max")
-        self.arriving[handshake] = None
+            next(iter(self.handshakes)).reject(
+                ViolationKind.STALLED, "closed: its TLS handshake was evicted at connections_max"
+            )
+        self.handshakes[handshake] = None
         return True

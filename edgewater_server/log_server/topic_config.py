@@ -11,16 +11,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from .error_codes import Code, ProtocolError
+from .error_codes import ErrorCode, ProtocolError
 from .settings import LogSettings
 
-__all__ = ["CONFIG_TYPES", "TopicConfig", "check_configs", "defaults"]
+__all__ = ["CONFIG_TYPES", "TopicConfig", "check_configs", "get_topic_defaults"]
 
 _INT, _LONG, _LIST, _STRING, _DOUBLE, _BOOLEAN = 3, 5, 7, 2, 6, 1
 _INT_MAX, _LONG_MAX = (1 << 31) - 1, (1 << 63) - 1
 _POLICIES = {"delete", "compact"}
 
-_KNOWN: dict[str, tuple[int, int, int]] = {
+_INTEGER_SETTINGS: dict[str, tuple[int, int, int]] = {
     "delete.retention.ms": (_LONG, 0, _LONG_MAX),
     "file.delete.delay.ms": (_LONG, 0, _LONG_MAX),
     "flush.messages": (_LONG, 1, _LONG_MAX),
@@ -48,7 +48,7 @@ _CHOICES = {
 CONFIG_TYPES: dict[str, int] = {
     "cleanup.policy": _LIST,
     "min.cleanable.dirty.ratio": _DOUBLE,
-    **{name: kind for name, (kind, _, _) in _KNOWN.items()},
+    **{name: kind for name, (kind, _, _) in _INTEGER_SETTINGS.items()},
     **{name: _BOOLEAN if "true" in choices else _STRING for name, choices in _CHOICES.items()},
 }
 """The type of each known setting, numbered as in DescribeConfigs (ConfigDef.Type)."""
@@ -73,10 +73,10 @@ class TopicConfig:
     max_compaction_lag_ms: int
 
     @classmethod
-    def of(cls, configs: Mapping[str, str], settings: LogSettings) -> TopicConfig:
+    def from_configs(cls, configs: Mapping[str, str], settings: LogSettings) -> TopicConfig:
         """Parse a topic's own settings, using the server's defaults for the rest."""
-        values = {**defaults(settings), **configs}
-        policies = _policies(values["cleanup.policy"])
+        values = {**get_topic_defaults(settings), **configs}
+        policies = _parse_policies(values["cleanup.policy"])
         compact = "compact" in policies
         segment_ms, max_lag_ms = int(values["segment.ms"]), int(values["max.compaction.lag.ms"])
         return cls(
@@ -95,11 +95,11 @@ class TopicConfig:
         )
 
 
-def _policies(value: str) -> set[str]:
+def _parse_policies(value: str) -> set[str]:
     return {policy.strip() for policy in value.split(",")}
 
 
-def defaults(settings: LogSettings) -> dict[str, str]:
+def get_topic_defaults(settings: LogSettings) -> dict[str, str]:
     """Return the default values of the commonly used topic settings."""
     return {
         "cleanup.policy": "delete",
@@ -125,21 +125,21 @@ def check_configs(configs: Mapping[str, str | None]) -> dict[str, str]:
     """
     checked = {name: value for name, value in configs.items() if value is not None}
     for name, value in checked.items():
-        problem = _problem(name, value)
+        problem = _check_value(name, value)
         if problem:
-            raise ProtocolError(Code.INVALID_CONFIG, f"topic setting {name[:100]}: {problem}")
+            raise ProtocolError(ErrorCode.INVALID_CONFIG, f"topic setting {name[:100]}: {problem}")
     min_lag_ms = int(checked.get("min.compaction.lag.ms", 0))
     max_lag_ms = int(checked.get("max.compaction.lag.ms", _LONG_MAX))
     if min_lag_ms > max_lag_ms:
         message = f"topic setting min.compaction.lag.ms of {min_lag_ms} exceeds max.compaction.lag.ms of {max_lag_ms}"
-        raise ProtocolError(Code.INVALID_CONFIG, message)
+        raise ProtocolError(ErrorCode.INVALID_CONFIG, message)
     return checked
 
 
-def _problem(name: str, value: str) -> str:
+def _check_value(name: str, value: str) -> str:
     """Return an error message if the setting is unknown or its value is invalid, otherwise ""."""
-    if name in _KNOWN:
-        _, minimum, maximum = _KNOWN[name]
+    if name in _INTEGER_SETTINGS:
+        _, minimum, maximum = _INTEGER_SETTINGS[name]
         try:
             number = int(value)
         except ValueError:
@@ -148,7 +148,7 @@ def _problem(name: str, value: str) -> str:
     if name in _CHOICES:
         return "" if value in _CHOICES[name] else f"{value[:100]!r} is not one of {', '.join(_CHOICES[name])}"
     if name == "cleanup.policy":
-        return "" if _policies(value) <= _POLICIES else "use delete, compact or both"
+        return "" if _parse_policies(value) <= _POLICIES else "use delete, compact or both"
     if name == "min.cleanable.dirty.ratio":
         try:
             return "" if 0 <= float(value) <= 1 else f"{value[:100]} is not in 0 to 1"

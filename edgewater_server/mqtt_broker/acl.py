@@ -21,32 +21,32 @@ from functools import lru_cache
 from itertools import zip_longest
 from typing import Literal, NamedTuple
 
-from edgewater.errors import SettingsError, quoted
-from edgewater.protocol.call_messages import ANSWER, CALL, WANTED
+from edgewater.errors import SettingsError, quote_value
+from edgewater.protocol.call_messages import CALL_TOPIC_PREFIX, DISCOVERY_TOPIC_PREFIX, REPLY_TOPIC_PREFIX
 from edgewater.protocol.topics import ack_topic, shard_filters
 
-from .subscriber_queues import matches
+from .subscriber_queues import topic_matches
 
-__all__ = ["Access", "Action", "Rule", "granted", "rules"]
+__all__ = ["AccessControlList", "AclRule", "Action", "build_rules", "parse_grants"]
 
 Action = Literal["publish to", "read", "subscribe to"]
-EVERY_NAME = "%u"
+ANY_USER = "%u"
 GRANTS_MAX = 1000
-ANSWERS_MAX = 20_000
-REMEMBERED_CHARACTERS_MAX = 200
+CACHED_DECISIONS_MAX = 20_000
+CACHED_TOPIC_CHARACTERS_MAX = 200
 _SERVICES = ("bridge", "gateway", "operator", "worker")
-_ACCESS: dict[str, tuple[Action, ...]] = {
+_ACTIONS_BY_ACCESS: dict[str, tuple[Action, ...]] = {
     "read": ("read",),
     "write": ("publish to",),
     "readwrite": ("read", "publish to"),
     "deny": (),
 }
 """The actions that each of Mosquitto's access keywords allows."""
-_OURS = "edgewater/#"
+_EDGEWATER_TOPICS = "edgewater/#"
 _FILTER = re.compile(r"(?:(?:[^+#/]*|\+)/)*(?:[^+#/]+|[+#])")
 
 
-class Rule(NamedTuple):
+class AclRule(NamedTuple):
     """One rule. `user` is a user name, "" for anonymous clients, or ANY_USER, whose `filter` may contain %u."""
 
     user: str
@@ -54,7 +54,7 @@ class Rule(NamedTuple):
     filter: str
 
 
-def rules(*, mapped: Iterable[str] = (), grants: Iterable[Rule] = ()) -> list[Rule]:
+def build_rules(*, mapped: Iterable[str] = (), grants: Iterable[AclRule] = ()) -> list[AclRule]:
     """Return the rules that devices and services need, followed by `grants`.
 
     `mapped` holds the topic filters that mappings subscribe to. Anonymous clients, such as third-party devices, may
@@ -62,35 +62,43 @@ def rules(*, mapped: Iterable[str] = (), grants: Iterable[Rule] = ()) -> list[Ru
     """
     ack_prefix = ack_topic("x").removesuffix("x")
     acl_rules = [
-        Rule(EVERY_NAME, "write", topic_filter.removesuffix("+") + EVERY_NAME) for topic_filter in shard_filters()
+        AclRule(ANY_USER, "write", topic_filter.removesuffix("+") + ANY_USER) for topic_filter in shard_filters()
     ]
-    acl_rules.append(Rule(EVERY_NAME, "read", ack_prefix + EVERY_NAME))
-    acl_rules += [Rule(EVERY_NAME, "read", CALL + EVERY_NAME), Rule(EVERY_NAME, "read", WANTED + "+")]
-    acl_rules.append(Rule(EVERY_NAME, "write", f"{ANSWER}+/{EVERY_NAME}"))
+    acl_rules.append(AclRule(ANY_USER, "read", ack_prefix + ANY_USER))
+    acl_rules += [
+        AclRule(ANY_USER, "read", CALL_TOPIC_PREFIX + ANY_USER),
+        AclRule(ANY_USER, "read", DISCOVERY_TOPIC_PREFIX + "+"),
+    ]
+    acl_rules.append(AclRule(ANY_USER, "write", f"{REPLY_TOPIC_PREFIX}+/{ANY_USER}"))
     for name in ("service:gateway", "service/gateway"):
         acl_rules += [
-            Rule(name, "write", CALL + "+"),
-            Rule(name, "write", WANTED + "+"),
-            Rule(name, "read", ANSWER + "+/+"),
+            AclRule(name, "write", CALL_TOPIC_PREFIX + "+"),
+            AclRule(name, "write", DISCOVERY_TOPIC_PREFIX + "+"),
+            AclRule(name, "read", REPLY_TOPIC_PREFIX + "+/+"),
         ]
     mapped_filters = sorted(set(mapped))
     for name in ("service:bridge", "service/bridge"):
-        acl_rules += [Rule(name, "read", topic_filter) for topic_filter in shard_filters()]
-        acl_rules.append(Rule(name, "write", ack_prefix + "+"))
+        acl_rules += [AclRule(name, "read", topic_filter) for topic_filter in shard_filters()]
+        acl_rules.append(AclRule(name, "write", ack_prefix + "+"))
     for name in ("service:mapping", "service/mapping"):
-        acl_rules += [Rule(name, "deny", _OURS), *(Rule(name, "read", topic_filter) for topic_filter in mapped_filters)]
+        acl_rules += [
+            AclRule(name, "deny", _EDGEWATER_TOPICS),
+            *(AclRule(name, "read", topic_filter) for topic_filter in mapped_filters),
+        ]
     if mapped_filters:
         acl_rules += [
-            Rule("", "deny", _OURS),
-            *(Rule("", "readwrite", topic_filter) for topic_filter in mapped_filters),
+            AclRule("", "deny", _EDGEWATER_TOPICS),
+            *(AclRule("", "readwrite", topic_filter) for topic_filter in mapped_filters),
         ]
     # The patterns apply to all users, so without these rules a service could publish as if it were a device.
     return (
-        acl_rules + [Rule(f"service:{role}", "deny", f"edgewater/+/+/service:{role}") for role in _SERVICES] + [*grants]
+        acl_rules
+        + [AclRule(f"service:{role}", "deny", f"edgewater/+/+/service:{role}") for role in _SERVICES]
+        + [*grants]
     )
 
 
-def granted(text: str) -> list[Rule]:
+def parse_grants(text: str) -> list[AclRule]:
     """Parse the `grants` setting: rules of the form `NAME read|write|readwrite|deny FILTER`, separated by semicolons.
 
     Raise SettingsError for any other form. Also reject %c, which is the client id in Mosquitto's files, because clients
@@ -99,18 +107,23 @@ def granted(text: str) -> list[Rule]:
     grants = []
     for entry in filter(None, map(str.strip, text.split(";"))):
         parts = entry.split(None, 2)
-        if len(parts) != 3 or parts[1] not in _ACCESS or _FILTER.fullmatch(parts[2]) is None or "%c" in parts[2]:
+        if (
+            len(parts) != 3
+            or parts[1] not in _ACTIONS_BY_ACCESS
+            or _FILTER.fullmatch(parts[2]) is None
+            or "%c" in parts[2]
+        ):
             raise SettingsError(
-                f"grants has {quoted(entry)}; write NAME read|write|readwrite|deny FILTER, as in "
+                f"grants has {quote_value(entry)}; write NAME read|write|readwrite|deny FILTER, as in "
                 "'%u read plant/%u/set' (each device) or 'service:mapping read tele/#'"
             )
-        grants.append(Rule(*parts))
+        grants.append(AclRule(*parts))
     if len(grants) > GRANTS_MAX:
         raise SettingsError(f"grants has {len(grants)} rules; at most {GRANTS_MAX} are allowed")
     return grants
 
 
-def _meet(first: str, second: str) -> bool:
+def _filters_overlap(first: str, second: str) -> bool:
     """Return True if some topic matches both filters."""
     if first.startswith("$") != second.startswith("$"):
         return False
@@ -122,53 +135,57 @@ def _meet(first: str, second: str) -> bool:
     return True
 
 
-class Access:
+class AccessControlList:
     """Evaluates a list of ACL rules, with a cache of recent decisions."""
 
-    def __init__(self, rules: Iterable[Rule]) -> None:
+    def __init__(self, rules: Iterable[AclRule]) -> None:
         """The order of `rules` does not affect any decision."""
         self._rules = tuple(rules)
-        self._by_user: dict[str, list[Rule]] = {}
+        self._by_user: dict[str, list[AclRule]] = {}
         for rule in self._rules:
             self._by_user.setdefault(rule.user, []).append(rule)
-        self._remembered = lru_cache(ANSWERS_MAX)(self._refuses)
+        self._cached_denies = lru_cache(CACHED_DECISIONS_MAX)(self._evaluate)
 
-    def with_rules(self, more: Iterable[Rule]) -> Access:
+    def with_rules(self, more: Iterable[AclRule]) -> AccessControlList:
         """Return a new list with these rules and `more`."""
-        return Access((*self._rules, *more))
+        return AccessControlList((*self._rules, *more))
 
-    def refuses(self, user: str, action: Action, topic: str) -> bool:
+    def denies(self, user: str, action: Action, topic: str) -> bool:
         """Return True unless the rules allow `user` ("" if anonymous) to perform `action` on `topic`.
 
         A subscription is allowed if the user may read some topic that matches it, so each delivered message must be
         checked again. `$share/GROUP/FILTER` is checked as FILTER.
         """
         # Long topics are not cached. They can have 64 KiB, and a denied client could send them to exhaust memory.
-        return (self._remembered if len(topic) <= REMEMBERED_CHARACTERS_MAX else self._refuses)(user, action, topic)
+        return (self._cached_denies if len(topic) <= CACHED_TOPIC_CHARACTERS_MAX else self._evaluate)(
+            user, action, topic
+        )
 
-    def _refuses(self, user: str, action: Action, topic: str) -> bool:
-        user_rules = self._by_user.get(user, []) if user != EVERY_NAME else []
-        patterns = [] if not user or "+" in user or "#" in user else self._by_user.get(EVERY_NAME, [])
-        rule_groups = (user_rules, [rule._replace(filter=rule.filter.replace(EVERY_NAME, user)) for rule in patterns])
+    def _evaluate(self, user: str, action: Action, topic: str) -> bool:
+        user_rules = self._by_user.get(user, []) if user != ANY_USER else []
+        patterns = [] if not user or "+" in user or "#" in user else self._by_user.get(ANY_USER, [])
+        rule_groups = (user_rules, [rule._replace(filter=rule.filter.replace(ANY_USER, user)) for rule in patterns])
         if action == "subscribe to":
             requested = topic.split("/", 2)[-1] if topic.startswith("$share/") else topic
-            readable = (rule.filter for group in rule_groups for rule in group if "read" in _ACCESS[rule.access])
-            return not any(_meet(requested, topic_filter) for topic_filter in readable)
+            readable = (
+                rule.filter for group in rule_groups for rule in group if "read" in _ACTIONS_BY_ACCESS[rule.access]
+            )
+            return not any(_filters_overlap(requested, topic_filter) for topic_filter in readable)
         for group in rule_groups:
-            matching = [rule.access for rule in group if matches(topic, rule.filter)]
+            matching = [rule.access for rule in group if topic_matches(topic, rule.filter)]
             if "deny" in matching:
                 return True
-            if any(action in _ACCESS[access] for access in matching):
+            if any(action in _ACTIONS_BY_ACCESS[access] for access in matching):
                 return False
         return True
 
-    def text(self) -> str:
+    def render_acl_file(self) -> str:
         """Return the text of an `acl_file` for Mosquitto 2.0."""
         lines = ["# Generated by Edgewater (edgewater_server/mqtt_broker/acl.py). What no line grants is refused."]
         # Mosquitto applies the lines before the first `user` line to anonymous clients.
-        for user in sorted(self._by_user, key=lambda name: (name != "", name == EVERY_NAME)):
-            headings = {"": "# Clients without a name.", EVERY_NAME: "# Every name; %u stands for it."}
+        for user in sorted(self._by_user, key=lambda name: (name != "", name == ANY_USER)):
+            headings = {"": "# Clients without a name.", ANY_USER: "# Every name; %u stands for it."}
             lines += ["", headings.get(user, f"user {user}")]
-            keyword = "pattern" if user == EVERY_NAME else "topic"
+            keyword = "pattern" if user == ANY_USER else "topic"
             lines += [f"{keyword} {rule.access} {rule.filter}" for rule in self._by_user[user]]
         return "\n".join(lines) + "\n"

@@ -33,19 +33,19 @@ from amqtt.broker import Broker
 from amqtt.errors import AMQTTError, BrokerError, MQTTError
 from amqtt.mqtt.protocol.broker_handler import BrokerProtocolHandler
 
-from edgewater.errors import quoted
-from edgewater.protocol.dead_letter_records import Rate
-from edgewater.system.listen_addresses import cannot_listen, find_dead_peers
+from edgewater.errors import quote_value
+from edgewater.protocol.dead_letter_records import TokenBucket
+from edgewater.system.listen_addresses import enable_tcp_keepalive, listen_error
 
-from .acl import Access, Action
-from .connection import Connection, Reader, UnexpectedTlsError, Version5Error, Writer
-from .denied_publishes import Refusals
-from .handshake_errors import reason_of
-from .password_auth import Logins
-from .sensor_acl import advice_on_topics, tries_by_itself
+from .acl import AccessControlList, Action
+from .connection import ClientConnection, ConnectionReader, ConnectionWriter, UnexpectedTlsError, Version5Error
+from .denied_publishes import DenialTracker
+from .handshake_errors import explain_client_handshake_error
+from .password_auth import PasswordAuthenticator
+from .sensor_acl import describe_allowed_topics, is_routine_denial
 from .settings import MqttSettings
-from .subscriber_queues import TopicCache, matches
-from .tls_listener import IdentityPort
+from .subscriber_queues import SubscriberCache, topic_matches
+from .tls_listener import TlsListener
 
 __all__ = ["EmbeddedBroker"]
 
@@ -53,12 +53,12 @@ _log = logging.getLogger(__name__)
 _CONNECT_TIMEOUT_S = 10.0
 _FILTERS_MAX = 50_000
 _FILTER_CHARACTERS_MAX = 1024
-_REFUSED = 0x80
-_RETAINED_FRAME_BYTES = 512
+_SUBACK_FAILURE = 0x80
+_RETAINED_OVERHEAD_BYTES = 512
 """The estimated size of a retained message apart from its topic and payload."""
 _CONNACK_WRONG_PASSWORD = b"\x20\x02\x00\x04"
 _CONNACK_NOT_AUTHORIZED = b"\x20\x02\x00\x05"
-_CONNACK_NOT_5 = b"\x20\x03\x00\x84\x00"
+_CONNACK_UNSUPPORTED_VERSION = b"\x20\x03\x00\x84\x00"
 """"Unsupported protocol version" in the format of MQTT 5 (section 3.2)."""
 
 
@@ -80,7 +80,7 @@ class _Subscriptions(dict[str, list[tuple[Any, int]]]):
 class EmbeddedBroker(Broker):
     """amqtt's broker with Edgewater's connection handling. `access` applies to authenticated clients."""
 
-    def __init__(self, settings: MqttSettings, access: Access) -> None:
+    def __init__(self, settings: MqttSettings, access: AccessControlList) -> None:
         binds = {"default": f"{settings.host}:{settings.port}"}
         if settings.local_port:
             binds["local"] = f"127.0.0.1:{settings.local_port}"
@@ -91,26 +91,29 @@ class EmbeddedBroker(Broker):
         )
         self._subscriptions = _Subscriptions()
         self.settings = settings
-        self.refusals = Refusals()
-        self._access = self._access_of_all = access
-        self._logins = Logins(Path(settings.passwords)) if settings.passwords else None
-        self._identity_port: IdentityPort | None = None
+        self.refusals = DenialTracker()
+        self._access = self._base_access = access
+        self._logins = PasswordAuthenticator(Path(settings.passwords)) if settings.passwords else None
+        self._tls_listener: TlsListener | None = None
         if settings.identity:
-            self._identity_port = IdentityPort(
-                Path(settings.identity), self._handshake_done, self._handshake_failed, certified=self._logins is None
+            self._tls_listener = TlsListener(
+                Path(settings.identity),
+                self._on_handshake_done,
+                self._on_handshake_failed,
+                certified=self._logins is None,
             )
         self.connections = 0
         self.received = 0
         self.received_bytes = 0
         self.refused = 0
         self.cut_off = 0
-        self._sent_before = 0
+        self._sent_by_closed_sessions = 0
         self._retained_bytes = 0
-        self._retained_log = Rate(1 / 60, 1)
-        self._cache: TopicCache[Any] = TopicCache(self._may_read)
+        self._retained_log = TokenBucket(1 / 60, 1)
+        self._cache: SubscriberCache[Any] = SubscriberCache(self._may_read)
         self._filters: dict[int, dict[str, None]] = {}
         """The topic filters of each session, keyed by `id(session)`."""
-        self.follow_passwords()
+        self.reload_passwords()
 
     @property
     def port(self) -> int:
@@ -122,7 +125,7 @@ class EmbeddedBroker(Broker):
         try:
             await super().start()
         except (AMQTTError, BrokerError, OSError) as error:
-            raise cannot_listen(self.settings.host, self.settings.port, error) from error
+            raise listen_error(self.settings.host, self.settings.port, error) from error
 
     def counters(self) -> dict[str, int]:
         """Return the metrics for the status file: totals since startup, and the current connections and backlog."""
@@ -131,41 +134,41 @@ class EmbeddedBroker(Broker):
             "connections": self.connections,
             "messages_received": self.received,
             "bytes_received": self.received_bytes,
-            "messages_sent": self._sent_before + sum(outbox.sent for outbox in outboxes),
+            "messages_sent": self._sent_by_closed_sessions + sum(outbox.sent for outbox in outboxes),
             "bytes_waiting": sum(outbox.bytes for outbox in outboxes),
             "connections_refused": self.refused,
             "subscribers_cut_off": self.cut_off,
         }
 
     async def _create_server_instance(self, listener_name: str, *where: Any) -> Any:
-        if listener_name == "default" and self._identity_port is not None:
-            return await self._identity_port.open(self.settings.host, self.settings.port)
+        if listener_name == "default" and self._tls_listener is not None:
+            return await self._tls_listener.open(self.settings.host, self.settings.port)
         return await super()._create_server_instance(listener_name, *where)
 
-    async def _handshake_done(self, trust: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _on_handshake_done(self, trust: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await self.stream_connected(reader, writer, "default", trust)
 
-    def _handshake_failed(self, address: str, error: ssl.SSLError) -> None:
-        self._turned_away(address, f"failed the TLS handshake: {reason_of(error)}")
+    def _on_handshake_failed(self, address: str, error: ssl.SSLError) -> None:
+        self._report_rejected_client(address, f"failed the TLS handshake: {explain_client_handshake_error(error)}")
 
-    def _turned_away(self, address: str, reason: str) -> None:
-        self.refusals.turned_away(address, reason, now_s=time.monotonic(), time_s=time.time())
+    def _report_rejected_client(self, address: str, reason: str) -> None:
+        self.refusals.record_rejected_client(address, reason, now_s=time.monotonic(), time_s=time.time())
 
-    async def follow_identity(self) -> None:
+    async def reload_certificates(self) -> None:
         """Load changed certificates, and disconnect clients that were verified with older CAs or revocation lists."""
-        listener = self._identity_port
+        listener = self._tls_listener
         if listener is None:
             return
-        self._servers["default"].instance = await listener.follow(self._servers["default"].instance)
+        self._servers["default"].instance = await listener.reload(self._servers["default"].instance)
         for _, handler in list(self._sessions.values()):
             if handler.certified and handler.trust != listener.trust:
                 handler.cut("CAs or revoked certificates have changed; it may reconnect")
 
-    def follow_passwords(self) -> None:
+    def reload_passwords(self) -> None:
         """Load a changed password file, and disconnect the clients whose password has changed."""
-        if self._logins is None or not (changed := self._logins.changed()):
+        if self._logins is None or not (changed := self._logins.reload()):
             return
-        self._access = self._access_of_all.with_rules(self._logins.rules())
+        self._access = self._base_access.with_rules(self._logins.rules())
         self._cache.clear()
         for _, handler in list(self._sessions.values()):
             if not handler.certified and handler.name in changed:
@@ -173,22 +176,22 @@ class EmbeddedBroker(Broker):
 
     def allows(self, name: str, action: Action, topic: str) -> bool:
         """Return True if the ACL allows the action. A denial is counted and reported unless it is routine."""
-        denied = self._access.refuses(name, action, topic)
+        denied = self._access.denies(name, action, topic)
         is_sensor = self._logins is not None and name in self._logins.sensors
-        if denied and not (is_sensor and tries_by_itself(action, topic)):
-            advice = (advice_on_topics(name),) if is_sensor else ()
-            self.refusals.add(name, action, topic, *advice, now_s=time.monotonic(), time_s=time.time())
+        if denied and not (is_sensor and is_routine_denial(action, topic)):
+            advice = (describe_allowed_topics(name),) if is_sensor else ()
+            self.refusals.record_denial(name, action, topic, *advice, now_s=time.monotonic(), time_s=time.time())
         return not denied
 
     def _may_read(self, session: Any, topic: str) -> bool:
-        return session.username is None or not self._access.refuses(session.username, "read", topic)
+        return session.username is None or not self._access.denies(session.username, "read", topic)
 
     async def stream_connected(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, listener_name: str, trust: int = 0
     ) -> None:
         if self.connections >= self.settings.connections_max:
             self.refused += 1
-            self.refusals.drop(
+            self.refusals.record_drop(
                 f"a connection was closed: there are {self.connections} already; raise connections_max in [mqtt]",
                 time.time(),
             )
@@ -196,17 +199,19 @@ class EmbeddedBroker(Broker):
             return
         self.connections += 1
         writer.transport.set_write_buffer_limits(high=256 * 1024)
-        find_dead_peers(writer.get_extra_info("socket"))
+        enable_tcp_keepalive(writer.get_extra_info("socket"))
         try:
-            open_to_all = self._identity_port is None or listener_name == "local"
-            await self._client_connected(listener_name, Reader(reader), Writer(writer, trust, open_to_all=open_to_all))
+            open_to_all = self._tls_listener is None or listener_name == "local"
+            await self._client_connected(
+                listener_name, ConnectionReader(reader), ConnectionWriter(writer, trust, open_to_all=open_to_all)
+            )
         except (OSError, ValueError, IndexError) as error:
             _log.warning("closing a connection: %s", error)
         finally:
             self.connections -= 1
             writer.close()
 
-    async def _initialize_client_session(self, reader: Any, writer: Any, *_: Any) -> tuple[Connection, Any]:
+    async def _initialize_client_session(self, reader: Any, writer: Any, *_: Any) -> tuple[ClientConnection, Any]:
         """Let amqtt read CONNECT, authenticate the client, and disconnect any other client with the same id.
 
         Nothing is awaited between removing the old session and registering the new one.
@@ -215,12 +220,12 @@ class EmbeddedBroker(Broker):
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 _, session = await BrokerProtocolHandler.init_from_connect(reader, writer, self.plugins_manager)
         except Version5Error:
-            writer.write(_CONNACK_NOT_5)
+            writer.write(_CONNACK_UNSUPPORTED_VERSION)
             raise
         except UnexpectedTlsError:
             address = (writer.get_peer_info() or ("somebody",))[0]
             advice = f"use port {self.port}" if self.settings.identity else "write mqtt:// there, or turn TLS off"
-            self._turned_away(address, f"uses TLS on a plain-text port; {advice}")
+            self._report_rejected_client(address, f"uses TLS on a plain-text port; {advice}")
             raise
         except TimeoutError:
             raise MQTTError(f"no CONNECT within {_CONNECT_TIMEOUT_S} s") from None
@@ -228,7 +233,7 @@ class EmbeddedBroker(Broker):
             await self._log_in(session, writer)
         session.username = writer.name
         if writer.certified:
-            listener = self._identity_port
+            listener = self._tls_listener
             if not writer.name or listener is None or writer.trust != listener.trust:
                 raise MQTTError(f"the certificate of {writer.name!r} has no common name, or must be verified again")
         if writer.name is not None:
@@ -237,20 +242,20 @@ class EmbeddedBroker(Broker):
         session.clean_session = True
         session.parent = 0
         while session.client_id in self._sessions:
-            await self._remove(session.client_id)
-        return Connection(self, reader.stream, writer, self.settings.in_flight_max), session
+            await self._remove_session(session.client_id)
+        return ClientConnection(self, reader.stream, writer, self.settings.in_flight_max), session
 
-    async def _log_in(self, session: Any, writer: Writer) -> None:
+    async def _log_in(self, session: Any, writer: ConnectionWriter) -> None:
         """Verify the password and set the writer's user name. On failure, send a CONNACK and raise MQTTError."""
         assert self._logins is not None, "without passwords, TLS requires a certificate"
         address = str(session.remote_address)
         # The password may have been created just now.
-        self.follow_passwords()
-        failure = await self._logins.refuses(
+        self.reload_passwords()
+        failure = await self._logins.check_login(
             address, session.username, session.password, plain_text=writer.get_ssl_info() is None
         )
         if failure:
-            self._turned_away(address, failure)
+            self._report_rejected_client(address, failure)
             writer.write(_CONNACK_WRONG_PASSWORD if session.username else _CONNACK_NOT_AUTHORIZED)
             await writer.close()
             raise MQTTError(failure)
@@ -259,10 +264,10 @@ class EmbeddedBroker(Broker):
     async def _authenticate(self, *_: Any) -> bool:
         return True
 
-    async def _remove(self, client_id: str) -> None:
+    async def _remove_session(self, client_id: str) -> None:
         """Delete a session and close its connection."""
         session, handler = self._sessions.pop(client_id)
-        self._sent_before += handler.outbox.sent
+        self._sent_by_closed_sessions += handler.outbox.sent
         await self._del_all_subscriptions(session)
         handler.end(None)
         await handler.stop()
@@ -270,7 +275,7 @@ class EmbeddedBroker(Broker):
     async def _handle_disconnect(self, client_session: Any, handler: Any, disconnect_waiter: Any) -> None:
         await super()._handle_disconnect(client_session, handler, disconnect_waiter)
         if self._sessions.get(client_session.client_id, (None, None))[1] is handler:
-            await self._remove(client_session.client_id)
+            await self._remove_session(client_session.client_id)
 
     async def _session_monitor(self) -> None:
         """Enforce keep-alives. This replaces amqtt's monitor, which can remove a client that has just reconnected."""
@@ -283,16 +288,16 @@ class EmbeddedBroker(Broker):
     async def add_subscription(self, subscription: tuple[str, int], session: Any) -> int:
         topic_filter, qos = subscription
         if topic_filter.startswith("$share/") or len(topic_filter) > _FILTER_CHARACTERS_MAX:
-            return _REFUSED  # amqtt would grant a shared subscription but never deliver to it.
+            return _SUBACK_FAILURE  # amqtt would grant a shared subscription but never deliver to it.
         if session.username is not None and not self.allows(session.username, "subscribe to", topic_filter):
-            return _REFUSED
+            return _SUBACK_FAILURE
         if topic_filter not in self._subscriptions and len(self._subscriptions) >= _FILTERS_MAX:
-            return _REFUSED
+            return _SUBACK_FAILURE
         self._del_subscription(topic_filter, session)
         granted = int(await super().add_subscription((topic_filter, min(qos, 1)), session))
-        if granted != _REFUSED:
+        if granted != _SUBACK_FAILURE:
             self._filters.setdefault(id(session), {})[topic_filter] = None
-            self._cache.changed(topic_filter, subscribed=True)
+            self._cache.on_subscription_changed(topic_filter, subscribed=True)
         return granted
 
     def _del_subscription(self, a_filter: str, session: Any) -> int:
@@ -305,7 +310,7 @@ class EmbeddedBroker(Broker):
             if not remaining:
                 del self._subscriptions[a_filter]
             self._filters.get(id(session), {}).pop(a_filter, None)
-            self._cache.changed(a_filter, subscribed=bool(remaining))
+            self._cache.on_subscription_changed(a_filter, subscribed=bool(remaining))
         return removed
 
     async def _del_all_subscriptions(self, session: Any) -> None:
@@ -325,7 +330,7 @@ class EmbeddedBroker(Broker):
             if handler.outbox.full and not await handler.outbox.space():
                 self.cut_off += 1
                 reason = f"its queue was full and it read nothing for {self.settings.stall_timeout_s} s"
-                self.refusals.drop(f"messages for {quoted(session.client_id)}: {reason}", time.time())
+                self.refusals.record_drop(f"messages for {quote_value(session.client_id)}: {reason}", time.time())
                 handler.cut(reason)
             handler.outbox.offer(topic_field, payload, min(qos, qos_max))
 
@@ -336,17 +341,17 @@ class EmbeddedBroker(Broker):
             await self.deliver(topic, bytes(data), 1 if force_qos is None else force_qos)
 
     async def retain_message(self, source: Any, topic_name: Any, data: Any, qos: int | None = None) -> None:
-        if source.username is not None and self._access.refuses(source.username, "publish to", topic_name):
+        if source.username is not None and self._access.denies(source.username, "publish to", topic_name):
             return  # The denial was already counted when the message was published.
         previous = self._retained_messages.get(topic_name)
         change = _retained_size(topic_name, data) - (_retained_size(topic_name, previous.data) if previous else 0)
         if change > 0 and self._retained_bytes + change > self.settings.retained_bytes_max:
-            self.refusals.drop(
-                f"{quoted(topic_name)} is not retained: {self._retained_bytes:,} bytes are already; raise "
+            self.refusals.record_drop(
+                f"{quote_value(topic_name)} is not retained: {self._retained_bytes:,} bytes are already; raise "
                 "retained_bytes_max in [mqtt]",
                 time.time(),
             )
-            if self._retained_log.take(time.monotonic()):
+            if self._retained_log.try_acquire(time.monotonic()):
                 _log.warning("not retaining %.200s: %d bytes are retained already", topic_name, self._retained_bytes)
             return
         self._retained_bytes += change
@@ -363,11 +368,11 @@ class EmbeddedBroker(Broker):
             return
         outbox = handler.outbox
         for topic, message in self._retained_messages.items():
-            if not outbox.full and matches(topic, topic_filter) and self._may_read(session, topic):
+            if not outbox.full and topic_matches(topic, topic_filter) and self._may_read(session, topic):
                 topic_field = len(topic.encode()).to_bytes(2, "big") + topic.encode()
                 outbox.offer(topic_field, bytes(message.data), min(qos, message.qos or 0), retain=True)
 
 
 def _retained_size(topic: str, data: Any) -> int:
     """Return the approximate memory that a retained message takes. An empty message is a deletion and takes none."""
-    return len(data) + len(topic) + _RETAINED_FRAME_BYTES if data else 0
+    return len(data) + len(topic) + _RETAINED_OVERHEAD_BYTES if data else 0

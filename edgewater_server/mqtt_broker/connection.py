@@ -27,10 +27,17 @@ from edgewater.errors import DecodeError, EdgewaterError, LimitError, RejectErro
 
 from .acl import Action
 from .settings import MqttSettings
-from .subscriber_queues import Outbox
+from .subscriber_queues import SubscriberQueue
 from .tls_listener import common_name
 
-__all__ = ["Connection", "Reader", "Receiver", "UnexpectedTlsError", "Version5Error", "Writer"]
+__all__ = [
+    "ClientConnection",
+    "ConnectionReader",
+    "ConnectionWriter",
+    "MessageRouter",
+    "UnexpectedTlsError",
+    "Version5Error",
+]
 
 _log = logging.getLogger(__name__)
 _CLOSE_FLUSH_S = 2.0
@@ -52,7 +59,7 @@ _HANDLERS = {
 """The amqtt method for each packet type that a connected client may send, other than PUBLISH and PUBACK."""
 
 
-class Receiver(Protocol):
+class MessageRouter(Protocol):
     """The part of the broker's interface that a connection uses."""
 
     settings: MqttSettings
@@ -76,26 +83,26 @@ class UnexpectedTlsError(MQTTError):
     """The client started a TLS handshake on a plain-text port."""
 
 
-class Reader(StreamReaderAdapter):
+class ConnectionReader(StreamReaderAdapter):
     """The reading side of a connection. amqtt reads CONNECT through it, and later packets are read from `stream`."""
 
     def __init__(self, stream: asyncio.StreamReader) -> None:
         super().__init__(stream)
         self.stream = stream
-        self._before = b""
+        self._previous_read = b""
 
     async def read(self, n: int = -1) -> bytes:
         data = await super().read(n)
-        if not self._before and data[:1] == _TLS_HANDSHAKE:
+        if not self._previous_read and data[:1] == _TLS_HANDSHAKE:
             raise UnexpectedTlsError("a client speaks TLS to a port without it")
-        if (self._before, data) == (b"MQTT", b"\x05"):
+        if (self._previous_read, data) == (b"MQTT", b"\x05"):
             # The rest of the packet has a different format than in MQTT 3.1.1, so stop reading here.
             raise Version5Error("a client asks for MQTT 5, this broker speaks 3.1.1")
-        self._before = data
+        self._previous_read = data
         return bytes(data)
 
 
-class Writer(StreamWriterAdapter):
+class ConnectionWriter(StreamWriterAdapter):
     """The writing side of a connection. Its `close` never waits for the peer."""
 
     is_closed: bool
@@ -126,10 +133,12 @@ class Writer(StreamWriterAdapter):
         self._writer.transport.abort()
 
 
-class Connection(BrokerProtocolHandler):
+class ClientConnection(BrokerProtocolHandler):
     """One connected client. It reads the client's packets in order and owns its queue of outgoing messages."""
 
-    def __init__(self, broker: Receiver, stream: asyncio.StreamReader, writer: Writer, qos2_max: int) -> None:
+    def __init__(
+        self, broker: MessageRouter, stream: asyncio.StreamReader, writer: ConnectionWriter, qos2_max: int
+    ) -> None:
         super().__init__(broker.plugins_manager)
         self._broker = broker
         self._stream = stream
@@ -139,13 +148,13 @@ class Connection(BrokerProtocolHandler):
         self._qos2_max = qos2_max
         self._pending_subscriptions: asyncio.Queue[Any] = asyncio.Queue(_PENDING_REQUESTS_MAX)
         self._pending_unsubscriptions: asyncio.Queue[Any] = asyncio.Queue(_PENDING_REQUESTS_MAX)
-        self.outbox = Outbox(writer, broker.settings, self._loop_time)
+        self.outbox = SubscriberQueue(writer, broker.settings, self._loop_time)
         self.name = writer.name
         """The certificate's common name or the authenticated user name. It is None on a port without an ACL."""
         self.certified = writer.certified
         self.trust = writer.trust
         self.read_at = self._loop_time()
-        self.packet_began_at = math.inf
+        self.packet_started_at = math.inf
 
     def attach(self, session: Any, reader: Any, writer: Any) -> None:
         super().attach(session, reader, writer)
@@ -159,7 +168,7 @@ class Connection(BrokerProtocolHandler):
 
         The limits are 1.5 times the keep-alive (MQTT 3.1.1 section 3.1.2.10) and `_PACKET_TIMEOUT_S`, respectively.
         """
-        if self._loop_time() - self.packet_began_at > _PACKET_TIMEOUT_S:
+        if self._loop_time() - self.packet_started_at > _PACKET_TIMEOUT_S:
             return True
         keep_alive = self.session.keep_alive
         return bool(keep_alive) and self._loop_time() - self.read_at > keep_alive * _KEEP_ALIVE_FACTOR
@@ -196,9 +205,9 @@ class Connection(BrokerProtocolHandler):
     def _spawn(self, coroutine: Any) -> None:
         task = asyncio.ensure_future(coroutine)
         self._tasks.add(task)
-        task.add_done_callback(self._finished)
+        task.add_done_callback(self._on_task_done)
 
-    def _finished(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             self.cut(f"{task.exception()}")
@@ -225,7 +234,7 @@ class Connection(BrokerProtocolHandler):
     async def _read_packet(self) -> bool:
         """Read and handle one control packet. Return False after DISCONNECT."""
         first_byte, length = await self._stream.readexactly(2)
-        self.packet_began_at = self._loop_time()
+        self.packet_started_at = self._loop_time()
         if length & 0x80:
             length &= 0x7F
             for shift in (7, 14, 21):
@@ -244,17 +253,17 @@ class Connection(BrokerProtocolHandler):
             )
         body = await self._stream.readexactly(length) if length else b""
         self.read_at = self._loop_time()
-        self.packet_began_at = math.inf
+        self.packet_started_at = math.inf
         kind = first_byte >> 4
         if kind == PUBLISH and first_byte & 0x06 != 0x04:
-            await self._take_publish(first_byte, body)
+            await self._on_publish(first_byte, body)
         elif kind == PUBACK:
-            self.outbox.acknowledged(int.from_bytes(body[:2], "big"))
+            self.outbox.on_puback(int.from_bytes(body[:2], "big"))
         else:
-            await self._take_other(first_byte, body)
+            await self._on_other_packet(first_byte, body)
         return kind != 14
 
-    async def _take_publish(self, first_byte: int, body: bytes) -> None:
+    async def _on_publish(self, first_byte: int, body: bytes) -> None:
         """Deliver a QoS 0 or 1 PUBLISH to all subscribers, then send PUBACK for QoS 1."""
         topic_end = 2 + int.from_bytes(body[:2], "big")
         qos = first_byte >> 1 & 0x03
@@ -274,7 +283,7 @@ class Connection(BrokerProtocolHandler):
             if self.writer.waiting() > 65536:
                 await self.writer.drain()
 
-    async def _take_other(self, first_byte: int, body: bytes) -> None:
+    async def _on_other_packet(self, first_byte: int, body: bytes) -> None:
         """Pass a packet to amqtt's handler. A QoS 2 PUBLISH gets its own task, because it waits for PUBREL."""
         header = MQTTFixedHeader(first_byte >> 4, first_byte & 0x0F, len(body))
         if header.packet_type != PUBLISH and header.packet_type not in _HANDLERS:

@@ -5,42 +5,45 @@ from __future__ import annotations
 import ssl
 import time
 
-from edgewater.system.clock import moment
-from edgewater.tls.handshake_errors import explained
+from edgewater.system.clock import format_utc_minute
+from edgewater.tls.handshake_errors import explain_tls_error
 
-__all__ = ["reason_of"]
+__all__ = ["explain_client_handshake_error"]
 
-_AGAIN = "run the line that `edgewater enroll` prints here on that client, or give it a token: `edgewater enroll NAME`"
-_OTHER_AUTHORITY = f"its certificate is from another CA; {_AGAIN}"
-_CHECKED = {
+_FIX_ENROLL_AGAIN = (
+    "run the line that `edgewater enroll` prints here on that client, or give it a token: `edgewater enroll NAME`"
+)
+_OTHER_AUTHORITY = f"its certificate is from another CA; {_FIX_ENROLL_AGAIN}"
+_VERIFICATION_ERRORS = {
     7: _OTHER_AUTHORITY,
     18: _OTHER_AUTHORITY,
     19: _OTHER_AUTHORITY,
     20: _OTHER_AUTHORITY,
     21: _OTHER_AUTHORITY,
-    10: f"its certificate has expired; {_AGAIN}",
-    23: f"its certificate was revoked; to let it in again, {_AGAIN}",
+    10: f"its certificate has expired; {_FIX_ENROLL_AGAIN}",
+    23: f"its certificate was revoked; to let it in again, {_FIX_ENROLL_AGAIN}",
 }
 """What is wrong with the client's certificate, by OpenSSL verification code (x509_vfy.h)."""
-_TOLD = {
+_HANDSHAKE_ERRORS = {
     "TLSV1_ALERT_UNKNOWN_CA": "it does not trust the broker's CA; give it authorities.pem from the broker's folder, "
     "or turn off its certificate verification",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it reports that the broker's certificate has expired; is its clock right?",
     "SSLV3_ALERT_BAD_CERTIFICATE": "it rejects the broker's certificate; use a host name listed in that certificate",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it rejects the broker's certificate; check its clock and its trusted CAs",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": f"it presented no certificate; {_AGAIN}",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": f"it presented no certificate; {_FIX_ENROLL_AGAIN}",
 }
 _NO_TLS = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNSUPPORTED_PROTOCOL", "UNKNOWN_PROTOCOL", "BAD_RECORD_TYPE")
 
 
-def reason_of(error: ssl.SSLError) -> str:
+def explain_client_handshake_error(error: ssl.SSLError) -> str:
     """Return the cause of the error and its remedy, for an operator."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code == 9:
             return (
-                f"its certificate is not valid yet; our clock says {moment(time.time())}: sudo timedatectl set-ntp true"
+                f"its certificate is not valid yet; our clock says {format_utc_minute(time.time())}: "
+                "sudo timedatectl set-ntp true"
             )
-        return _CHECKED.get(error.verify_code) or explained(error)
+        return _VERIFICATION_ERRORS.get(error.verify_code) or explain_tls_error(error)
     if error.reason in _NO_TLS:
         return "it does not use TLS, which this port requires; write mqtts:// there, or turn TLS on"
-    return _TOLD.get(error.reason or "") or explained(error)
+    return _HANDSHAKE_ERRORS.get(error.reason or "") or explain_tls_error(error)

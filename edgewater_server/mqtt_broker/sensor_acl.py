@@ -12,42 +12,47 @@ from __future__ import annotations
 
 from edgewater.errors import RejectError
 
-from .acl import Action, Rule
+from .acl import AclRule, Action
 
-__all__ = ["advice_on_topics", "check_sensor", "sensor_rules", "tries_by_itself"]
+__all__ = ["check_sensor_name", "describe_allowed_topics", "is_routine_denial", "sensor_rules"]
 
-_OURS = "edgewater"
-_BOTH = ("{}/#", "shellies/{}/#", "sensors/{}/#")
-_WRITES = ("tele/{}/#", "stat/{}/#")
-_READS = ("cmnd/{}/#", "cmnd/tasmotas/#", "shellies/command")
+_EDGEWATER_LEVEL = "edgewater"
+_READ_WRITE_FILTERS = ("{}/#", "shellies/{}/#", "sensors/{}/#")
+_WRITE_FILTERS = ("tele/{}/#", "stat/{}/#")
+_READ_FILTERS = ("cmnd/{}/#", "cmnd/tasmotas/#", "shellies/command")
 """The last two filters are broadcasts to all devices of one brand."""
-_GROUPS = (_OURS, "homeassistant", "tasmota", *(each.partition("/")[0] for each in (*_BOTH[1:], *_WRITES, *_READS)))
+_SHARED_TOP_LEVELS = (
+    _EDGEWATER_LEVEL,
+    "homeassistant",
+    "tasmota",
+    *(each.partition("/")[0] for each in (*_READ_WRITE_FILTERS[1:], *_WRITE_FILTERS, *_READ_FILTERS)),
+)
 """First topic levels that many devices share, in addition to those of the mapping presets."""
 
 
-def check_sensor(name: str) -> str:
+def check_sensor_name(name: str) -> str:
     """Return `name`. Raise RejectError if its topics would include those of other devices."""
     from stream_jobs.mappings.presets import PRESETS
 
-    if name in _GROUPS or any(name == preset.topic.partition("/")[0] for preset in PRESETS.values()):
+    if name in _SHARED_TOP_LEVELS or any(name == preset.topic.partition("/")[0] for preset in PRESETS.values()):
         raise RejectError(f"{name}/... are the topics of many devices; give this one a name of its own")
     return name
 
 
-def advice_on_topics(name: str) -> str:
+def describe_allowed_topics(name: str) -> str:
     """Return the advice to show when the user `name` is denied a topic."""
-    allowed = ", ".join(template.format(name) for template in (*_BOTH, *_WRITES))
+    allowed = ", ".join(template.format(name) for template in (*_READ_WRITE_FILTERS, *_WRITE_FILTERS))
     return f"only {allowed}: set its topic so, or allow it with grants = '{name} readwrite TOPIC/#' in [mqtt]"
 
 
-def tries_by_itself(action: Action, topic: str) -> bool:
+def is_routine_denial(action: Action, topic: str) -> bool:
     """Return True if such devices attempt this by default, for other systems, so a denial needs no report."""
     return action == "subscribe to" or topic.startswith(("homeassistant/", "tasmota/", "shellies/announce"))
 
 
-def sensor_rules(name: str) -> list[Rule]:
+def sensor_rules(name: str) -> list[AclRule]:
     """Return the ACL rules of the password user `name`."""
-    rules = [Rule(name, "deny", f"{_OURS}/#")]
-    for access, filters in (("readwrite", _BOTH), ("write", _WRITES), ("read", _READS)):
-        rules += [Rule(name, access, template.format(name)) for template in filters]
+    rules = [AclRule(name, "deny", f"{_EDGEWATER_LEVEL}/#")]
+    for access, filters in (("readwrite", _READ_WRITE_FILTERS), ("write", _WRITE_FILTERS), ("read", _READ_FILTERS)):
+        rules += [AclRule(name, access, template.format(name)) for template in filters]
     return rules

@@ -18,9 +18,9 @@ from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.system.listen_addresses import is_loopback
 from edgewater.system.status_file import StatusFile
 from edgewater.tls.identity import server_context
-from edgewater_server.log_server.open_file_limits import SPARE, raise_limit
+from edgewater_server.log_server.open_file_limits import RESERVED_FILES, raise_open_file_limit
 
-from .acl import Access, granted, rules
+from .acl import AccessControlList, build_rules, parse_grants
 from .broker import EmbeddedBroker
 from .settings import MqttSettings
 
@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 _STATUS_INTERVAL_S = 0.5
 
 
-def _check(settings: MqttSettings) -> None:
+def _validate_settings(settings: MqttSettings) -> None:
     """Raise SettingsError for plain text on a non-loopback address, or for a missing or unusable certificate."""
     if settings.plain_text_port and not settings.passwords:
         raise SettingsError(
@@ -52,7 +52,7 @@ def _check(settings: MqttSettings) -> None:
         )
 
 
-async def _serve(run_dir: Path | None, settings: MqttSettings, access: Access) -> int:
+async def _serve(run_dir: Path | None, settings: MqttSettings, access: AccessControlList) -> int:
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
@@ -67,14 +67,14 @@ async def _serve(run_dir: Path | None, settings: MqttSettings, access: Access) -
             port=broker.port,
             local_port=settings.local_port,
             **broker.counters(),
-            **broker.refusals.fields(),
+            **broker.refusals.status_fields(),
         )
         try:
             async with asyncio.timeout(_STATUS_INTERVAL_S):
                 await stopping.wait()
         except TimeoutError:
-            await broker.follow_identity()
-            broker.follow_passwords()
+            await broker.reload_certificates()
+            broker.reload_passwords()
     await broker.shutdown()
     return 0
 
@@ -84,15 +84,15 @@ def run(run_dir: Path | None, settings: MqttSettings, mapped: Iterable[str] = ()
 
     Raise StopError if a port cannot be bound, and SettingsError for plain text on a non-loopback address.
     """
-    _check(settings)
-    available_files = raise_limit() - SPARE
+    _validate_settings(settings)
+    available_files = raise_open_file_limit() - RESERVED_FILES
     if available_files < settings.connections_max:
         _log.warning(
             "the limit on open files allows %d connections; raise it (ulimit -n, LimitNOFILE= of systemd)",
             available_files,
         )
         settings = replace(settings, connections_max=available_files)
-    access = Access(rules(mapped=mapped, grants=granted(settings.grants)))
+    access = AccessControlList(build_rules(mapped=mapped, grants=parse_grants(settings.grants)))
     logging.getLogger("amqtt").setLevel(logging.CRITICAL)
     logging.getLogger("transitions").setLevel(logging.CRITICAL)
     return asyncio.run(_serve(run_dir, settings, access))

@@ -20,7 +20,7 @@ from typing import Generic, Protocol, TypeVar
 
 from .settings import MqttSettings
 
-__all__ = ["Outbox", "TopicCache", "matches", "publish_head"]
+__all__ = ["SubscriberCache", "SubscriberQueue", "encode_publish_header", "topic_matches"]
 
 _WRITE_BUFFER_BYTES = 256 * 1024
 _PACKET_IDS = 65535
@@ -31,7 +31,7 @@ _CACHED_CHARACTERS_MAX = 512
 T = TypeVar("T")
 
 
-class Stream(Protocol):
+class OutputStream(Protocol):
     """The writing side of a connection."""
 
     def write(self, data: bytes) -> None:
@@ -47,7 +47,7 @@ class Stream(Protocol):
         ...
 
 
-def publish_head(topic: bytes, payload_bytes: int, qos: int, packet_id: int, retain: bool) -> bytes:
+def encode_publish_header(topic: bytes, payload_bytes: int, qos: int, packet_id: int, retain: bool) -> bytes:
     """Encode an MQTT 3.1.1 PUBLISH up to its payload (section 3.3). `topic` includes its two-byte length prefix."""
     length = len(topic) + payload_bytes + (2 if qos else 0)
     header = bytearray([0x30 | qos << 1 | retain])
@@ -61,7 +61,7 @@ def publish_head(topic: bytes, payload_bytes: int, qos: int, packet_id: int, ret
     return bytes(header)
 
 
-def matches(topic: str, topic_filter: str) -> bool:
+def topic_matches(topic: str, topic_filter: str) -> bool:
     """Return True if `topic` matches the filter (MQTT 3.1.1 section 4.7). A leading wildcard never matches `$...`."""
     if "+" not in topic_filter and "#" not in topic_filter:
         return topic_filter == topic
@@ -78,7 +78,7 @@ def matches(topic: str, topic_filter: str) -> bool:
     return len(levels) == len(filters)
 
 
-class TopicCache(Generic[T]):
+class SubscriberCache(Generic[T]):
     """Caches the authorized subscribers of each topic until a matching subscription changes.
 
     `T` is the type that represents a subscriber. Each device subscribes to its own topic, so exact filters are looked
@@ -87,52 +87,55 @@ class TopicCache(Generic[T]):
 
     def __init__(self, may_read: Callable[[T, str], bool] = lambda _subscriber, _topic: True) -> None:
         self._may_read = may_read
-        self._found: dict[str, tuple[tuple[T, int], ...]] = {}
-        self._patterns: dict[str, None] = {}
+        self._subscribers_by_topic: dict[str, tuple[tuple[T, int], ...]] = {}
+        self._wildcard_filters: dict[str, None] = {}
 
     def clear(self) -> None:
         """Empty the cache. Call this when the ACL changes."""
-        self._found.clear()
+        self._subscribers_by_topic.clear()
 
-    def changed(self, topic_filter: str, *, subscribed: bool) -> None:
+    def on_subscription_changed(self, topic_filter: str, *, subscribed: bool) -> None:
         """Call this after adding or removing a subscription. `subscribed` is true if the filter is still in use."""
         if "+" not in topic_filter and "#" not in topic_filter:
-            self._found.pop(topic_filter, None)
+            self._subscribers_by_topic.pop(topic_filter, None)
             return
-        self._found.clear()
+        self._subscribers_by_topic.clear()
         if subscribed:
-            self._patterns[topic_filter] = None
+            self._wildcard_filters[topic_filter] = None
         else:
-            self._patterns.pop(topic_filter, None)
+            self._wildcard_filters.pop(topic_filter, None)
 
     def subscribers(
         self, topic: str, subscriptions: Mapping[str, Iterable[tuple[T, int]]]
     ) -> tuple[tuple[T, int], ...]:
         """Return each subscriber once, with the highest QoS among its filters that match `topic`."""
-        result = self._found.get(topic)
+        result = self._subscribers_by_topic.get(topic)
         if result is None:
             highest_qos: dict[int, tuple[T, int]] = {}
-            for topic_filter in (topic, *(pattern for pattern in self._patterns if matches(topic, pattern))):
+            for topic_filter in (
+                topic,
+                *(pattern for pattern in self._wildcard_filters if topic_matches(topic, pattern)),
+            ):
                 for subscriber, qos in subscriptions.get(topic_filter, ()):
                     previous = highest_qos.get(id(subscriber))
                     if previous is None or previous[1] < qos:
                         highest_qos[id(subscriber)] = (subscriber, qos)
-            if len(self._found) >= _CACHED_TOPICS_MAX:
-                self._found.clear()
+            if len(self._subscribers_by_topic) >= _CACHED_TOPICS_MAX:
+                self._subscribers_by_topic.clear()
             result = tuple(entry for entry in highest_qos.values() if self._may_read(entry[0], topic))
             if len(topic) <= _CACHED_CHARACTERS_MAX:
-                self._found[topic] = result
+                self._subscribers_by_topic[topic] = result
         return result
 
 
-class Outbox:
+class SubscriberQueue:
     """The outgoing messages of one subscriber: those that are queued, and the packet ids of those in flight."""
 
-    def __init__(self, stream: Stream, settings: MqttSettings, now: Callable[[], float]) -> None:
+    def __init__(self, stream: OutputStream, settings: MqttSettings, now: Callable[[], float]) -> None:
         self._stream = stream
         self._settings = settings
         self._now = now
-        self._waiting: deque[tuple[bytes, bytes | memoryview, int, bool]] = deque()
+        self._queue: deque[tuple[bytes, bytes | memoryview, int, bool]] = deque()
         self._in_flight: set[int] = set()
         self._packet_id = 0
         self._progress_at = now()
@@ -145,25 +148,25 @@ class Outbox:
     @property
     def full(self) -> bool:
         """Whether a publisher must wait before calling `offer`."""
-        return self.bytes >= self._settings.queue_bytes_max or len(self._waiting) >= self._settings.queue_messages_max
+        return self.bytes >= self._settings.queue_bytes_max or len(self._queue) >= self._settings.queue_messages_max
 
     def offer(self, topic: bytes, payload: bytes | memoryview, qos: int, retain: bool = False) -> None:
         """Send the message now if possible, or queue it. Check `full` first. A closed queue ignores the message."""
         if self.closed:
             return
-        if not self._waiting and self._may_send(qos) and self._stream.waiting() < _WRITE_BUFFER_BYTES:
+        if not self._queue and self._may_send(qos) and self._stream.waiting() < _WRITE_BUFFER_BYTES:
             self._send(topic, payload, qos, retain)
             return
-        if not self._waiting:
+        if not self._queue:
             self._progress_at = self._now()
-        self._waiting.append((topic, payload, qos, retain))
+        self._queue.append((topic, payload, qos, retain))
         self.bytes += len(topic) + len(payload)
         self._wake.set()
 
-    def acknowledged(self, packet_id: int) -> None:
+    def on_puback(self, packet_id: int) -> None:
         """Record a PUBACK. Unknown packet ids are ignored, as MQTT requires."""
         self._in_flight.discard(packet_id)
-        if self._waiting:
+        if self._queue:
             self._progress_at = self._now()
             self._wake.set()
 
@@ -184,7 +187,7 @@ class Outbox:
     def close(self) -> None:
         """Discard all messages and release the waiting publishers."""
         self.closed = True
-        self._waiting.clear()
+        self._queue.clear()
         self._in_flight.clear()
         self.bytes = 0
         self._space.set()
@@ -195,8 +198,8 @@ class Outbox:
         while not self.closed:
             await self._wake.wait()
             self._wake.clear()
-            while self._waiting and self._may_send(self._waiting[0][2]):
-                topic, payload, qos, retain = self._waiting.popleft()
+            while self._queue and self._may_send(self._queue[0][2]):
+                topic, payload, qos, retain = self._queue.popleft()
                 self.bytes -= len(topic) + len(payload)
                 self._send(topic, payload, qos, retain)
                 self._progress_at = self._now()
@@ -218,4 +221,4 @@ class Outbox:
             self._packet_id = packet_id
             self._in_flight.add(packet_id)
         self.sent += 1
-        self._stream.write(b"".join((publish_head(topic, len(payload), qos, packet_id, retain), payload)))
+        self._stream.write(b"".join((encode_publish_header(topic, len(payload), qos, packet_id, retain), payload)))

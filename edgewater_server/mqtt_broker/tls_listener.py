@@ -22,22 +22,22 @@ from pathlib import Path
 from edgewater.errors import SettingsError
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, server_context
 
-__all__ = ["IdentityPort", "TurnedAway", "common_name"]
+__all__ = ["HandshakeFailedCallback", "TlsListener", "common_name"]
 
 _log = logging.getLogger(__name__)
 HANDSHAKE_TIMEOUT_S = 10.0
 CLOSE_TIMEOUT_S = 2.0
-ALERT_S = 0.5
+ALERT_FLUSH_S = 0.5
 """After a failed handshake, the connection stays open this long so that the TLS alert can be sent."""
 STREAM_BYTES = 64 * 1024
-Connected = Callable[[int, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-TurnedAway = Callable[[str, ssl.SSLError], None]
+ConnectedCallback = Callable[[int, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+HandshakeFailedCallback = Callable[[str, ssl.SSLError], None]
 """A callback that receives the client's address and the handshake's error."""
-_ARRIVING: ContextVar[_Arrival] = ContextVar("_ARRIVING")
+_CURRENT_CONNECTION: ContextVar[_PendingConnection] = ContextVar("_ARRIVING")
 """The connection that the current handshake belongs to, for use in asyncio's TLS callbacks."""
 
 
-class _Handshake(ssl.SSLObject):
+class _AlertingSSLObject(ssl.SSLObject):
     """Lets the TLS alert reach the client after a failed handshake. asyncio would close the connection first."""
 
     def do_handshake(self) -> None:
@@ -47,7 +47,7 @@ class _Handshake(ssl.SSLObject):
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise
         except ssl.SSLError as error:
-            _ARRIVING.get().fail(error)
+            _CURRENT_CONNECTION.get().fail(error)
             raise ssl.SSLWantReadError from None
 
 
@@ -60,22 +60,24 @@ def common_name(writer: asyncio.StreamWriter) -> str | None:
     return next(names, "")
 
 
-class IdentityPort:
+class TlsListener:
     """The broker's TLS port. If `certified` is true, clients must present a certificate.
 
     `connected` is called for each client with the value of `trust` at the time it was accepted.
     """
 
-    def __init__(self, directory: Path, connected: Connected, turned_away: TurnedAway, *, certified: bool) -> None:
+    def __init__(
+        self, directory: Path, connected: ConnectedCallback, turned_away: HandshakeFailedCallback, *, certified: bool
+    ) -> None:
         self._directory = directory
         self._connected = connected
-        self._turned_away = turned_away
+        self._on_handshake_failed = turned_away
         self._certified = certified
         self._stamps: dict[str, tuple[int, int, int]] = {}
-        self._unused: set[str] = set()
+        self._pending_changes: set[str] = set()
         self.trust = 0
 
-    def _changed(self) -> set[str]:
+    def _poll_changed_files(self) -> set[str]:
         """Return the names of the files that have changed since the last call."""
         stamps = {}
         for name in (KEY, CERTIFICATE, AUTHORITIES, REVOKED):
@@ -90,34 +92,34 @@ class IdentityPort:
 
     async def open(self, host: str, port: int) -> asyncio.Server:
         """Start listening. Raise SettingsError if there is no certificate, and OSError if the port cannot be bound."""
-        self._changed()
-        context = self._context()
+        self._poll_changed_files()
+        context = self._load_context()
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         return await self._serve(context, socket.create_server((host, port), family=family))
 
-    async def follow(self, server: asyncio.Server) -> asyncio.Server:
+    async def reload(self, server: asyncio.Server) -> asyncio.Server:
         """Return `server` if no file has changed, otherwise a new server on the same socket with the new files."""
-        changed = self._changed()
+        changed = self._poll_changed_files()
         if not changed:
             return server
-        self._unused |= changed
+        self._pending_changes |= changed
         try:
-            context = self._context()
+            context = self._load_context()
         except SettingsError as error:
             # The update is incomplete. Writing the remaining files will trigger another reload.
             _log.warning("the previous certificates stay in use: %s", error)
             return server
-        if self._unused & {AUTHORITIES, REVOKED}:
+        if self._pending_changes & {AUTHORITIES, REVOKED}:
             self.trust += 1
         new_server = await self._serve(context, server.sockets[0].dup())
         server.close()
-        _log.info("new connections use the changed %s", ", ".join(sorted(self._unused)))
-        self._unused.clear()
+        _log.info("new connections use the changed %s", ", ".join(sorted(self._pending_changes)))
+        self._pending_changes.clear()
         return new_server
 
-    def _context(self) -> ssl.SSLContext:
+    def _load_context(self) -> ssl.SSLContext:
         context = server_context(self._directory)
-        context.sslobject_class = _Handshake
+        context.sslobject_class = _AlertingSSLObject
         if not self._certified:
             # A certificate that is presented is still verified.
             context.verify_mode = ssl.CERT_OPTIONAL
@@ -126,37 +128,39 @@ class IdentityPort:
     async def _serve(self, context: ssl.SSLContext, listening: socket.socket) -> asyncio.Server:
         connected = partial(self._connected, self.trust)
         return await asyncio.get_running_loop().create_server(
-            lambda: _Arrival(context, connected, self._turned_away), sock=listening
+            lambda: _PendingConnection(context, connected, self._on_handshake_failed), sock=listening
         )
 
 
-class _Arrival(asyncio.Protocol):
+class _PendingConnection(asyncio.Protocol):
     """A connection during its TLS handshake. This exists because asyncio's own server does not report failures."""
 
-    def __init__(self, context: ssl.SSLContext, connected: Callable[..., Awaitable[None]], failed: TurnedAway) -> None:
+    def __init__(
+        self, context: ssl.SSLContext, connected: Callable[..., Awaitable[None]], failed: HandshakeFailedCallback
+    ) -> None:
         self._context = context
         self._connected = connected
         self._failed = failed
-        self._over = False
+        self._has_failed = False
         self._task: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Pause reading, so that the TLS layer receives the handshake from its first byte."""
         assert isinstance(transport, asyncio.Transport)
-        _ARRIVING.set(self)
+        _CURRENT_CONNECTION.set(self)
         self._plain = transport
         transport.pause_reading()
-        self._task = asyncio.ensure_future(self._secure(transport))
+        self._task = asyncio.ensure_future(self._start_tls(transport))
 
     def fail(self, error: ssl.SSLError) -> None:
         """Report a failed handshake, and close the connection once the alert has had time to be sent."""
-        if not self._over:
-            self._over = True
+        if not self._has_failed:
+            self._has_failed = True
             peer = self._plain.get_extra_info("peername")
             self._failed(str(peer[0]) if peer else "an unknown address", error)
-            asyncio.get_running_loop().call_later(ALERT_S, self._plain.close)
+            asyncio.get_running_loop().call_later(ALERT_FLUSH_S, self._plain.close)
 
-    async def _secure(self, plain: asyncio.Transport) -> None:
+    async def _start_tls(self, plain: asyncio.Transport) -> None:
         loop = asyncio.get_running_loop()
         protocol = asyncio.StreamReaderProtocol(asyncio.StreamReader(STREAM_BYTES, loop), self._connected, loop)
         # A client that disconnects or stays silent is not worth reporting.
@@ -169,5 +173,5 @@ class _Arrival(asyncio.Protocol):
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
                 ssl_shutdown_timeout=CLOSE_TIMEOUT_S,
             )
-            if secure is not None and not self._over:
+            if secure is not None and not self._has_failed:
                 protocol.connection_made(secure)

@@ -18,42 +18,42 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from edgewater.cli.error_messages import printable
+from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
 from edgewater.system import last_good_files
 
-from .supervisor import RAN_WELL_S, Supervisor, ends_with_us
+from .supervisor import STABLE_AFTER_S, Supervisor, exit_with_parent
 from .watched_files import Version, WatchedFile, write_copies
 
-__all__ = ["SavedFiles"]
+__all__ = ["AutoReloader"]
 
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 CHECK_TIMEOUT_S = 60.0
 RETRY_S = 5.0
-_MESSAGE = "edgewater: "
+_ERROR_PREFIX = "edgewater: "
 _ADVICE = "; fix the file, then start again"
 _REASON_CHARACTERS_MAX = 1000
 
 
-class SavedFiles:
+class AutoReloader:
     """The watched files of one run of `up`. `report` receives a line for each version that is loaded or rejected."""
 
     def __init__(self, supervisor: Supervisor, report: Callable[[str], None]) -> None:
         self._supervisor = supervisor
         self._report = report
-        self._watchers: list[_Watcher] = []
-        self._look_at_s = 0.0
+        self._watchers: list[_FileWatcher] = []
+        self._next_poll_s = 0.0
 
     def watch(self, file: WatchedFile) -> None:
         """Copy `file` and watch it from now on. Call this before its services start. Raise StopError on failure."""
         check_dir = self._supervisor.copies_dir / f".check-{len(self._watchers)}"
-        self._watchers.append(_Watcher(file, self._supervisor, check_dir, self._report))
+        self._watchers.append(_FileWatcher(file, self._supervisor, check_dir, self._report))
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Advance the check or trial of each saved file, at most once per POLL_INTERVAL_S."""
         now_s = time.monotonic()
-        if now_s >= self._look_at_s:
-            self._look_at_s = now_s + LOOK_S
+        if now_s >= self._next_poll_s:
+            self._next_poll_s = now_s + POLL_INTERVAL_S
             for watcher in self._watchers:
                 was_on_trial = watcher.is_on_trial
                 watcher.poll(now_s)
@@ -72,7 +72,7 @@ class SavedFiles:
             watcher.cancel_check()
 
 
-class _Check:
+class _VersionCheck:
     """A process that loads a copy of `version`, so that the bytes it checks are the bytes that will run."""
 
     def __init__(self, file: WatchedFile, version: Version, folder: Path, now_s: float) -> None:
@@ -89,10 +89,10 @@ class _Check:
                 stdout=subprocess.DEVNULL,
                 stderr=output,
                 start_new_session=True,
-                preexec_fn=ends_with_us(),  # noqa: PLW1509 - `up` has no threads
+                preexec_fn=exit_with_parent(),  # noqa: PLW1509 - `up` has no threads
             )
 
-    def error(self, now_s: float) -> str | None:
+    def poll_error(self, now_s: float) -> str | None:
         """Return why the version does not load, an empty string if it loads, or None while the check runs."""
         status = self._process.poll()
         if status is None:
@@ -100,7 +100,7 @@ class _Check:
         if status == 0:
             return ""
         output = self._output.read_text("utf-8", "replace").strip()
-        _, prefix, message = f"\n{output}".rpartition(f"\n{_MESSAGE}")
+        _, prefix, message = f"\n{output}".rpartition(f"\n{_ERROR_PREFIX}")
         reason = " ".join(message.split()) if prefix else output.rpartition("\n")[2]
         return reason.removesuffix(_ADVICE) or f"its check ended with status {status}"
 
@@ -109,7 +109,7 @@ class _Check:
         self._process.wait()
 
 
-class _Watcher:
+class _FileWatcher:
     """Takes each saved version of one file through its check and its trial."""
 
     def __init__(
@@ -125,7 +125,7 @@ class _Watcher:
         self._target = os.path.realpath(file.path)
         self._stamp: object = None
         self._is_unread = True
-        self._check: _Check | None = None
+        self._check: _VersionCheck | None = None
         self._trial_services: list[str] = []
         self._trial_ends_s = self._retry_at_s = 0.0
         self._error = self._restart_warning = ""
@@ -140,7 +140,7 @@ class _Watcher:
     def is_on_trial(self) -> bool:
         return self._running != self._good
 
-    def retry_after(self, loaded: _Watcher) -> None:
+    def retry_after(self, loaded: _FileWatcher) -> None:
         """Check a rejected version again: `loaded` may have had a function of the same name, or be imported by it."""
         if self._error and self.file.services == loaded.file.services:
             self._is_unread = True
@@ -168,7 +168,7 @@ class _Watcher:
         if (target := os.path.realpath(self.file.path)) != self._target:
             self.file.store(self._running)  # A link now leads elsewhere, and copies are also found by that path.
             self._target = target
-        stamp = _stamp(self._paths)
+        stamp = _stat_files(self._paths)
         if stamp != self._stamp:
             self._stamp = stamp
             self._is_unread = True  # An editor may still be writing, so the next poll reads it.
@@ -187,25 +187,25 @@ class _Watcher:
         if [*version] != self._paths:
             self._paths = [*version]  # The stamp changes with them, so the file is read again.
         elif version != self._running:
-            self._check = _Check(self.file, version, self._check_dir, now_s)
+            self._check = _VersionCheck(self.file, version, self._check_dir, now_s)
         elif self._error:
             self._error = ""
             self._report(f"{self.file.path} was saved, and matches the running version again")
 
     def _poll_check(self, now_s: float) -> None:
-        if self._check is None or (error := self._check.error(now_s)) is None:
+        if self._check is None or (error := self._check.poll_error(now_s)) is None:
             return
         version = self._check.version
         self.cancel_check()
         if error:
             self._reject(error)
             return
-        self._run(version)
+        self._activate(version)
         self._error = ""
         services = self._supervisor.services
         # A service that was failing already says nothing about this version.
         self._trial_services = [name for name in self.file.services if name in services and not services[name].failure]
-        self._trial_ends_s = time.monotonic() + RAN_WELL_S
+        self._trial_ends_s = time.monotonic() + STABLE_AFTER_S
         outcome = f"; {self._restart_warning}" if self._restart_warning else ", and is loaded again"
         self._report(f"{self.file.path} was saved{outcome}")
 
@@ -215,16 +215,16 @@ class _Watcher:
         services = [self._supervisor.services[name] for name in self._trial_services]
         failures = [f"{service.name} {service.failure}" for service in services if service.failure]
         if error := self.file.load_error() or "; ".join(failures):
-            self._run(self._good)
+            self._activate(self._good)
             self._reject(error)
             return
         is_loaded = self.file.is_loaded(self._running)
         if is_loaded is None:
-            is_loaded = now_s >= self._trial_ends_s and all(map(self._supervisor.has_run_well, self._trial_services))
+            is_loaded = now_s >= self._trial_ends_s and all(map(self._supervisor.is_stable, self._trial_services))
         if is_loaded:
             self._good = self._running
 
-    def _run(self, version: Version) -> None:
+    def _activate(self, version: Version) -> None:
         try:
             self.file.store(version)
         except OSError:
@@ -241,10 +241,10 @@ class _Watcher:
 
 def _shorten(text: str) -> str:
     """Remove passwords from `text` and cut it, since it goes into the status file."""
-    return printable(text)[:_REASON_CHARACTERS_MAX]
+    return make_printable(text)[:_REASON_CHARACTERS_MAX]
 
 
-def _stamp(paths: Iterable[Path]) -> list[object]:
+def _stat_files(paths: Iterable[Path]) -> list[object]:
     """Return a value that changes whenever one of the files is written, replaced or deleted."""
     stamps: list[object] = []
     for path in paths:

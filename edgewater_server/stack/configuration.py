@@ -14,28 +14,28 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import SettingsError
-from edgewater.settings.loading import load, names_read
-from edgewater.settings.sections import SECTIONS, declaration
+from edgewater.settings.loading import get_accepted_names, load_settings
+from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 
-__all__ = ["ALARM_TABLES", "Configuration", "as_environment"]
+__all__ = ["ALARM_TABLES", "StackConfig", "as_environment"]
 
 ALARM_TABLES = ("alarms", "results", "home_assistant")
 """The alarms service is started if the file has one of these tables."""
-_PARTS = ("mqtt", "log", "bridge", "worker", "mapping", "agent")
-_OWN_LOG = (
+_SERVICE_SECTIONS = ("mqtt", "log", "bridge", "worker", "mapping", "agent")
+_EMBEDDED_LOG_MESSAGE = (
     "`edgewater up` runs a log of its own; remove this setting, or run the services separately with your Kafka "
     "(docs/scale.md)"
 )
-_REFUSED = {
-    ("bridge", "bootstrap_servers"): _OWN_LOG,
-    ("worker", "bootstrap_servers"): _OWN_LOG,
-    ("mapping", "bootstrap_servers"): _OWN_LOG,
+_REJECTED_SETTINGS = {
+    ("bridge", "bootstrap_servers"): _EMBEDDED_LOG_MESSAGE,
+    ("worker", "bootstrap_servers"): _EMBEDDED_LOG_MESSAGE,
+    ("mapping", "bootstrap_servers"): _EMBEDDED_LOG_MESSAGE,
     ("worker", "job"): "`edgewater up` runs the default job here, too; leave this out, and name the file: "
     "edgewater up {value}",
 }
-_OWN_NAMES = ("name", "run_dir")
-_USUAL_FILE = "edgewater.toml"
+_IGNORED_SETTINGS = ("name", "run_dir")
+_CONVENTIONAL_FILE_NAME = "edgewater.toml"
 
 
 def as_environment(section: str, settings: Mapping[str, object]) -> dict[str, str]:
@@ -45,7 +45,7 @@ def as_environment(section: str, settings: Mapping[str, object]) -> dict[str, st
     """
     values = {
         f"EDGEWATER_{section}__{alias}".upper(): str(settings[name])
-        for alias, name in names_read(declaration(section)).items()
+        for alias, name in get_accepted_names(import_settings_class(section)).items()
         if name in settings
     }
     # An inherited variable for the same setting under an older name would conflict, so it gets the same value.
@@ -53,7 +53,7 @@ def as_environment(section: str, settings: Mapping[str, object]) -> dict[str, st
     return inherited | {f"EDGEWATER_{section}__{name}".upper(): str(value) for name, value in settings.items()}
 
 
-class Configuration:
+class StackConfig:
     """The TOML settings file that all services start with. Its values override the stack's defaults."""
 
     def __init__(self, file: Path | None = None) -> None:
@@ -63,61 +63,66 @@ class Configuration:
         self._tables: Mapping[str, Any] = {} if self._document is None else self._document.tables
 
     @property
-    def mappings(self) -> bool:
+    def has_mappings(self) -> bool:
         """Whether the file has mappings for third-party devices."""
         return bool(self._tables.get("mappings"))
 
     @property
-    def alarms(self) -> bool:
+    def has_alarms(self) -> bool:
         """Whether the file has alarm rules, result exports or Home Assistant settings."""
         return any(self._tables.get(name) for name in ALARM_TABLES)
 
     @property
-    def own_broker(self) -> bool:
+    def has_mapping_broker(self) -> bool:
         """Whether the section [mapping] names an external MQTT broker."""
-        return self.says("mapping", "mqtt")
+        return self.is_set("mapping", "mqtt")
 
     @property
-    def maps_from_elsewhere(self) -> bool:
+    def has_external_mapping_source(self) -> bool:
         """Whether a mapping reads from a server outside the stack, which may be unavailable."""
-        return self.own_broker or any(
+        return self.has_mapping_broker or any(
             "mqtt" in table or "bootstrap_servers" in table for table in self._tables.get("mappings", ())
         )
 
     @property
-    def further_brokers(self) -> list[str]:
+    def extra_brokers(self) -> list[str]:
         """The external MQTT brokers that the bridge subscribes to in addition to the stack's own."""
-        return [url for url in [self.value("bridge", "mqtt")] if url]
+        return [url for url in [self.get_value("bridge", "mqtt")] if url]
 
     @property
-    def sends_elsewhere(self) -> bool:
+    def has_external_agent_broker(self) -> bool:
         """Whether the agent sends its rows to a broker named in the settings instead of the stack's own."""
-        return self.says("agent", "mqtt") or self.says("agent", "join")
+        return self.is_set("agent", "mqtt") or self.is_set("agent", "join")
 
     def check(self) -> list[str]:
         """Return warnings for the settings that `up` ignores. Raise SettingsError for those that it cannot accept."""
-        for (section, name), message in _REFUSED.items():
-            if self.says(section, name):
-                raise SettingsError(f"{self._place(section, name)}: {message.format(value=self.value(section, name))}")
-        if self._tables.get("mapping") and not self.mappings:
+        for (section, name), message in _REJECTED_SETTINGS.items():
+            if self.is_set(section, name):
+                raise SettingsError(
+                    f"{self._format_location(section, name)}: {message.format(value=self.get_value(section, name))}"
+                )
+        if self._tables.get("mapping") and not self.has_mappings:
             raise SettingsError(
-                f"{self._place('mapping')}: there is no [[mappings]] table, so nothing is mapped; write one "
+                f"{self._format_location('mapping')}: there is no [[mappings]] table, so nothing is mapped; write one "
                 "(`edgewater mapping learn` proposes them), or leave [mapping] out"
             )
         return [
-            f"{self._place(section, name)} is ignored: `edgewater up` decides this itself"
-            for section in _PARTS
-            for name in _OWN_NAMES
-            if name in names_read(declaration(section)) and self.says(section, name)
+            f"{self._format_location(section, name)} is ignored: `edgewater up` decides this itself"
+            for section in _SERVICE_SECTIONS
+            for name in _IGNORED_SETTINGS
+            if name in get_accepted_names(import_settings_class(section)) and self.is_set(section, name)
         ] + [
-            f"{self._place(section)}: `edgewater up` does not run this server and ignores the section"
+            f"{self._format_location(section)}: `edgewater up` does not run this server and ignores the section"
             for section in ("mosquitto", "kafka")
             if section in self._tables
         ]
 
     def unused_files(self, directory: Path) -> list[str]:
         """Return a warning for each `edgewater.toml` in the current folder or in `directory` that is not in use."""
-        files = {os.path.realpath(file): file for file in (directory / _USUAL_FILE, Path(_USUAL_FILE))}
+        files = {
+            os.path.realpath(file): file
+            for file in (directory / _CONVENTIONAL_FILE_NAME, Path(_CONVENTIONAL_FILE_NAME))
+        }
         if self.file is not None:
             files.pop(os.path.realpath(self.file), None)
         return [
@@ -126,40 +131,42 @@ class Configuration:
             if os.path.isfile(file)
         ]
 
-    def _place(self, section: str, name: str = "") -> str:
+    def _format_location(self, section: str, name: str = "") -> str:
         """Return the location of a setting for a message, such as `edgewater.toml:7 [bridge] name`."""
-        key = self._written(section, name) if name else ""
+        key = self._find_key(section, name) if name else ""
         if key.startswith("EDGEWATER_"):
             return f"environment variable {key}"
         assert self._document is not None, "it is in the file"
-        location = self._document.place(section, key) if name else self._document.place(section)
+        location = self._document.location(section, key) if name else self._document.location(section)
         return f"{location} [{section}]" + (f" {key}" if name else "")
 
-    def _written(self, section: str, name: str) -> str:
+    def _find_key(self, section: str, name: str) -> str:
         """Return the environment variable or file key that sets this setting, possibly under an old name, or ""."""
         table = self._tables.get(section)
         names = [name]
         if section in SECTIONS:
-            names = [old for old, new in names_read(declaration(section)).items() if new == name] or names
+            names = [
+                old for old, new in get_accepted_names(import_settings_class(section)).items() if new == name
+            ] or names
         for key in names:
             if f"EDGEWATER_{section}__{key}".upper() in os.environ:
                 return f"EDGEWATER_{section}__{key}".upper()
         return next((key for key in names if isinstance(table, dict) and key in table), "")
 
-    def says(self, section: str, name: str) -> bool:
+    def is_set(self, section: str, name: str) -> bool:
         """Return True if the file or the environment sets this setting."""
-        return bool(self._written(section, name))
+        return bool(self._find_key(section, name))
 
-    def value(self, section: str, name: str) -> str:
+    def get_value(self, section: str, name: str) -> str:
         """Return the setting's value from the file or the environment as a string, or "" if it is not set."""
-        if not self.says(section, name):
+        if not self.is_set(section, name):
             return ""
-        return str(getattr(load(declaration(section), section, file=self.file), name))
+        return str(getattr(load_settings(import_settings_class(section), section, file=self.file), name))
 
-    def options(self, section: str, preferred: Mapping[str, str | float | Path] | None = None) -> list[str]:
+    def build_arguments(self, section: str, preferred: Mapping[str, str | float | Path] | None = None) -> list[str]:
         """Return `--config FILE` and a command-line option for each `preferred` setting that the user has not set."""
         arguments = [] if self.file is None else ["--config", str(self.file)]
         for name, value in (preferred or {}).items():
-            if not self.says(section, name):
+            if not self.is_set(section, name):
                 arguments += [f"--{name.replace('_', '-')}", str(value)]
         return arguments

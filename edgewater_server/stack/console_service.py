@@ -10,15 +10,15 @@ import importlib.util
 from collections.abc import Mapping
 from pathlib import Path
 
-from edgewater.system.listen_addresses import host_port, is_loopback
+from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
-from edgewater_server.console.addresses import addresses, how_to_open
+from edgewater_server.console.addresses import format_remote_access_hint, list_reachable_addresses
 from edgewater_server.console.users import has_users
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.supervisor import Service
-from edgewater_server.status.data_directory import any_free_ports, port_taken
+from edgewater_server.status.data_directory import check_port, find_free_ports
 
-__all__ = ["PORT", "line", "start_console"]
+__all__ = ["PORT", "format_console_line", "start_console"]
 
 PORT = 8088
 _HOST = "127.0.0.1"
@@ -34,7 +34,7 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str) -> in
     if not has_users(stack.directory) and not is_loopback(host):
         host = _HOST
     ports = (saved_ports.get("console", PORT), PORT)
-    port = next((port for port in ports if not port_taken(host, port)), 0) or any_free_ports(host, 1)
+    port = next((port for port in ports if not check_port(host, port)), 0) or find_free_ports(host, 1)
     command = edgewater_command(
         "console", "--dir", stack.directory, "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
     )
@@ -42,12 +42,12 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str) -> in
     return port
 
 
-def line(port: int, directory: Path, host: str) -> str:
+def format_console_line(port: int, directory: Path, host: str) -> str:
     """Return the console's line in the startup banner, for a stack that listens on `host`."""
     if not port:
         return "console not installed: pip install 'edgewater[console]'"
     if is_loopback(host):
-        return f"console http://{host_port(host, port)}"
+        return f"console http://{format_host_port(host, port)}"
     if has_users(directory):
-        return f"console https://{host_port(addresses(host)[0], port)}"
-    return f"console http://{_HOST}:{port}   ({how_to_open(directory)})"
+        return f"console https://{format_host_port(list_reachable_addresses(host)[0], port)}"
+    return f"console http://{_HOST}:{port}   ({format_remote_access_hint(directory)})"

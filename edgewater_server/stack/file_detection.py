@@ -17,19 +17,19 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 
-__all__ = ["kinds_of", "parsed"]
+__all__ = ["detect_file_kinds", "parse_source"]
 
 _CALLS = {"every": "function", "on_topic": "function", "on_stream": "function", "Job": "job"}
 _PACKAGES = ("edgewater", "edge_agent", "stream_jobs")
 _APPLICATIONS = {"app", "application"}
 
 
-def parsed(file: Path, kind: str = "") -> ast.Module:
+def parse_source(file: Path, kind: str = "") -> ast.Module:
     """Return the syntax tree of a user's file (empty for SQL). Raise StopError if it is unreadable or invalid."""
     label = f"{kind} file {file}".lstrip()
     if not file.is_file():
         raise StopError(f"{label} does not exist; check the path")
-    if _is_query(file):
+    if _is_sql_file(file):
         return ast.Module([], [])
     try:
         with warnings.catch_warnings(action="ignore"):
@@ -41,15 +41,15 @@ def parsed(file: Path, kind: str = "") -> ast.Module:
         raise StopError(f"{label} cannot be read: {error}") from None
 
 
-def kinds_of(file: Path) -> set[str]:
+def detect_file_kinds(file: Path) -> set[str]:
     """Return a set with "function", "job" or both. Raise StopError if the file holds neither."""
-    tree = parsed(file)
-    if _is_query(file):
+    tree = parse_source(file)
+    if _is_sql_file(file):
         return {"job"}
-    names = _our_names(tree)
-    calls = (_dotted(node.func) for node in ast.walk(tree) if isinstance(node, ast.Call))
+    names = _find_edgewater_imports(tree)
+    calls = (_get_dotted_name(node.func) for node in ast.walk(tree) if isinstance(node, ast.Call))
     kinds = {names[called] for called in calls if called in names}
-    if _APPLICATIONS & set(_bound(tree.body)):
+    if _APPLICATIONS & set(_iter_bound_names(tree.body)):
         kinds.add("function")
     if not kinds:
         raise StopError(
@@ -60,11 +60,11 @@ def kinds_of(file: Path) -> set[str]:
     return kinds
 
 
-def _is_query(file: Path) -> bool:
+def _is_sql_file(file: Path) -> bool:
     return file.suffix.lower() == ".sql"
 
 
-def _our_names(tree: ast.Module) -> dict[str, str]:
+def _find_edgewater_imports(tree: ast.Module) -> dict[str, str]:
     """Map the names under which the file can call Edgewater's entry points to the kind of file that they indicate."""
     kind_by_name: dict[str, str] = {}
     for node in ast.walk(tree):
@@ -81,15 +81,15 @@ def _our_names(tree: ast.Module) -> dict[str, str]:
     return kind_by_name
 
 
-def _dotted(node: ast.expr) -> str:
+def _get_dotted_name(node: ast.expr) -> str:
     """Return `a.b.c` for a name or attribute expression, or "" for any other expression."""
     if isinstance(node, ast.Attribute):
-        parent = _dotted(node.value)
+        parent = _get_dotted_name(node.value)
         return f"{parent}.{node.attr}" if parent else ""
     return node.id if isinstance(node, ast.Name) else ""
 
 
-def _bound(body: list[ast.stmt]) -> Iterator[str]:
+def _iter_bound_names(body: list[ast.stmt]) -> Iterator[str]:
     """Yield the module-level names that `body` binds, including those inside `if`, `try` and `with`."""
     for node in body:
         if isinstance(node, ast.Assign):
@@ -107,4 +107,4 @@ def _bound(body: list[ast.stmt]) -> Iterator[str]:
             inner += [handler.body for handler in getattr(node, "handlers", [])]
             if not isinstance(node, ast.ClassDef):
                 for statements in inner:
-                    yield from _bound(statements)
+                    yield from _iter_bound_names(statements)

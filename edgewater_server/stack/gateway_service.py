@@ -9,35 +9,35 @@ import importlib.util
 from collections.abc import Mapping
 from dataclasses import asdict
 
-from edgewater.settings.loading import load
-from edgewater.system.listen_addresses import client_host, host_port
+from edgewater.settings.loading import load_settings
+from edgewater.system.listen_addresses import client_host, format_host_port
 from edgewater.system.own_command import edgewater_command
-from edgewater_server.gateway.call_rules import read_rules
+from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.gateway.settings import PORT, GatewaySettings
 from edgewater_server.stack.configuration import as_environment
-from edgewater_server.stack.stack import Addresses, Stack
+from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.stack.supervisor import Service
-from edgewater_server.status.data_directory import any_free_ports, port_taken
+from edgewater_server.status.data_directory import check_port, find_free_ports
 
 __all__ = ["start_gateway"]
 
 
-def start_gateway(stack: Stack, addresses: Addresses, saved_ports: Mapping[str, int]) -> str:
+def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: Mapping[str, int]) -> str:
     """Start the gateway, on the port of the last run if that is free. Return its URL, or "" if it is not installed."""
     if importlib.util.find_spec("uvicorn") is None:
         return ""
     configuration = stack.configuration
-    settings = load(GatewaySettings, "gateway", file=configuration.file)
-    read_rules(configuration.file)  # Report invalid rules now, with their line numbers.
+    settings = load_settings(GatewaySettings, "gateway", file=configuration.file)
+    read_call_rules(configuration.file)  # Report invalid rules now, with their line numbers.
     port = settings.port
-    if not configuration.says("gateway", "port"):
+    if not configuration.is_set("gateway", "port"):
         port = next(
-            (port for port in (saved_ports.get("gateway", PORT), PORT) if not port_taken(settings.host, port)), 0
+            (port for port in (saved_ports.get("gateway", PORT), PORT) if not check_port(settings.host, port)), 0
         )
-    port = port or any_free_ports(settings.host, 1)
-    preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.further_brokers]), "lake": addresses.lake}
+    port = port or find_free_ports(settings.host, 1)
+    preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.extra_brokers]), "lake": addresses.lake}
     values = asdict(settings) | {
-        name: value for name, value in preferred.items() if not configuration.says("gateway", name)
+        name: value for name, value in preferred.items() if not configuration.is_set("gateway", name)
     }
     command = edgewater_command(
         "gateway",
@@ -47,10 +47,10 @@ def start_gateway(stack: Stack, addresses: Addresses, saved_ports: Mapping[str, 
         "gateway",
         "--run-dir",
         stack.supervisor.run_dir,
-        *configuration.options("gateway"),
+        *configuration.build_arguments("gateway"),
     )
     # All settings go into the environment: broker URLs can contain passwords, and a restarted gateway must take only
     # its [[calls]] rules from a file that was saved in the meantime.
     environment = as_environment("gateway", values)
     stack.supervisor.start(Service("gateway", command, environment, group="workers", needed=False))
-    return f"{'https' if settings.identity else 'http'}://{host_port(client_host(settings.host), port)}"
+    return f"{'https' if settings.identity else 'http'}://{format_host_port(client_host(settings.host), port)}"

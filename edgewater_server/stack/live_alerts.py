@@ -12,107 +12,107 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from edgewater_server.status.problems import Trouble, troubles_of
-from edgewater_server.status.reader import look
-from edgewater_server.status.report import observe
-from edgewater_server.status.service_alerts import AlarmWatch
+from edgewater_server.status.problems import StackProblem, find_problems
+from edgewater_server.status.reader import observe_stack
+from edgewater_server.status.report import build_status_report
+from edgewater_server.status.service_alerts import ServiceAlertWatch
 from edgewater_server.status.warnings import WarningWatch
 
-__all__ = ["News", "TroubleWatch"]
+__all__ = ["LiveAlerts", "ProblemWatch"]
 
-PAUSE_S = 60.0
-PAUSE_MAX_S = 3600.0
+REMINDER_S = 60.0
+REMINDER_MAX_S = 3600.0
 QUIET_S = 4.0
-PATIENCE_S = 5.0
+GRACE_PERIOD_S = 5.0
 """A problem that may be transient is printed only after it has lasted this long."""
 
 
 @dataclass(slots=True)
-class _Known:
-    trouble: Trouble
+class _TrackedProblem:
+    problem: StackProblem
     pid: int | None
     since_s: float
     seen_s: float
-    told: bool = False
-    over: bool = False
-    pause_s: float = PAUSE_S
+    is_printed: bool = False
+    is_resolved: bool = False
+    reminder_s: float = REMINDER_S
     next_s: float = 0.0
     quiet_s: float = QUIET_S
 
 
-class TroubleWatch:
+class ProblemWatch:
     """Turns the problems in successive status reports into lines to print."""
 
     def __init__(self) -> None:
-        self._known: dict[str, _Known] = {}
+        self._tracked: dict[str, _TrackedProblem] = {}
 
-    def new(self, document: Mapping[str, Any], now_s: float) -> list[str]:
+    def update(self, document: Mapping[str, Any], now_s: float) -> list[str]:
         """Return the lines to print for this status report."""
         pids = {process["name"]: process["pid"] for process in document["processes"] if process["alive"]}
         lines = []
-        for problem in troubles_of(document):
-            line = self._line(self._seen(problem, pids.get(problem.part), now_s), now_s)
+        for problem in find_problems(document):
+            line = self._get_due_line(self._track(problem, pids.get(problem.part), now_s), now_s)
             lines += [line] if line else []
-        for subject, tracked in list(self._known.items()):
-            if tracked.seen_s == now_s or tracked.over:
+        for subject, tracked in list(self._tracked.items()):
+            if tracked.seen_s == now_s or tracked.is_resolved:
                 continue
-            if pids.get(tracked.trouble.part) != tracked.pid:
+            if pids.get(tracked.problem.part) != tracked.pid:
                 # The process that reported the problem has exited, and its successor may not have hit it yet.
-                del self._known[subject]
-            elif not tracked.told:
-                del self._known[subject]
+                del self._tracked[subject]
+            elif not tracked.is_printed:
+                del self._tracked[subject]
             elif now_s >= tracked.seen_s + tracked.quiet_s:
-                tracked.over = True
+                tracked.is_resolved = True
                 lines.append(f"{subject} works again")
         return lines
 
-    def _seen(self, problem: Trouble, pid: int | None, now_s: float) -> _Known:
-        tracked = self._known.get(problem.subject)
-        if tracked is None or tracked.trouble.kind != problem.kind:
-            tracked = self._known[problem.subject] = _Known(problem, pid, now_s, now_s)
-        elif tracked.over:
-            quiet_s = min(2 * tracked.quiet_s, PAUSE_MAX_S)
-            tracked = self._known[problem.subject] = _Known(problem, pid, now_s, now_s, quiet_s=quiet_s)
-        tracked.trouble = problem
+    def _track(self, problem: StackProblem, pid: int | None, now_s: float) -> _TrackedProblem:
+        tracked = self._tracked.get(problem.subject)
+        if tracked is None or tracked.problem.kind != problem.kind:
+            tracked = self._tracked[problem.subject] = _TrackedProblem(problem, pid, now_s, now_s)
+        elif tracked.is_resolved:
+            quiet_s = min(2 * tracked.quiet_s, REMINDER_MAX_S)
+            tracked = self._tracked[problem.subject] = _TrackedProblem(problem, pid, now_s, now_s, quiet_s=quiet_s)
+        tracked.problem = problem
         tracked.pid = pid
         tracked.seen_s = now_s
         return tracked
 
-    def _line(self, tracked: _Known, now_s: float) -> str:
-        problem = tracked.trouble
-        if not tracked.told:
-            if not problem.at_once and now_s < tracked.since_s + PATIENCE_S:
+    def _get_due_line(self, tracked: _TrackedProblem, now_s: float) -> str:
+        problem = tracked.problem
+        if not tracked.is_printed:
+            if not problem.at_once and now_s < tracked.since_s + GRACE_PERIOD_S:
                 return ""
-            tracked.told = True
-            tracked.next_s = now_s + tracked.pause_s
+            tracked.is_printed = True
+            tracked.next_s = now_s + tracked.reminder_s
             return f"{problem.subject} {problem.text}"
         if now_s < tracked.next_s:
             return ""
-        tracked.pause_s = min(2 * tracked.pause_s, PAUSE_MAX_S)
-        tracked.next_s = now_s + tracked.pause_s
+        tracked.reminder_s = min(2 * tracked.reminder_s, REMINDER_MAX_S)
+        tracked.next_s = now_s + tracked.reminder_s
         count = f" ({problem.count})" if problem.count else ""
         return f"{problem.subject} still {problem.text}{count}"
 
 
-class News:
+class LiveAlerts:
     """Polls the status files of the stack in `directory` for lines to print."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._alarms = AlarmWatch()
-        self._troubles = TroubleWatch()
+        self._alerts = ServiceAlertWatch()
+        self._problems = ProblemWatch()
         self._warnings = WarningWatch()
 
-    def new(self, now_s: float, *, troubles: bool) -> list[str]:
+    def poll(self, now_s: float, *, troubles: bool) -> list[str]:
         """Return the new lines. With `troubles=False`, as during startup, return only service alerts."""
-        observation = look(self._directory, dict)
+        observation = observe_stack(self._directory, dict)
         lines = [
             f"ALARM {alert.part}: {alert.text}"
             for name, file in observation.files.items()
             if observation.alive.get(name)
-            for alert in self._alarms.new(name, file)
+            for alert in self._alerts.get_new_alerts(name, file)
         ]
         if not troubles:
             return lines
-        document = observe(observation, None)
-        return lines + self._troubles.new(document, now_s) + self._warnings.update(observation, document, now_s)
+        document = build_status_report(observation, None)
+        return lines + self._problems.update(document, now_s) + self._warnings.update(observation, document, now_s)

@@ -19,144 +19,147 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
-from edgewater.settings.loading import load
-from edgewater.system.clock import moment
-from edgewater.system.listen_addresses import client_host, host_port
+from edgewater.settings.loading import load_settings
+from edgewater.system.clock import format_utc_minute
+from edgewater.system.listen_addresses import client_host, format_host_port
 from edgewater.system.own_command import edgewater_command
-from edgewater.tls.enrollment_messages import host_and_port
+from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S
 from edgewater_server.ca.sensor_passwords import PASSWORDS
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.status.data_directory import any_free_ports, choose_port, port_taken
+from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
 
-from .configuration import Configuration
+from .configuration import StackConfig
 from .stack import START_TIMEOUT_S, Stack
 from .supervisor import Service
 
 if TYPE_CHECKING:
-    from edgewater_server.ca.authority import Authority
+    from edgewater_server.ca.authority import CertificateAuthority
 
-__all__ = ["Door"]
+__all__ = ["RemoteDeviceAccess"]
 
-LOOK_S = 10.0
+ADDRESS_POLL_INTERVAL_S = 10.0
 _CA_PORT = 8443
-_ANYWHERE = "127.0.0.1"
+_LOOPBACK = "127.0.0.1"
 
 
-class Door:
+class RemoteDeviceAccess:
     """The CA and broker certificate of the stack in `directory`, whose MQTT broker listens on `host`.
 
     `device` is the name of the stack's own agent, or "" if it has none.
     """
 
-    def __init__(self, directory: Path, host: str, configuration: Configuration, device: str) -> None:
+    def __init__(self, directory: Path, host: str, configuration: StackConfig, device: str) -> None:
         """Open the CA, creating it if needed."""
-        from edgewater_server.ca.authority import Authority
+        from edgewater_server.ca.authority import CertificateAuthority
         from edgewater_server.ca.database import DATABASE
 
         self._host = host
         self._configuration = configuration
-        self._settings = load(CaSettings, "ca", file=configuration.file)
-        self._plain_text_port = load(MqttSettings, "mqtt", file=configuration.file).plain_text_port
-        self._broker = directory / "broker"
-        self._ca = directory / "ca"
-        self._look_at_s = 0.0
+        self._settings = load_settings(CaSettings, "ca", file=configuration.file)
+        self._plain_text_port = load_settings(MqttSettings, "mqtt", file=configuration.file).plain_text_port
+        self._broker_dir = directory / "broker"
+        self._ca_dir = directory / "ca"
+        self._next_poll_s = 0.0
         self._address = ""
         self._ports: dict[str, int] = {}
-        if not (self._ca / DATABASE).exists():
-            Authority.create(self._ca, CERTIFICATE_LIFE_S, int(time.time())).close()
-        self._authority: Authority = Authority(self._ca)
-        self._authority.store.keep(own_device=device)
+        if not (self._ca_dir / DATABASE).exists():
+            CertificateAuthority.create(self._ca_dir, CERTIFICATE_LIFE_S, int(time.time())).close()
+        self._authority: CertificateAuthority = CertificateAuthority(self._ca_dir)
+        self._authority.store.set_settings(own_device=device)
 
     # Before the broker starts
 
-    def choose(self, requested: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
+    def choose_broker_ports(self, requested: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
         """Return the broker's TLS port for other machines (0 for any free port) and its port for local programs."""
         port = choose_port(
             "mqtt",
             wanted=requested,
             kept=kept.get("mqtts"),
             usual=MQTTS_PORT,
-            taken=lambda port: port_taken(self._host, port),
+            taken=lambda port: check_port(self._host, port),
         )
         local_port = kept.get("mqtt", MQTT_PORT)
-        if local_port in (port, self._plain_text_port) or port_taken(_ANYWHERE, local_port):
-            local_port = any_free_ports(_ANYWHERE, 1)
+        if local_port in (port, self._plain_text_port) or check_port(_LOOPBACK, local_port):
+            local_port = find_free_ports(_LOOPBACK, 1)
         return port or 0, local_port
 
-    def broker_options(self) -> list[str]:
+    def prepare_broker(self) -> list[str]:
         """Issue the broker's certificate if needed, and return the command-line options that use it."""
-        self._certify()
-        return ["--identity", str(self._broker), "--passwords", str(self._ca / PASSWORDS)]
+        self._update_broker_certificate()
+        return ["--identity", str(self._broker_dir), "--passwords", str(self._ca_dir / PASSWORDS)]
 
-    def _certify(self) -> bool:
+    def _update_broker_certificate(self) -> bool:
         """Reissue the broker's certificate if this machine's names changed. Return True if its main address changed."""
-        from edgewater_server.ca.authority import checked_hosts
-        from edgewater_server.ca.local_certificates import Folders
+        from edgewater_server.ca.authority import validate_hosts
+        from edgewater_server.ca.local_certificates import CertificateFolders
         from edgewater_server.ca.machine_addresses import machine_addresses, machine_names
 
         all_addresses = machine_addresses(6 if ":" in self._host else 4)[:10]
         addresses = all_addresses if client_host(self._host) != self._host else [self._host]
-        configured = [host_and_port(self._settings.url)[0]] if self._settings.url else []
-        hosts = checked_hosts([*configured, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"])
-        previous_address, self._address = self._address, (configured or addresses or [_ANYWHERE])[0]
-        folders = Folders(self._authority)
-        if folders.hosts(self._broker) != hosts:
-            folders.issue("service:mqtt", hosts, self._broker, "", int(time.time()))
+        configured = [parse_ca_url(self._settings.url)[0]] if self._settings.url else []
+        hosts = validate_hosts([*configured, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"])
+        previous_address, self._address = self._address, (configured or addresses or [_LOOPBACK])[0]
+        folders = CertificateFolders(self._authority)
+        if folders.hosts(self._broker_dir) != hosts:
+            folders.issue("service:mqtt", hosts, self._broker_dir, "", int(time.time()))
         return previous_address != self._address
 
     # While it runs
 
-    def open(self, stack: Stack, mqtt_port: int, saved_ports: Mapping[str, int]) -> dict[str, int]:
+    def start_ca(self, stack: Stack, mqtt_port: int, saved_ports: Mapping[str, int]) -> dict[str, int]:
         """Start the CA's server, and return the ports to save for the next run."""
-        port = self._ca_port(saved_ports)
+        port = self._choose_ca_port(saved_ports)
         self._ports = {"mqtts": mqtt_port, "ca": port}
         command = edgewater_command(
             "ca",
             "serve",
             "--dir",
-            self._ca,
+            self._ca_dir,
             "--host",
             self._host,
             "--port",
             str(port),
             "--run-dir",
             stack.supervisor.run_dir,
-            *self._configuration.options("ca", {"url": self._url()}),
+            *self._configuration.build_arguments("ca", {"url": self._get_ca_url()}),
         )
         stack.supervisor.start(Service("ca", command))
         stack.supervisor.wait_ready("ca", START_TIMEOUT_S)
         return self._ports
 
-    def _ca_port(self, saved_ports: Mapping[str, int]) -> int:
-        port = self._settings.port if self._configuration.says("ca", "port") else saved_ports.get("ca", 0)
-        if port and (reason := port_taken(self._host, port)):
+    def _choose_ca_port(self, saved_ports: Mapping[str, int]) -> int:
+        port = self._settings.port if self._configuration.is_set("ca", "port") else saved_ports.get("ca", 0)
+        if port and (reason := check_port(self._host, port)):
             raise StopError(
                 f"port {port}, where other machines get certificates, is unavailable: {reason}; stop the program that "
                 "uses it, or set port in section [ca]"
             )
-        return port or (any_free_ports(self._host, 1) if port_taken(self._host, _CA_PORT) else _CA_PORT)
+        return port or (find_free_ports(self._host, 1) if check_port(self._host, _CA_PORT) else _CA_PORT)
 
-    def _url(self) -> str:
-        return self._settings.url or f"https://{host_port(self._address, self._ports['ca'])}"
+    def _get_ca_url(self) -> str:
+        return self._settings.url or f"https://{format_host_port(self._address, self._ports['ca'])}"
 
-    def line(self) -> str:
+    def create_join_command(self) -> str:
         """Return the command that a user pastes on another machine, followed by its expiry time."""
-        from edgewater_server.ca.join_token import LINE_LIFE_S, invitation
+        from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, create_join_command
 
-        self._authority.store.keep(
-            url=self._url(),
-            mqtt=host_port(self._address, self._ports["mqtts"]),
+        self._authority.store.set_settings(
+            url=self._get_ca_url(),
+            mqtt=format_host_port(self._address, self._ports["mqtts"]),
             plain_text_port=self._plain_text_port,
-            mapped=self._configuration.mappings,
+            mapped=self._configuration.has_mappings,
         )
         now_s = int(time.time())
-        return f"{invitation(self._authority, LINE_LIFE_S, now_s)}\n          (until {moment(now_s + LINE_LIFE_S)})"
+        return (
+            f"{create_join_command(self._authority, JOIN_TOKEN_LIFE_S, now_s)}\n          (until "
+            f"{format_utc_minute(now_s + JOIN_TOKEN_LIFE_S)})"
+        )
 
-    def moved(self) -> bool:
+    def poll_address_change(self) -> bool:
         """Update the broker's certificate if needed, and return True if this machine's address has changed."""
-        if time.monotonic() < self._look_at_s:
+        if time.monotonic() < self._next_poll_s:
             return False
-        self._look_at_s = time.monotonic() + LOOK_S
-        return self._certify()
+        self._next_poll_s = time.monotonic() + ADDRESS_POLL_INTERVAL_S
+        return self._update_broker_certificate()

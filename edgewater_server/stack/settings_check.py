@@ -10,15 +10,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from edgewater.cli.error_messages import printable
+from edgewater.cli.error_messages import make_printable
 from edgewater.errors import EdgewaterError
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
-from edgewater.settings.loading import load
-from edgewater.settings.sections import declaration
-from edgewater_server.gateway.call_rules import read_rules
-from lake.maintenance.retention_policy import parsed_retention
+from edgewater.settings.loading import load_settings
+from edgewater.settings.sections import import_settings_class
+from edgewater_server.gateway.call_rules import read_call_rules
+from lake.maintenance.retention_policy import parse_retention
 
-from .configuration import Configuration
+from .configuration import StackConfig
 
 __all__ = ["check_file", "load_sections"]
 
@@ -27,33 +27,33 @@ _SECTIONS = ("mqtt", "log", "bridge", "worker", "agent")
 
 def load_sections(file: Path | None) -> dict[str, Any]:
     """Return the settings of the services that every stack has, by section. Raise SettingsError if one is invalid."""
-    settings = {section: load(declaration(section), section, file=file) for section in _SECTIONS}
-    parsed_retention(settings["worker"].retention)
+    settings = {section: load_settings(import_settings_class(section), section, file=file) for section in _SECTIONS}
+    parse_retention(settings["worker"].retention)
     return settings
 
 
 def check_file(file: Path) -> None:
     """Raise an EdgewaterError for the first error that `up` or one of its services would find in `file`."""
-    configuration = Configuration(file)
+    configuration = StackConfig(file)
     configuration.check()
     load_sections(file)
     for section in ("bridge", "agent", "mapping", "gateway"):
-        load(declaration(section), section, file=file)
-        if urls := configuration.value(section, "mqtt"):
+        load_settings(import_settings_class(section), section, file=file)
+        if urls := configuration.get_value(section, "mqtt"):
             parse_mqtt_endpoints(urls, f"[{section}] mqtt")
-    read_rules(file)
-    if configuration.mappings:
+    read_call_rules(file)
+    if configuration.has_mappings:
         from stream_jobs.mappings.config import load_mappings
 
         load_mappings(file)
-    if configuration.alarms:
-        from edgewater_server.alarms.config import Rules
+    if configuration.has_alarms:
+        from edgewater_server.alarms.config import AlarmConfig
 
-        Rules(file)
+        AlarmConfig(file)
 
 
 if __name__ == "__main__":
     try:
         check_file(Path(sys.argv[1]))
     except EdgewaterError as error:
-        sys.exit(f"edgewater: {printable(str(error))}")
+        sys.exit(f"edgewater: {make_printable(str(error))}")

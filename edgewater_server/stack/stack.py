@@ -26,22 +26,22 @@ from types import TracebackType
 from typing import Any, Self
 
 from edgewater.protocol.mqtt_url import MqttAddress
-from edgewater.system.listen_addresses import client_host, host_port, is_loopback
+from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
-from edgewater_server.status.data_directory import DirectoryLock, forget_earlier
+from edgewater_server.status.data_directory import DirectoryLock, clean_up_previous_run
 from lake.stores.object_store_url import StoreAddress, is_url
 
-from .configuration import Configuration, as_environment
+from .configuration import StackConfig, as_environment
 from .supervisor import FAILURES_MAX, Service, Supervisor
 
-__all__ = ["Addresses", "Configuration", "Stack", "is_loopback"]
+__all__ = ["Stack", "StackAddresses", "StackConfig", "is_loopback"]
 
 START_TIMEOUT_S = 60.0
 _LOOPBACK = "127.0.0.1"
 
 
 @dataclass(frozen=True, slots=True)
-class Addresses:
+class StackAddresses:
     """The endpoints of a running stack. `mqtt_port` is the port that devices on other machines use."""
 
     mqtt_url: str
@@ -59,29 +59,29 @@ class Stack:
         *,
         commit_interval_s: float = 0.5,
         partitions: int = 4,
-        configuration: Configuration | None = None,
+        configuration: StackConfig | None = None,
         on_event: Callable[[str], None] | None = None,
         on_check: Callable[[], None] | None = None,
     ) -> None:
         """Prepare a stack that keeps everything in `directory`, unless the user's `configuration` says otherwise."""
         self.directory = directory
-        self.configuration = configuration or Configuration()
-        self.lake = (configuration and configuration.value("worker", "lake")) or str(directory / "lake")
+        self.configuration = configuration or StackConfig()
+        self.lake = (configuration and configuration.get_value("worker", "lake")) or str(directory / "lake")
         if is_url(self.lake):
             # The address goes into command lines and the status, so one with keys in it is rejected first.
-            StoreAddress.of(self.lake, os.environ)
+            StoreAddress.parse(self.lake, os.environ)
         options: dict[str, Any] = {} if on_event is None else {"on_event": on_event}
         self.supervisor = Supervisor(directory / "run", on_check=on_check, **options)
-        self.addresses: Addresses | None = None
+        self.addresses: StackAddresses | None = None
         self.lock: DirectoryLock | None = None
         self._commit_interval_s = commit_interval_s
         self._partitions = partitions
-        self._told = on_event or (lambda _text: None)
+        self._on_event = on_event or (lambda _text: None)
 
     def __enter__(self) -> Self:
         self.lock = DirectoryLock(self.directory)
         try:
-            forget_earlier(self.supervisor.run_dir, self._told)
+            clean_up_previous_run(self.supervisor.run_dir, self._on_event)
             self._remove_copies()
         except BaseException:
             self.lock.close()
@@ -92,7 +92,7 @@ class Stack:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            self.supervisor.end_all()
+            self.supervisor.stop_all()
         finally:
             if self.lock is not None:
                 with contextlib.closing(self.lock), contextlib.suppress(OSError):  # The next start tries again.
@@ -112,7 +112,7 @@ class Stack:
         log_port: int = 0,
         mqtt_options: Sequence[str] = (),
         await_worker: bool = True,
-    ) -> Addresses:
+    ) -> StackAddresses:
         """Start the four core services and wait until they are ready. Raise StopError if one fails to start.
 
         The broker listens on `host`. The log listens on loopback unless its settings say otherwise. Port 0 selects any
@@ -134,7 +134,7 @@ class Stack:
             "--local-port",
             str(mqtt_local_port),
             *mqtt_options,
-            *self.configuration.options("mqtt"),
+            *self.configuration.build_arguments("mqtt"),
             group="services",
         )
         self._start(
@@ -143,7 +143,7 @@ class Stack:
             "run",
             "--port",
             str(log_port),
-            *self.configuration.options("log", {"host": _LOOPBACK, "dir": self.directory / "log"}),
+            *self.configuration.build_arguments("log", {"host": _LOOPBACK, "dir": self.directory / "log"}),
             group="services",
         )
         mqtt = supervisor.wait_ready("mqtt", START_TIMEOUT_S)
@@ -151,11 +151,11 @@ class Stack:
         mqtt_url = str(MqttAddress(client_host(mqtt["host"]), mqtt["port"]))
         if mqtt_local_port:
             mqtt_url = str(MqttAddress(_LOOPBACK, mqtt_local_port))
-        bootstrap = host_port(client_host(log["host"]), log["port"])
+        bootstrap = format_host_port(client_host(log["host"]), log["port"])
         # A restarted broker or log must listen on the port that its clients already use.
         self._pin_port("mqtt", mqtt["port"])
         self._pin_port("log", log["port"])
-        self.addresses = Addresses(mqtt_url, mqtt["port"], bootstrap, self.lake)
+        self.addresses = StackAddresses(mqtt_url, mqtt["port"], bootstrap, self.lake)
         self._start(
             "bridge",
             "bridge",
@@ -164,8 +164,8 @@ class Stack:
             "bridge",
             "--bootstrap-servers",
             bootstrap,
-            *self.configuration.options("bridge", {"partitions": self._partitions}),
-            environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.further_brokers])}),
+            *self.configuration.build_arguments("bridge", {"partitions": self._partitions}),
+            environment=as_environment("bridge", {"mqtt": ",".join([mqtt_url, *self.configuration.extra_brokers])}),
         )
         self._start_worker("worker", ())
         supervisor.wait_ready("bridge", START_TIMEOUT_S, lambda status: status.get("ready"))
@@ -185,7 +185,7 @@ class Stack:
         self.supervisor.start(Service(name, command, dict(environment or {}), group=group, first_tries=first_tries))
 
     def _start_worker(self, name: str, arguments: Sequence[str | Path], first_tries: int = FAILURES_MAX) -> None:
-        addresses = self._started()
+        addresses = self._require_addresses()
         preferred = {"commit_interval_s": self._commit_interval_s, "session_timeout_s": 3}
         self._start(
             name,
@@ -198,12 +198,12 @@ class Stack:
             self.lake,
             "--name",
             name,
-            *self.configuration.options("worker", preferred),
+            *self.configuration.build_arguments("worker", preferred),
             group="workers",
             first_tries=first_tries,
         )
 
-    def _started(self) -> Addresses:
+    def _require_addresses(self) -> StackAddresses:
         assert self.addresses is not None, "start the stack first"
         return self.addresses
 
@@ -222,8 +222,8 @@ class Stack:
 
         It subscribes to the brokers named in the mappings or in the section [mapping], or else to the stack's own.
         """
-        addresses = self._started()
-        broker = [] if self.configuration.own_broker else ["--mqtt", addresses.mqtt_url]
+        addresses = self._require_addresses()
+        broker = [] if self.configuration.has_mapping_broker else ["--mqtt", addresses.mqtt_url]
         self._start(
             name,
             "mapping",
@@ -233,14 +233,14 @@ class Stack:
             "--bootstrap-servers",
             addresses.bootstrap_servers,
             *broker,
-            *self.configuration.options("mapping"),
+            *self.configuration.build_arguments("mapping"),
             first_tries=1,
         )
 
     def start_alarms(self, name: str) -> None:
         """Start the service that evaluates the alarm rules and sends notifications."""
         self._start(
-            name, "alarms", "run", *self.configuration.options("alarms"), "--dir", self.directory, first_tries=1
+            name, "alarms", "run", *self.configuration.build_arguments("alarms"), "--dir", self.directory, first_tries=1
         )
 
     def start_agent(
@@ -252,16 +252,16 @@ class Stack:
         first_tries: int = FAILURES_MAX,
     ) -> str:
         """Start an agent for `device` on this machine, wait until it is ready, and return its service name."""
-        addresses = self._started()
+        addresses = self._require_addresses()
         name = f"agent-{device}"
         preferred: dict[str, str | float | Path] = {
             "mqtt": addresses.mqtt_url,
             "dir": self.agent_directory(device),
             "drain_timeout_s": drain_timeout_s,
         }
-        if self.configuration.sends_elsewhere:
+        if self.configuration.has_external_agent_broker:
             del preferred["mqtt"]
-        drain_timeout_s = float(self.configuration.value("agent", "drain_timeout_s") or drain_timeout_s)
+        drain_timeout_s = float(self.configuration.get_value("agent", "drain_timeout_s") or drain_timeout_s)
         command = edgewater_command(
             "agent",
             "run",
@@ -270,7 +270,7 @@ class Stack:
             device,
             "--run-dir",
             self.supervisor.run_dir,
-            *self.configuration.options("agent", preferred),
+            *self.configuration.build_arguments("agent", preferred),
         )
         self.supervisor.start(Service(name, command, end_timeout_s=drain_timeout_s + 10, first_tries=first_tries))
         self.supervisor.wait_ready(name, START_TIMEOUT_S)

@@ -7,23 +7,23 @@ import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from edgewater.errors import redacted
+from edgewater.errors import redact_url
 from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.system.listen_addresses import client_host, is_loopback
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
-from .configuration import Configuration
-from .stack import Addresses
+from .configuration import StackConfig
+from .stack import StackAddresses
 
-__all__ = ["greeting"]
+__all__ = ["format_banner"]
 
 _QUERY = "SELECT name, count(*), avg(value) FROM readings GROUP BY name"
 
 
-def greeting(
+def format_banner(
     directory: Path,
-    addresses: Addresses,
-    configuration: Configuration,
+    addresses: StackAddresses,
+    configuration: StackConfig,
     *,
     seconds: float,
     mqtt_host: str,
@@ -40,14 +40,14 @@ def greeting(
     join, and `console` is the console's line.
     """
     dir_option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
-    lake_dir_option = f" --dir {shlex.quote(addresses.lake)}" if configuration.says("worker", "lake") else dir_option
+    lake_dir_option = f" --dir {shlex.quote(addresses.lake)}" if configuration.is_set("worker", "lake") else dir_option
     lines = [f"Edgewater runs in {directory}, ready after {seconds:.1f} s.", ""]
-    remote_hint = "" if join else _from_elsewhere(mqtt_host, addresses.mqtt_port)
-    lines.append(f"  MQTT    {addresses.mqtt_url}{remote_hint}{_why(taken, 'mqtt')}")
+    remote_hint = "" if join else _format_remote_hint(mqtt_host, addresses.mqtt_port)
+    lines.append(f"  MQTT    {addresses.mqtt_url}{remote_hint}{_format_port_note(taken, 'mqtt')}")
     lines += [
-        f"          {redacted(urls)}   (the bridge also subscribes here)" for urls in configuration.further_brokers
+        f"          {redact_url(urls)}   (the bridge also subscribes here)" for urls in configuration.extra_brokers
     ]
-    lines += [f"  HTTP    {url}{_why(taken, 'http')}" for url in http_urls]
+    lines += [f"  HTTP    {url}{_format_port_note(taken, 'http')}" for url in http_urls]
     lines += [
         *([f"  calls   {gateway}/f/NAME/"] if gateway else ()),
         f"  log     {addresses.bootstrap_servers}   (for Kafka clients)",
@@ -59,19 +59,19 @@ def greeting(
     ]
     if not with_agent:
         lines.append(f"  send    edgewater agent run --device NAME --mqtt {addresses.mqtt_url}")
-    elif configuration.sends_elsewhere:
-        urls = configuration.value("agent", "mqtt") or configuration.value("agent", "join").partition("#")[0]
-        lines.append(f"  your functions send to {redacted(urls)}, as the settings say")
+    elif configuration.has_external_agent_broker:
+        urls = configuration.get_value("agent", "mqtt") or configuration.get_value("agent", "join").partition("#")[0]
+        lines.append(f"  your functions send to {redact_url(urls)}, as the settings say")
     if join:
         lines.append(f"  join    {join}")
     return "\n".join([*lines, "", "Ctrl-C ends"])
 
 
-def _why(taken: Mapping[str, str], protocol: str) -> str:
+def _format_port_note(taken: Mapping[str, str], protocol: str) -> str:
     return f"   ({taken[protocol]})" if protocol in taken else ""
 
 
-def _from_elsewhere(mqtt_host: str, port: int) -> str:
+def _format_remote_hint(mqtt_host: str, port: int) -> str:
     """Return a note with the broker's TLS URL for other machines, or "" if it listens only on loopback."""
     if is_loopback(mqtt_host):
         return ""

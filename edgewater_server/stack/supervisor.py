@@ -31,24 +31,24 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from edgewater.cli.error_messages import printable
+from edgewater.cli.error_messages import make_printable
 from edgewater.errors import StopError
 from edgewater.limits import MIB
 from edgewater.system import last_good_files
 from edgewater.system.backoff import Backoff
 from edgewater.system.status_file import read_status
 
-__all__ = ["Service", "Supervisor", "ends_with_us"]
+__all__ = ["Service", "Supervisor", "exit_with_parent"]
 
 _log = logging.getLogger("edgewater.supervisor")
 FAILURES_MAX = 5
-RAPID_ENDS_MAX = 10
-RAN_WELL_S = 10.0
+RAPID_EXITS_MAX = 10
+STABLE_AFTER_S = 10.0
 REPORTED_FAILURES = 3
 """An optional child is reported as failing after this many failures in a row."""
 RETRY_MAX_S = 30.0
 LOG_BYTES_MAX = 16 * MIB
-MOMENT_S = 5.0
+SLOW_START_NOTICE_S = 5.0
 _LOGS_INTERVAL_S = 10.0
 _BACKOFF = Backoff(0.2, 5.0)
 _SLOW_BACKOFF = Backoff(0.2, RETRY_MAX_S)
@@ -59,7 +59,7 @@ _USAGE_STATUS = 2
 _INTERRUPTS = {signal.SIGINT, signal.SIGTERM}
 _TAIL_BYTES = 2000
 _TAIL_LINES = 15
-_MESSAGE = "edgewater: "
+_ERROR_PREFIX = "edgewater: "
 """The prefix of the one-line error message that a failing command prints."""
 
 
@@ -83,17 +83,17 @@ class Service:
     process: subprocess.Popen[bytes] | None = None
     restart: bool = True
     failures: int = 0
-    rapid_ends: int = 0
+    rapid_exits: int = 0
     restarts: int = 0
     started_at_s: float = 0.0
-    start_again_at_s: float = 0.0
+    restart_at_s: float = 0.0
     log_start: int = 0
     """The position in the log at which the current process's output starts."""
     announce: bool = False
     """Whether the child was restarted and its recovery has not been reported yet."""
 
 
-def ends_with_us() -> Callable[[], None]:
+def exit_with_parent() -> Callable[[], None]:
     """Return a `preexec_fn` that makes the child receive SIGTERM when this process exits for any reason."""
     parent = os.getpid()
     # Loaded before the fork: between fork and exec the child calls nothing but prctl, getppid and kill.
@@ -109,7 +109,7 @@ def ends_with_us() -> Callable[[], None]:
 
 
 @contextlib.contextmanager
-def _uninterrupted() -> Iterator[None]:
+def _block_interrupts() -> Iterator[None]:
     """Delay SIGINT and SIGTERM, so that they cannot arrive between starting a child and recording its pid."""
     previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _INTERRUPTS)
     try:
@@ -118,7 +118,7 @@ def _uninterrupted() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
-def _how(returncode: int) -> str:
+def _describe_exit(returncode: int) -> str:
     """Return a phrase such as `ended with exit status 1`."""
     if returncode >= 0:
         return f"ended with exit status {returncode}"
@@ -154,7 +154,7 @@ class Supervisor:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.end_all()
+        self.stop_all()
 
     def log_path(self, name: str) -> Path:
         """Return the file that receives a child's standard output and standard error."""
@@ -169,7 +169,7 @@ class Supervisor:
     def _spawn(self, service: Service) -> None:
         service.started_at_s = time.monotonic()
         copies = {last_good_files.VARIABLE: str(self.copies_dir / service.name)}
-        with _uninterrupted(), self.log_path(service.name).open("ab") as log:
+        with _block_interrupts(), self.log_path(service.name).open("ab") as log:
             service.log_start = log.tell()
             service.process = subprocess.Popen(
                 list(service.command),
@@ -179,7 +179,7 @@ class Supervisor:
                 env={**os.environ, "PYTHONUNBUFFERED": "1", **copies, **service.environment},
                 # A Ctrl-C in the terminal reaches the supervisor only, which then ends the children in order.
                 start_new_session=True,
-                preexec_fn=ends_with_us(),  # noqa: PLW1509 - the supervisor has no threads
+                preexec_fn=exit_with_parent(),  # noqa: PLW1509 - the supervisor has no threads
             )
 
     def status(self, name: str) -> dict[str, Any] | None:
@@ -197,15 +197,15 @@ class Supervisor:
         end of the child's log.
         """
         deadline = time.monotonic() + timeout_s
-        notice_at_s = time.monotonic() + MOMENT_S
+        notice_at_s = time.monotonic() + SLOW_START_NOTICE_S
         while (status := self.status(name)) is None or not ready(status):
             self.check()
             if time.monotonic() >= notice_at_s:
-                notice_at_s = time.monotonic() + 3 * MOMENT_S
+                notice_at_s = time.monotonic() + 3 * SLOW_START_NOTICE_S
                 reason = "" if status is None else status.get("waiting_for") or status.get("last_error") or ""
                 self._on_event(f"waiting for {name}" + (f", which waits for {reason}" if reason else " to be ready"))
             if time.monotonic() > deadline:
-                raise StopError(f"{name} was not ready after {timeout_s:g} s{self.last_words(name)}")
+                raise StopError(f"{name} was not ready after {timeout_s:g} s{self.describe_failure(name)}")
             time.sleep(0.05)
         return status
 
@@ -216,8 +216,10 @@ class Supervisor:
             process = service.process
             if process is not None and process.poll() is not None and service.restart:
                 exited.append(service.name)
-                self._ended(service, _how(process.returncode), is_usage_error=process.returncode == _USAGE_STATUS)
-            elif process is None and service.restart and time.monotonic() >= service.start_again_at_s:
+                self._handle_exit(
+                    service, _describe_exit(process.returncode), is_usage_error=process.returncode == _USAGE_STATUS
+                )
+            elif process is None and service.restart and time.monotonic() >= service.restart_at_s:
                 service.restarts += 1
                 service.announce = True
                 self._respawn(service)
@@ -229,7 +231,7 @@ class Supervisor:
             self._on_check()
         if time.monotonic() >= self._logs_at_s:
             self._logs_at_s = time.monotonic() + _LOGS_INTERVAL_S
-            self._bound_logs()
+            self._rotate_logs()
         return exited
 
     def _respawn(self, service: Service) -> None:
@@ -238,33 +240,33 @@ class Supervisor:
         except OSError as error:
             if service.needed:
                 raise
-            self._ended(service, f"could not be started ({error})")
+            self._handle_exit(service, f"could not be started ({error})")
 
     def _has_recovered(self, service: Service) -> bool:
-        return self.has_run_well(service.name) if service.failure else self.status(service.name) is not None
+        return self.is_stable(service.name) if service.failure else self.status(service.name) is not None
 
-    def has_run_well(self, name: str) -> bool:
+    def is_stable(self, name: str) -> bool:
         """Return True if the child's current process is ready and has run for STABLE_AFTER_S."""
-        return time.monotonic() - self.services[name].started_at_s >= RAN_WELL_S and self.status(name) is not None
+        return time.monotonic() - self.services[name].started_at_s >= STABLE_AFTER_S and self.status(name) is not None
 
-    def _ended(self, service: Service, exit_description: str, *, is_usage_error: bool = False) -> None:
+    def _handle_exit(self, service: Service, exit_description: str, *, is_usage_error: bool = False) -> None:
         was_ready = self.status(service.name) is not None
-        was_stable = time.monotonic() - service.started_at_s >= RAN_WELL_S
+        was_stable = time.monotonic() - service.started_at_s >= STABLE_AFTER_S
         service.process = None
         service.failures = 0 if was_ready else service.failures + 1
-        service.rapid_ends = 0 if was_stable else service.rapid_ends + 1
+        service.rapid_exits = 0 if was_stable else service.rapid_exits + 1
         if was_ready:
             service.first_tries = FAILURES_MAX
         if is_usage_error and not was_ready:
             service.failures = max(service.failures, service.first_tries)
-        is_exhausted = service.failures >= service.first_tries or service.rapid_ends >= RAPID_ENDS_MAX
+        is_exhausted = service.failures >= service.first_tries or service.rapid_exits >= RAPID_EXITS_MAX
         if is_exhausted and service.needed:
             service.restart = False
-            repeats = f" {service.rapid_ends} times in a row, the last time" if service.rapid_ends > 1 else ""
-            raise StopError(f"{service.name} {exit_description}{repeats}{self.last_words(service.name)}")
-        delay_s = (_SLOW_BACKOFF if is_exhausted else _BACKOFF).after_s(max(service.failures + 1, service.rapid_ends))
-        service.start_again_at_s = time.monotonic() + delay_s
-        if not service.needed and (service.failure or max(service.failures, service.rapid_ends) >= REPORTED_FAILURES):
+            repeats = f" {service.rapid_exits} times in a row, the last time" if service.rapid_exits > 1 else ""
+            raise StopError(f"{service.name} {exit_description}{repeats}{self.describe_failure(service.name)}")
+        delay_s = (_SLOW_BACKOFF if is_exhausted else _BACKOFF).after_s(max(service.failures + 1, service.rapid_exits))
+        service.restart_at_s = time.monotonic() + delay_s
+        if not service.needed and (service.failure or max(service.failures, service.rapid_exits) >= REPORTED_FAILURES):
             self._record_failure(service, exit_description)
         else:
             self._on_event(f"{service.name} {exit_description}; starting again in {delay_s:.1f} s")
@@ -273,7 +275,7 @@ class Supervisor:
         """Keep the latest reason for the status. Report only the first, since the retries may go on for days."""
         last_line = self.tail(service.name).rpartition("\n")[2]
         is_first = not service.failure
-        service.failure = printable(f"{exit_description}: {last_line.partition(_MESSAGE)[2] or last_line}")[
+        service.failure = make_printable(f"{exit_description}: {last_line.partition(_ERROR_PREFIX)[2] or last_line}")[
             :_FAILURE_CHARACTERS_MAX
         ]
         if is_first:
@@ -282,7 +284,7 @@ class Supervisor:
                 f"at least every {RETRY_MAX_S:g} s (its log is {self.log_path(service.name)})"
             )
 
-    def _bound_logs(self) -> None:
+    def _rotate_logs(self) -> None:
         """Copy each oversized log to `.log.old`, replacing the previous copy, and truncate it in place."""
         for path in self.run_dir.glob("*.log"):
             with contextlib.suppress(OSError):
@@ -290,10 +292,10 @@ class Supervisor:
                     shutil.copyfile(path, path.with_suffix(".log.old"))
                     os.truncate(path, 0)
 
-    def last_words(self, name: str) -> str:
+    def describe_failure(self, name: str) -> str:
         """Return text to append to a child's name: its last error message, or else the end of its log."""
         tail, log = self.tail(name), self.log_path(name)
-        _, prefix, message = tail.rpartition("\n")[2].partition(_MESSAGE)
+        _, prefix, message = tail.rpartition("\n")[2].partition(_ERROR_PREFIX)
         return f": {message}" if prefix else f"; its log, {log}, ends:\n{tail}"
 
     def tail(self, name: str) -> str:
@@ -306,13 +308,13 @@ class Supervisor:
             return "\n".join(lines[-_TAIL_LINES:]) or "(it wrote nothing)"
         return "(no log)"
 
-    def end(self, name: str, timeout_s: float | None = None) -> int | None:
+    def stop(self, name: str, timeout_s: float | None = None) -> int | None:
         """Stop a child permanently with SIGTERM, or SIGKILL after `timeout_s`.
 
         Return its exit status, or None if it was not running.
         """
         service = self.services[name]
-        return self._end([service], timeout_s)[0]
+        return self._stop_services([service], timeout_s)[0]
 
     def restart(self, name: str, *, by_signal: bool = False) -> None:
         """Stop a child gracefully and start it again. With `by_signal`, a ready child gets SIGUSR1 instead."""
@@ -320,13 +322,13 @@ class Supervisor:
         if by_signal and service.process is not None and self.status(name) is not None:
             service.process.send_signal(signal.SIGUSR1)
             return
-        self._end([service])
+        self._stop_services([service])
         service.restart = True
-        service.failures = service.rapid_ends = 0
+        service.failures = service.rapid_exits = 0
         service.failure = ""
         self._respawn(service)
 
-    def _end(self, services: Sequence[Service], timeout_s: float | None = None) -> list[int | None]:
+    def _stop_services(self, services: Sequence[Service], timeout_s: float | None = None) -> list[int | None]:
         """Send SIGTERM to all `services`, then wait for each one."""
         for service in services:
             service.restart = False
@@ -346,7 +348,7 @@ class Supervisor:
             exit_statuses.append(None if process is None else process.returncode)
         return exit_statuses
 
-    def end_all(self) -> None:
+    def stop_all(self) -> None:
         """Stop all children in reverse start order. Another Ctrl-C kills the remaining ones immediately."""
         stages: list[list[Service]] = []
         for service in reversed(self.services.values()):
@@ -356,13 +358,13 @@ class Supervisor:
                 stages.append([service])
         try:
             for stage in stages:
-                self._end(stage)
+                self._stop_services(stage)
         except KeyboardInterrupt:
             self._kill_all()
             raise
 
     def _kill_all(self) -> None:
-        with _uninterrupted():
+        with _block_interrupts():
             for service in self.services.values():
                 service.restart = False
                 if service.process is not None:

@@ -24,43 +24,43 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TextIO
 
-from edgewater.errors import EdgewaterError, StopError, quoted
+from edgewater.errors import EdgewaterError, StopError, quote_value
 from edgewater.protocol.mqtt_url import MQTT_PORT
-from edgewater.protocol.names import check_device, device_name
+from edgewater.protocol.names import check_device, sanitize_device_name
 from edgewater.system.status_file import StatusFile
-from edgewater.text.escaping import escaped_lines
+from edgewater.text.escaping import escape_lines
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service
 from edgewater_server.stack.gateway_service import start_gateway
-from edgewater_server.status.data_directory import any_free_ports, choose_port, port_taken
-from edgewater_server.status.service_logs import log_line
+from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
+from edgewater_server.status.service_logs import format_log_line
 
-from .auto_reload import SavedFiles
-from .configuration import Configuration
-from .live_alerts import News
-from .remote_devices import Door
+from .auto_reload import AutoReloader
+from .configuration import StackConfig
+from .live_alerts import LiveAlerts
+from .remote_devices import RemoteDeviceAccess
 from .settings_check import load_sections
-from .stack import START_TIMEOUT_S, Addresses, Stack, is_loopback
-from .startup_banner import greeting
-from .supervisor import MOMENT_S
-from .up_options import UpOptions, sorted_files, worker_names
+from .stack import START_TIMEOUT_S, Stack, StackAddresses, is_loopback
+from .startup_banner import format_banner
+from .supervisor import SLOW_START_NOTICE_S
+from .up_options import UpOptions, classify_files, name_job_workers
 from .watched_files import FunctionFile, JobFile, SettingsFile
 
-__all__ = ["Up", "UpOptions", "worker_names"]
+__all__ = ["UpCommand", "UpOptions", "name_job_workers"]
 
 LOADING_TIMEOUT_S = 30.0
 DRAIN_TIMEOUT_S = 2.0
 _STATUS_INTERVAL_S = 1.0
-_PAUSE_S = 0.2
+_POLL_INTERVAL_S = 0.2
 _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
-_NEEDED = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
+_REQUIRED_PACKAGES = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
 _INGESTION = ("mqtt", "log", "bridge", "worker")
 """The services that rows from any device pass through. Once `up` runs, no other service can end it."""
-_USUAL_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
+_DEFAULT_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
 
 
-def loading_failure(status: Mapping[str, Any]) -> tuple[bool, str]:
+def check_functions_loaded(status: Mapping[str, Any]) -> tuple[bool, str]:
     """Return whether the agent's `status` shows all functions as loaded, and the first load error or ""."""
     functions = [function for function in status.get("functions") or () if isinstance(function, dict)]
     for function in functions:
@@ -69,48 +69,52 @@ def loading_failure(status: Mapping[str, Any]) -> tuple[bool, str]:
     return bool(functions) and all(function.get("version") for function in functions), ""
 
 
-class Up:
+class UpCommand:
     """One run of `edgewater up`."""
 
     def __init__(self, options: UpOptions, out: TextIO | None = None) -> None:
         """Validate the options and settings before anything starts. Raise StopError if they are unusable."""
         # `find_spec` fails for Faust once it is imported, because its module has no spec.
-        missing = [name for name in _NEEDED if not sys.modules.get(name) and importlib.util.find_spec(name) is None]
+        missing = [
+            name for name in _REQUIRED_PACKAGES if not sys.modules.get(name) and importlib.util.find_spec(name) is None
+        ]
         if missing:
             raise StopError(f"`edgewater up` needs {', '.join(missing)}, not installed: pip install 'edgewater[all]'")
-        self.options = options = sorted_files(options)
+        self.options = options = classify_files(options)
         self._out = out or sys.stdout
-        self._configuration = Configuration(options.config)
-        self._not_followed = self._configuration.check()
+        self._configuration = StackConfig(options.config)
+        self._settings_warnings = self._configuration.check()
         settings = load_sections(options.config)
         self._mqtt: MqttSettings = settings["mqtt"]
-        self._log_port: int | None = settings["log"].port if self._configuration.says("log", "port") else None
+        self._log_port: int | None = settings["log"].port if self._configuration.is_set("log", "port") else None
         self._agent_settings = settings["agent"]
-        self._device = options.device or self._agent_settings.device or device_name(socket.gethostname())
+        self._device = options.device or self._agent_settings.device or sanitize_device_name(socket.gethostname())
         self._host = options.host or self._mqtt.host
-        self._door: Door | None = None
+        self._remote_access: RemoteDeviceAccess | None = None
         """Set if other machines can connect and the settings name no certificate for the broker."""
-        has_http_host = not options.host and self._configuration.says("agent", "http_host")
+        has_http_host = not options.host and self._configuration.is_set("agent", "http_host")
         self._http_host = self._agent_settings.http_host if has_http_host else self._host
         for host in (self._host, self._http_host):
-            if reason := port_taken(host, 0):
-                raise StopError(f"cannot listen at --host {quoted(host)}: {reason}; use an address of this machine")
+            if reason := check_port(host, 0):
+                raise StopError(
+                    f"cannot listen at --host {quote_value(host)}: {reason}; use an address of this machine"
+                )
         check_device(self._device)
         self._ports: dict[str, int] = {}
-        self._taken: dict[str, str] = {}
+        self._port_conflicts: dict[str, str] = {}
         """Maps "mqtt" or "http" to the reason why its default port is not used."""
         self._state = "starting"
         self._failure = ""
         self._address_error = ""
         self._status_at_s = 0.0
-        self._news = News(options.directory)
+        self._live_alerts = LiveAlerts(options.directory)
         self._agent = ""
         self._console_port = 0
         self._gateway = ""
         self._stack = Stack(
-            options.directory, configuration=self._configuration, on_event=self._event, on_check=self._checked
+            options.directory, configuration=self._configuration, on_event=self._log_event, on_check=self._on_check
         )
-        self._saved = SavedFiles(self._stack.supervisor, self._event)
+        self._reloader = AutoReloader(self._stack.supervisor, self._log_event)
         self._status = StatusFile(None, "up")
 
     def run(self) -> int:
@@ -122,24 +126,26 @@ class Up:
         try:
             with self._stack:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
-                self._checked()
+                self._on_check()
                 addresses = self._start()
                 for service in self._stack.supervisor.services.values():
                     service.needed = service.name in _INGESTION
                 self._state = "running"
                 self._write_status()
-                self._say(
-                    greeting(
+                self._print(
+                    format_banner(
                         self.options.directory,
                         addresses,
                         self._configuration,
                         seconds=time.monotonic() - started_at_s,
                         mqtt_host=self._host,
-                        http_urls=self._http_urls(),
+                        http_urls=self._get_http_urls(),
                         with_agent=bool(self._agent),
-                        taken=self._taken,
-                        join="" if self._door is None else self._door.line(),
-                        console=console_service.line(self._console_port, self.options.directory, self._host),
+                        taken=self._port_conflicts,
+                        join="" if self._remote_access is None else self._remote_access.create_join_command(),
+                        console=console_service.format_console_line(
+                            self._console_port, self.options.directory, self._host
+                        ),
                         gateway=self._gateway,
                     )
                 )
@@ -148,140 +154,144 @@ class Up:
                 except KeyboardInterrupt:
                     self._state = "stopping"
                     self._write_status()
-                    self._say("\nending")
-            self._say("ended")
+                    self._print("\nending")
+            self._print("ended")
         except KeyboardInterrupt:
             stopped = self._state == "stopping"
-            self._say("ended at once" if stopped else "\ninterrupted before everything was ready; ended")
+            self._print("ended at once" if stopped else "\ninterrupted before everything was ready; ended")
             return 0 if stopped else _INTERRUPTED
         except StopError as error:
             self._failure = str(error).partition("\n")[0][:_FAILURE_CHARACTERS_MAX]
             raise
         finally:
-            self._saved.close()
+            self._reloader.close()
             self._state = "stopped"
             self._write_status()
         return 0
 
     # Starting
 
-    def _start(self) -> Addresses:
+    def _start(self) -> StackAddresses:
         options = self.options
         stack = self._stack
         assert stack.lock is not None, "entered"
-        saved_ports = stack.lock.ports()
-        for line in self._not_followed:
-            self._say(line)
+        saved_ports = stack.lock.load_ports()
+        for line in self._settings_warnings:
+            self._print(line)
         for line in self._configuration.unused_files(options.directory):
-            self._event(f"warning: {line}")
+            self._log_event(f"warning: {line}")
         if options.config is not None:
-            self._saved.watch(SettingsFile(options.config, stack.supervisor))
+            self._reloader.watch(SettingsFile(options.config, stack.supervisor))
         if not is_loopback(self._http_host):
-            self._event(
+            self._log_event(
                 f"warning: listening at {self._http_host}: every machine that reaches it may call functions over HTTP, "
                 "since there is no authentication; MQTT asks for certificates"
             )
         if not is_loopback(self._host) and not self._mqtt.identity:
             own_device = self._device if options.functions else ""
-            self._door = Door(options.directory, self._host, self._configuration, own_device)
+            self._remote_access = RemoteDeviceAccess(options.directory, self._host, self._configuration, own_device)
         requested_port = options.mqtt_port
-        if requested_port is None and self._configuration.says("mqtt", "port"):
+        if requested_port is None and self._configuration.is_set("mqtt", "port"):
             requested_port = self._mqtt.port
-        port = self._choose("mqtt", requested_port, saved_ports) if self._door is None else 0
+        port = self._choose_port("mqtt", requested_port, saved_ports) if self._remote_access is None else 0
         log_port = self._log_port
         if log_port is None:
             log_port = saved_ports.get("log", 0)
-            if log_port and port_taken("127.0.0.1", log_port):
+            if log_port and check_port("127.0.0.1", log_port):
                 log_port = 0
         local_port = 0
         if self._mqtt.identity:
-            local_port = self._mqtt.local_port or any_free_ports("127.0.0.1", 1)
-        if self._door is not None:
-            port, local_port = self._door.choose(requested_port, saved_ports)
+            local_port = self._mqtt.local_port or find_free_ports("127.0.0.1", 1)
+        if self._remote_access is not None:
+            port, local_port = self._remote_access.choose_broker_ports(requested_port, saved_ports)
         self._console_port = console_service.start_console(stack, saved_ports, self._host)
         addresses = stack.start(
             host=self._host,
             mqtt_port=port,
             mqtt_local_port=local_port,
             log_port=log_port,
-            mqtt_options=() if self._door is None else self._door.broker_options(),
+            mqtt_options=() if self._remote_access is None else self._remote_access.prepare_broker(),
             await_worker=False,
         )
         self._ports = {
             **saved_ports,
-            "mqtt": addresses.mqtt_port if self._door is None else local_port,
-            **({} if self._door is None else self._door.open(stack, addresses.mqtt_port, saved_ports)),
+            "mqtt": addresses.mqtt_port if self._remote_access is None else local_port,
+            **(
+                {}
+                if self._remote_access is None
+                else self._remote_access.start_ca(stack, addresses.mqtt_port, saved_ports)
+            ),
             "log": int(addresses.bootstrap_servers.rpartition(":")[2]),
             **({"console": self._console_port} if self._console_port else {}),
         }
         self._gateway = start_gateway(stack, addresses, saved_ports)
         if self._gateway:
             self._ports["gateway"] = int(self._gateway.rpartition(":")[2])
-        stack.lock.keep_ports(self._ports)
-        self._start_jobs_and_others()
+        stack.lock.save_ports(self._ports)
+        self._start_jobs_mapping_and_alarms()
         if options.functions or self._agent_settings.functions:
-            self._start_agent(self._http_port(saved_ports))
-            if urls := self._http_urls():
-                stack.lock.keep_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
+            self._start_agent(self._choose_http_port(saved_ports))
+            if urls := self._get_http_urls():
+                stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
         stack.supervisor.wait_ready("worker", START_TIMEOUT_S)
         return addresses
 
-    def _start_jobs_and_others(self) -> None:
+    def _start_jobs_mapping_and_alarms(self) -> None:
         options = self.options
         stack = self._stack
-        if options.jobs or self._configuration.alarms:
+        if options.jobs or self._configuration.has_alarms:
             stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # The default worker creates the lake.
-        names = worker_names(options.jobs)
+        names = name_job_workers(options.jobs)
         for name, file in zip(names, options.jobs, strict=True):
-            self._saved.watch(JobFile(file, stack.supervisor, [name]))
+            self._reloader.watch(JobFile(file, stack.supervisor, [name]))
             stack.start_job(name, file)
-        names += self._start_by_file(stack)
+        names += self._start_configured_services(stack)
         for name in names:
-            if name == "mapping" and self._configuration.maps_from_elsewhere:
+            if name == "mapping" and self._configuration.has_external_mapping_source:
                 # Do not wait for an external broker, which may be down; `status` reports that.
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S)
             else:
                 stack.supervisor.wait_ready(name, START_TIMEOUT_S, lambda status: status.get("ready", True))
 
-    def _http_port(self, saved_ports: Mapping[str, int]) -> int:
+    def _choose_http_port(self, saved_ports: Mapping[str, int]) -> int:
         """Return the port of the first HTTP function. Further functions use the ports after it."""
         requested = self.options.http_port
-        if requested is None and self._configuration.says("agent", "http_port"):
+        if requested is None and self._configuration.is_set("agent", "http_port"):
             requested = self._agent_settings.http_port
-        return self._choose("http", requested, saved_ports) or any_free_ports(
+        return self._choose_port("http", requested, saved_ports) or find_free_ports(
             self._http_host, len(self.options.functions)
         )
 
-    def _start_by_file(self, stack: Stack) -> list[str]:
+    def _start_configured_services(self, stack: Stack) -> list[str]:
         """Start the mapping and alarms services if the settings file needs them, and return their names."""
         names = []
-        if self._configuration.mappings:
+        if self._configuration.has_mappings:
             names.append("mapping")
             stack.start_mapping("mapping")
-        if self._configuration.alarms:
+        if self._configuration.has_alarms:
             names.append("alarms")
             stack.start_alarms("alarms")
         return names
 
-    def _choose(self, protocol: str, requested: int | None, saved_ports: Mapping[str, int]) -> int:
+    def _choose_port(self, protocol: str, requested: int | None, saved_ports: Mapping[str, int]) -> int:
         """Return the port for "mqtt" or "http", or 0 for any free port."""
         host = self._http_host if protocol == "http" else self._host
         chosen = choose_port(
             protocol,
             wanted=requested,
             kept=saved_ports.get(protocol),
-            usual=_USUAL_PORTS[protocol],
-            taken=lambda port: port_taken(host, port),
+            usual=_DEFAULT_PORTS[protocol],
+            taken=lambda port: check_port(host, port),
         )
         if chosen is None and requested is None:
-            default = _USUAL_PORTS[protocol]
-            self._taken[protocol] = f"port {default} is {port_taken(host, default) or 'free again'}"
+            default = _DEFAULT_PORTS[protocol]
+            self._port_conflicts[protocol] = f"port {default} is {check_port(host, default) or 'free again'}"
         return chosen or 0
 
     def _start_agent(self, http_port: int) -> None:
         stack = self._stack
         for file in self.options.functions:
-            self._saved.watch(FunctionFile(file, stack.supervisor, [f"agent-{self._device}"]))
+            self._reloader.watch(FunctionFile(file, stack.supervisor, [f"agent-{self._device}"]))
         self._agent = stack.start_agent(
             self._device,
             [*map(str, self.options.functions), "--http-host", self._http_host, "--http-port", str(http_port)],
@@ -289,30 +299,30 @@ class Up:
             first_tries=1,
         )
         deadline_s = time.monotonic() + LOADING_TIMEOUT_S
-        notice_at_s = time.monotonic() + MOMENT_S
+        notice_at_s = time.monotonic() + SLOW_START_NOTICE_S
         while True:
-            loaded, failure = loading_failure(stack.supervisor.status(self._agent) or {})
+            loaded, failure = check_functions_loaded(stack.supervisor.status(self._agent) or {})
             if failure:
                 raise StopError(f"function file {failure}")
             if loaded:
                 break
             if time.monotonic() > notice_at_s:
                 notice_at_s = deadline_s
-                self._event("waiting for the functions: a file takes long to load")
+                self._log_event("waiting for the functions: a file takes long to load")
             if time.monotonic() > deadline_s:
                 raise StopError(
                     f"the functions were not loaded after {LOADING_TIMEOUT_S:g} s; does a file compute at its top "
-                    f"level?{stack.supervisor.last_words(self._agent)}"
+                    f"level?{stack.supervisor.describe_failure(self._agent)}"
                 )
             if self._agent in stack.supervisor.check():
-                details = stack.supervisor.last_words(self._agent)
+                details = stack.supervisor.describe_failure(self._agent)
                 raise StopError(f"{self._agent} ended before its functions were loaded{details}")
             time.sleep(0.05)
-        if not self._configuration.sends_elsewhere:
+        if not self._configuration.has_external_agent_broker:
             # Wait only for the stack's own broker. An external one may be down, which `status` reports.
             stack.supervisor.wait_ready(self._agent, START_TIMEOUT_S, lambda status: status.get("connected"))
 
-    def _http_urls(self) -> list[str]:
+    def _get_http_urls(self) -> list[str]:
         if not self._agent:
             return []
         status = self._stack.supervisor.status(self._agent) or {}
@@ -327,28 +337,31 @@ class Up:
     def _watch(self) -> None:
         while True:
             self._stack.supervisor.check()
-            self._saved.look()
-            self._follow_address()
-            time.sleep(_PAUSE_S)
+            self._reloader.poll()
+            self._poll_address()
+            time.sleep(_POLL_INTERVAL_S)
 
-    def _follow_address(self) -> None:
+    def _poll_address(self) -> None:
         """Keep the broker's certificate valid for this machine's addresses. A damaged CA must not end `up`."""
         try:
-            if self._door is not None and self._door.moved():
-                self._event(f"this machine has another address now; on other machines:\n{self._door.line()}")
+            if self._remote_access is not None and self._remote_access.poll_address_change():
+                self._log_event(
+                    "this machine has another address now; "
+                    f"on other machines:\n{self._remote_access.create_join_command()}"
+                )
         except (EdgewaterError, OSError, sqlite3.Error) as error:
             if self._address_error != str(error):
                 self._address_error = str(error)
-                self._event(f"warning: the broker's certificate cannot be updated, which is retried: {error}")
+                self._log_event(f"warning: the broker's certificate cannot be updated, which is retried: {error}")
 
-    def _checked(self) -> None:
+    def _on_check(self) -> None:
         """Write the status file of `up` and print new alerts, at most once per _STATUS_INTERVAL_S."""
         now_s = time.monotonic()
         if now_s >= self._status_at_s:
             self._status_at_s = now_s + _STATUS_INTERVAL_S
             self._write_status()
-            for line in self._news.new(now_s, troubles=self._state == "running"):
-                self._event(line)
+            for line in self._live_alerts.poll(now_s, troubles=self._state == "running"):
+                self._log_event(line)
 
     def _write_status(self) -> None:
         addresses = self._stack.addresses
@@ -359,8 +372,8 @@ class Up:
             lake=self._stack.lake if "://" in self._stack.lake else str(Path(self._stack.lake).absolute()),
             mqtt_url="" if addresses is None else addresses.mqtt_url,
             bootstrap_servers="" if addresses is None else addresses.bootstrap_servers,
-            http_urls=self._http_urls(),
-            saved_files=[{"path": path, "warning": warning} for path, warning in self._saved.warnings.items()],
+            http_urls=self._get_http_urls(),
+            saved_files=[{"path": path, "warning": warning} for path, warning in self._reloader.warnings.items()],
             services=[
                 {
                     "name": service.name,
@@ -374,16 +387,16 @@ class Up:
 
     # Output
 
-    def _say(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         # A closed pipe or a full disk must not stop the stack.
         with contextlib.suppress(OSError):
             print(text, file=self._out, flush=True)
 
-    def _event(self, text: str) -> None:
-        text = escaped_lines(text)
-        self._say(f"{time.strftime('%H:%M:%S')}  {text}")
+    def _log_event(self, text: str) -> None:
+        text = escape_lines(text)
+        self._print(f"{time.strftime('%H:%M:%S')}  {text}")
         with contextlib.suppress(OSError), self._stack.supervisor.log_path("up").open("a", encoding="utf-8") as log:
-            log.write(log_line(text))
+            log.write(format_log_line(text))
 
 
 def _interrupt(_signal: int, _frame: types.FrameType | None) -> None:

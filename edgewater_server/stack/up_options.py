@@ -8,9 +8,9 @@ from pathlib import Path
 
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
-from .file_detection import kinds_of, parsed
+from .file_detection import detect_file_kinds, parse_source
 
-__all__ = ["UpOptions", "sorted_files", "worker_names"]
+__all__ = ["UpOptions", "classify_files", "name_job_workers"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,20 +29,20 @@ class UpOptions:
     http_port: int | None = None
 
 
-def sorted_files(options: UpOptions) -> UpOptions:
+def classify_files(options: UpOptions) -> UpOptions:
     """Sort `files` into `functions` and `jobs`. Raise StopError if a file is missing or has nothing to run."""
     files_by_kind = {"function": list(options.functions), "job": list(options.jobs)}
     for kind, files in files_by_kind.items():
         for file in files:
-            parsed(file, kind)
+            parse_source(file, kind)
     for file in options.files:
-        for kind in kinds_of(file):
+        for kind in detect_file_kinds(file):
             if file not in files_by_kind[kind]:
                 files_by_kind[kind].append(file)
     return replace(options, files=(), functions=tuple(files_by_kind["function"]), jobs=tuple(files_by_kind["job"]))
 
 
-def worker_names(jobs: tuple[Path, ...]) -> list[str]:
+def name_job_workers(jobs: tuple[Path, ...]) -> list[str]:
     """Return a unique service name for the worker of each job file."""
     names: list[str] = []
     for file in jobs:

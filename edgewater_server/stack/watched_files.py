@@ -18,7 +18,7 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.limits import MIB
 from edgewater.system.last_good_files import copy_path, version_of
 from edgewater.system.own_command import edgewater_command
-from edgewater.text.editor_encodings import decoded
+from edgewater.text.editor_encodings import decode_edited_file
 from edgewater_server.status.raw_values import as_mappings
 
 from .configuration import ALARM_TABLES
@@ -50,7 +50,7 @@ def write_copies(folder: Path, version: Version) -> None:
             os.replace(temporary, copy)
 
 
-def _read(path: Path) -> bytes:
+def _read_file(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
@@ -73,7 +73,7 @@ class WatchedFile(ABC):
 
     def read(self) -> Version:
         """Return the version that is saved now. Raise StopError if the file cannot be read."""
-        return {self.path: _read(self.path)}
+        return {self.path: _read_file(self.path)}
 
     def store(self, version: Version) -> None:
         """Make `version` the one that the services read from now on. Raise OSError if it cannot be written."""
@@ -132,26 +132,26 @@ class FunctionFile(WatchedFile):
         return edgewater_command("functions", "check", self.path)
 
     def reload(self) -> None:
-        self._earlier_errors = self._errors()
+        self._earlier_errors = self._get_load_errors()
         self._supervisor.restart(self.services[0], by_signal=True)
 
     def load_error(self) -> str:
-        return "; ".join(sorted(error for _, error in self._errors() - self._earlier_errors))
+        return "; ".join(sorted(error for _, error in self._get_load_errors() - self._earlier_errors))
 
     def is_loaded(self, version: Version) -> bool:
-        functions = self._functions()
+        functions = self._get_functions()
         expected = version_of(version[self.path] or b"").hex()
         is_settled = all(function.get("state") not in ("new", "starting") for function in functions)
         return is_settled and any(function.get("version") == expected for function in functions)
 
-    def _functions(self) -> Sequence[Mapping[str, Any]]:
+    def _get_functions(self) -> Sequence[Mapping[str, Any]]:
         return as_mappings((self._supervisor.status(self.services[0]) or {}).get("functions"))
 
-    def _errors(self) -> frozenset[tuple[str, str]]:
+    def _get_load_errors(self) -> frozenset[tuple[str, str]]:
         """Return the name and error of each function that failed to load and may belong to this file."""
         return frozenset(
             (function["name"], function["last_error"])
-            for function in self._functions()
+            for function in self._get_functions()
             if function.get("last_error") and not function.get("version")
             # Until a file is loaded, the agent lists it under its path.
             if not os.path.isabs(function["name"]) or Path(function["name"]) in self._targets
@@ -170,17 +170,17 @@ class SettingsFile(WatchedFile):
         self._first_tables: Mapping[str, Any] = {}
 
     def read(self) -> Version:
-        content = _read(self.path)
+        content = _read_file(self.path)
         version: dict[Path, bytes | None] = {}
-        for file in _receiver_files(self._tables(content)):
+        for file in _list_receiver_files(self._parse_tables(content)):
             version[path := self.path.parent / file] = None
             with contextlib.suppress(StopError):  # The check reports it, with the line that names the file.
-                version[path] = _read(path)
+                version[path] = _read_file(path)
         # The settings come last, because the alarms process reloads when their copy changes.
         return version | {self.path: content}
 
     def store_first(self, version: Version) -> None:
-        self._first_tables = self._tables(version[self.path])
+        self._first_tables = self._parse_tables(version[self.path])
         write_copies(self._supervisor.copies_dir, version)
 
     def store(self, version: Version) -> None:
@@ -194,30 +194,30 @@ class SettingsFile(WatchedFile):
         """The alarms process and the gateway notice by themselves that their copy has changed."""
 
     def restart_warning(self, version: Version) -> str:
-        tables = self._tables(version[self.path])
+        tables = self._parse_tables(version[self.path])
         reloaded = {name for service in self._reloading_services(version) for name in _RELOADED_TABLES[service]}
         changes = [
             change
             for name in sorted({*tables, *self._first_tables} - reloaded)
-            for change in _changes(name, self._first_tables.get(name), tables.get(name))
+            for change in _list_changes(name, self._first_tables.get(name), tables.get(name))
         ]
         return f"restart `edgewater up` to apply the changes to {', '.join(changes)}" if changes else ""
 
     def _reloading_services(self, version: Version) -> list[str]:
         """Return the running services that can take their rules from `version`. The alarms process needs a rule."""
-        has_alarms = any(map(self._tables(version[self.path]).get, ALARM_TABLES))
+        has_alarms = any(map(self._parse_tables(version[self.path]).get, ALARM_TABLES))
         return [
             name for name in self.services if name in self._supervisor.services and (name != "alarms" or has_alarms)
         ]
 
-    def _tables(self, content: bytes | None) -> Mapping[str, Any]:
+    def _parse_tables(self, content: bytes | None) -> Mapping[str, Any]:
         try:
-            return tomllib.loads(decoded(self.path, content or b""))
+            return tomllib.loads(decode_edited_file(self.path, content or b""))
         except (ValueError, RecursionError, EdgewaterError):
             return {}  # The check reports the error, with its line.
 
 
-def _receiver_files(tables: Mapping[str, Any]) -> list[str]:
+def _list_receiver_files(tables: Mapping[str, Any]) -> list[str]:
     """Return the file of each `python = "file.py:function"` in the `[to.NAME]` tables, which are not checked yet."""
     receivers = tables.get("to")
     targets = [
@@ -229,7 +229,7 @@ def _receiver_files(tables: Mapping[str, Any]) -> list[str]:
     return [target.rpartition(":")[0] for target in targets if isinstance(target, str) and "\0" not in target]
 
 
-def _changes(table: str, before: object, after: object) -> list[str]:
+def _list_changes(table: str, before: object, after: object) -> list[str]:
     """Name what differs between two versions of a table. Values are left out because they may be passwords."""
     before, after = before or {}, after or {}
     if isinstance(before, dict) and isinstance(after, dict):

@@ -7,51 +7,51 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from edgewater import limits
-from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.plurals import count_of
-from stream_jobs.bridge.shard_assignment import GROUP, decode_share, ranges
-from stream_jobs.kafka_client.cluster_health import Group, Node, PartitionState, Quorum
+from stream_jobs.bridge.shard_assignment import GROUP, decode_assignment, format_shard_ranges
+from stream_jobs.kafka_client.cluster_health import BrokerNode, ConsumerGroupState, PartitionState, Quorum
 
-__all__ = ["document"]
+__all__ = ["build_cluster_report"]
 
-NAMED_MAX = 5
+LISTED_MAX = 5
 VOTER_LATE_S = 5.0
-WORKERS = "edgewater-"
+WORKER_GROUP_PREFIX = "edgewater-"
 """The prefix of the workers' consumer group names."""
 
 
-def document(
+def build_cluster_report(
     *,
-    nodes: Sequence[Node],
+    nodes: Sequence[BrokerNode],
     quorum: Quorum | None,
     partitions: Sequence[PartitionState],
-    groups: Sequence[Group],
-    table: Table | None,
+    groups: Sequence[ConsumerGroupState],
+    table: ShardTable | None,
     now_s: float,
 ) -> dict[str, Any]:
     """Return the report as JSON-compatible values. `problems` is empty if the cluster is healthy."""
-    topics = _topics(partitions)
+    topics = _describe_topics(partitions)
     bridges = next((group for group in groups if group.name == GROUP), None)
     workers = [group for group in groups if group.name != GROUP]
     batches = [state.partition for state in partitions if state.topic == LOG_BATCHES]
     report: dict[str, Any] = {
         "nodes": [{"id": node.id, "address": node.address, "fenced": node.fenced} for node in nodes],
-        "quorum": None if quorum is None else _quorum(quorum),
+        "quorum": None if quorum is None else _describe_quorum(quorum),
         "topics": topics,
-        "table": None if table is None else _table(table),
-        "bridges": None if bridges is None or bridges.state == "Dead" else _bridges(bridges),
-        "workers": [_workers(group, batches) for group in workers],
+        "table": None if table is None else _describe_shard_table(table),
+        "bridges": None if bridges is None or bridges.state == "Dead" else _describe_bridges(bridges),
+        "workers": [_describe_workers(group, batches) for group in workers],
     }
     report["problems"] = [
-        *_quorum_problems(nodes, quorum, now_s),
-        *_partition_problems(partitions),
-        *_group_problems(report, batches),
+        *_find_quorum_problems(nodes, quorum, now_s),
+        *_find_partition_problems(partitions),
+        *_find_group_problems(report, batches),
     ]
     return report
 
 
-def _quorum(quorum: Quorum) -> dict[str, Any]:
+def _describe_quorum(quorum: Quorum) -> dict[str, Any]:
     return {
         "leader": quorum.leader,
         "epoch": quorum.epoch,
@@ -68,7 +68,7 @@ def _quorum(quorum: Quorum) -> dict[str, Any]:
     }
 
 
-def _topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
+def _describe_topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
     names = list(dict.fromkeys(state.topic for state in partitions))
     topics = []
     for name in names:
@@ -97,23 +97,28 @@ def _topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
     return topics
 
 
-def _table(table: Table) -> dict[str, Any]:
+def _describe_shard_table(table: ShardTable) -> dict[str, Any]:
     counts = Counter(table.partitions)
     return {"number": table.number, "shards": {str(number): count for number, count in sorted(counts.items())}}
 
 
-def _bridges(group: Group) -> dict[str, Any]:
+def _describe_bridges(group: ConsumerGroupState) -> dict[str, Any]:
     members = []
     for member in group.members:
-        share = decode_share(member.share)
+        share = decode_assignment(member.share)
         members.append(
-            {"bridge": member.name, "host": member.host, "shards": len(share), "shard_ranges": ranges(share)}
+            {
+                "bridge": member.name,
+                "host": member.host,
+                "shards": len(share),
+                "shard_ranges": format_shard_ranges(share),
+            }
         )
-    served = frozenset().union(*(decode_share(member.share) for member in group.members))
+    served = frozenset().union(*(decode_assignment(member.share) for member in group.members))
     return {"state": group.state, "members": members, "unserved": limits.SHARDS - len(served)}
 
 
-def _workers(group: Group, batches: Iterable[int]) -> dict[str, Any]:
+def _describe_workers(group: ConsumerGroupState, batches: Iterable[int]) -> dict[str, Any]:
     members = [
         {
             "worker": member.name,
@@ -124,23 +129,25 @@ def _workers(group: Group, batches: Iterable[int]) -> dict[str, Any]:
     ]
     owned = {partition for member in members for partition in member["partitions"]}
     return {
-        "job": group.name.removeprefix(WORKERS),
+        "job": group.name.removeprefix(WORKER_GROUP_PREFIX),
         "state": group.state,
         "members": members,
         "unowned": sorted(set(batches) - owned),
     }
 
 
-def _named(items: Sequence[object]) -> str:
-    listed = ", ".join(str(item) for item in items[:NAMED_MAX])
-    return listed + (f" and {len(items) - NAMED_MAX} more" if len(items) > NAMED_MAX else "")
+def _format_list(items: Sequence[object]) -> str:
+    listed = ", ".join(str(item) for item in items[:LISTED_MAX])
+    return listed + (f" and {len(items) - LISTED_MAX} more" if len(items) > LISTED_MAX else "")
 
 
-def _quorum_problems(nodes: Sequence[Node], quorum: Quorum | None, now_s: float) -> list[str]:
+def _find_quorum_problems(nodes: Sequence[BrokerNode], quorum: Quorum | None, now_s: float) -> list[str]:
     fenced = [node.id for node in nodes if node.fenced]
     problems = []
     if fenced:
-        problems.append(f"node {_named(fenced)} is fenced: it is down or has not joined yet; start it, or see its log")
+        problems.append(
+            f"node {_format_list(fenced)} is fenced: it is down or has not joined yet; start it, or see its log"
+        )
     if quorum is None:
         return problems
     if quorum.leader < 0:
@@ -154,15 +161,15 @@ def _quorum_problems(nodes: Sequence[Node], quorum: Quorum | None, now_s: float)
         following = len(quorum.voters) - len(late)
         majority = len(quorum.voters) // 2 + 1
         problems.append(
-            f"voter {_named(late)} of the quorum does not follow: {following} of {len(quorum.voters)} do, "
+            f"voter {_format_list(late)} of the quorum does not follow: {following} of {len(quorum.voters)} do, "
             f"{majority} are needed; start that node again"
         )
     return problems
 
 
-def _partition_problems(partitions: Sequence[PartitionState]) -> list[str]:
+def _find_partition_problems(partitions: Sequence[PartitionState]) -> list[str]:
     def format_names(states: Sequence[PartitionState]) -> str:
-        return _named([f"{state.topic}/{state.partition}" for state in states])
+        return _format_list([f"{state.topic}/{state.partition}" for state in states])
 
     offline = [state for state in partitions if state.leader < 0]
     unwritable = [s for s in partitions if s.leader >= 0 and len(s.in_sync) < s.in_sync_min]
@@ -188,7 +195,7 @@ def _partition_problems(partitions: Sequence[PartitionState]) -> list[str]:
     return problems
 
 
-def _group_problems(report: Mapping[str, Any], batches: Sequence[int]) -> list[str]:
+def _find_group_problems(report: Mapping[str, Any], batches: Sequence[int]) -> list[str]:
     problems = []
     bridges = report["bridges"]
     if bridges is not None and bridges["state"] == "Stable" and bridges["unserved"]:
@@ -202,5 +209,5 @@ def _group_problems(report: Mapping[str, Any], batches: Sequence[int]) -> list[s
         if workers["state"] == "Empty":
             problems.append(f"job {workers['job']} has no worker: start one, `edgewater worker run`")
         elif workers["state"] == "Stable" and workers["unowned"] and batches:
-            problems.append(f"job {workers['job']}: partitions {_named(workers['unowned'])} have no worker")
+            problems.append(f"job {workers['job']}: partitions {_format_list(workers['unowned'])} have no worker")
     return problems

@@ -5,45 +5,45 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from edgewater.text.tables import escaped, table_lines
-from edgewater.text.units import age
+from edgewater.text.tables import escape_text, format_table
+from edgewater.text.units import format_age
 
-__all__ = ["lines"]
+__all__ = ["format_cluster_report"]
 
 CELL_CHARACTERS_MAX = 60
 _RED, _BOLD = "31", "1"
 
 
-def lines(
+def format_cluster_report(
     document: Mapping[str, Any], *, verbose: bool = False, colour: bool = False, width: int | None = None, now_s: float
 ) -> list[str]:
     """Return the report as lines of text. Ages are relative to `now_s`."""
-    view = _View(colour, width)
-    view.head(document)
-    view.quorum(document, now_s)
-    view.topics(document["topics"])
+    view = _ClusterReportWriter(colour, width)
+    view.add_summary(document)
+    view.add_quorum(document, now_s)
+    view.add_topics(document["topics"])
     if verbose:
-        view.partitions(document["topics"])
-    view.shards(document["table"])
-    view.bridges(document["bridges"], verbose)
-    view.workers(document["workers"])
+        view.add_partitions(document["topics"])
+    view.add_shards(document["table"])
+    view.add_bridges(document["bridges"], verbose)
+    view.add_workers(document["workers"])
     return view.lines
 
 
-class _View:
+class _ClusterReportWriter:
     def __init__(self, colour: bool, width: int | None) -> None:
         self.lines: list[str] = []
         self._colour = colour
         self._width = width
 
-    def _painted(self, text: str, colour: str) -> str:
+    def _colourize(self, text: str, colour: str) -> str:
         return f"\x1b[{colour}m{text}\x1b[0m" if self._colour else text
 
-    def _table(self, title: str, names: Sequence[str], rows: Sequence[Sequence[object]], right: str) -> None:
+    def _add_table(self, title: str, names: Sequence[str], rows: Sequence[Sequence[object]], right: str) -> None:
         """Add a table. `right` has one letter for each column's alignment: `l` or `r`."""
-        self.lines += ["", self._painted(title, _BOLD)]
-        cells = [list(names), *([escaped(str(cell)) for cell in row] for row in rows)]
-        text = table_lines(
+        self.lines += ["", self._colourize(title, _BOLD)]
+        cells = [list(names), *([escape_text(str(cell)) for cell in row] for row in rows)]
+        text = format_table(
             cells,
             [letter == "r" for letter in right],
             width=self._width,
@@ -52,13 +52,13 @@ class _View:
         )
         self.lines += [f"  {line}" for line in text.lines]
 
-    def head(self, document: Mapping[str, Any]) -> None:
+    def add_summary(self, document: Mapping[str, Any]) -> None:
         nodes = document["nodes"]
         summary = f"{len(nodes)} node{'' if len(nodes) == 1 else 's'}: " + ", ".join(node["address"] for node in nodes)
-        self.lines.append(escaped(summary) + ("" if document["problems"] else "   all is well"))
-        self.lines += [self._painted(f"problem: {escaped(text)}", _RED) for text in document["problems"]]
+        self.lines.append(escape_text(summary) + ("" if document["problems"] else "   all is well"))
+        self.lines += [self._colourize(f"problem: {escape_text(text)}", _RED) for text in document["problems"]]
 
-    def quorum(self, document: Mapping[str, Any], now_s: float) -> None:
+    def add_quorum(self, document: Mapping[str, Any], now_s: float) -> None:
         quorum = document["quorum"]
         if quorum is None:
             self.lines += ["", "no quorum: the embedded log is one node, and replicates nothing"]
@@ -69,19 +69,19 @@ class _View:
                 voter["id"],
                 "leader" if voter["id"] == quorum["leader"] else "follower",
                 voter["lag"],
-                _ago(voter["caught_up_at"], now_s),
-                _ago(voter["fetched_at"], now_s),
+                _format_ago(voter["caught_up_at"], now_s),
+                _format_ago(voter["fetched_at"], now_s),
             )
             for voter in quorum["voters"]
         ]
-        self._table(
+        self._add_table(
             f"quorum: leader {leader}, epoch {quorum['epoch']}, {quorum['high_watermark']:,} records of metadata",
             ("voter", "role", "lag", "caught up", "fetched"),
             rows,
             "rlrrr",
         )
 
-    def topics(self, topics: Sequence[Mapping[str, Any]]) -> None:
+    def add_topics(self, topics: Sequence[Mapping[str, Any]]) -> None:
         if not topics:
             self.lines += ["", "no Edgewater topics yet; the first bridge creates them"]
             return
@@ -98,7 +98,7 @@ class _View:
             )
             for topic in topics
         ]
-        self._table(
+        self._add_table(
             "topics",
             (
                 "topic",
@@ -114,7 +114,7 @@ class _View:
             "lrrrlrrr",
         )
 
-    def partitions(self, topics: Sequence[Mapping[str, Any]]) -> None:
+    def add_partitions(self, topics: Sequence[Mapping[str, Any]]) -> None:
         rows = [
             (
                 f"{topic['topic']}/{state['partition']}",
@@ -125,14 +125,14 @@ class _View:
             for topic in topics
             for state in topic["states"]
         ]
-        self._table("partitions", ("partition", "leader", "replicas", "in sync"), rows, "lrll")
+        self._add_table("partitions", ("partition", "leader", "replicas", "in sync"), rows, "lrll")
 
-    def shards(self, table: Mapping[str, Any] | None) -> None:
+    def add_shards(self, table: Mapping[str, Any] | None) -> None:
         if table is not None:
             rows = list(table["shards"].items())
-            self._table(f"shard table {table['number']}", ("partition", "shards"), rows, "rr")
+            self._add_table(f"shard table {table['number']}", ("partition", "shards"), rows, "rr")
 
-    def bridges(self, bridges: Mapping[str, Any] | None, verbose: bool) -> None:
+    def add_bridges(self, bridges: Mapping[str, Any] | None, verbose: bool) -> None:
         if bridges is None:
             self.lines += ["", "no group of bridges: none has joined yet, or each has fixed shards"]
             return
@@ -141,21 +141,26 @@ class _View:
             (member["bridge"], member["host"], member["shards"], *((member["shard_ranges"],) if verbose else ()))
             for member in bridges["members"]
         ]
-        self._table(f"bridges: {_state(bridges)}", names, rows, "llrl"[: len(names)])
+        self._add_table(f"bridges: {_format_group_state(bridges)}", names, rows, "llrl"[: len(names)])
 
-    def workers(self, workers: Sequence[Mapping[str, Any]]) -> None:
+    def add_workers(self, workers: Sequence[Mapping[str, Any]]) -> None:
         for group in workers:
             rows = [
                 (member["worker"], member["host"], " ".join(map(str, member["partitions"])) or "-")
                 for member in group["members"]
             ]
-            self._table(f"workers of {group['job']}: {_state(group)}", ("worker", "host", "partitions"), rows, "lll")
+            self._add_table(
+                f"workers of {group['job']}: {_format_group_state(group)}",
+                ("worker", "host", "partitions"),
+                rows,
+                "lll",
+            )
 
 
-def _state(group: Mapping[str, Any]) -> str:
+def _format_group_state(group: Mapping[str, Any]) -> str:
     count = len(group["members"])
-    return f"{escaped(group['state']).lower()}, {count} member{'' if count == 1 else 's'}"
+    return f"{escape_text(group['state']).lower()}, {count} member{'' if count == 1 else 's'}"
 
 
-def _ago(at_s: float | None, now_s: float) -> str:
-    return "-" if at_s is None else f"{age(now_s - at_s)} ago"
+def _format_ago(at_s: float | None, now_s: float) -> str:
+    return "-" if at_s is None else f"{format_age(now_s - at_s)} ago"

@@ -20,23 +20,23 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from edgewater.errors import StopError, quoted
-from edgewater.system.port_owner import port_holder
+from edgewater.errors import StopError, quote_value
+from edgewater.system.port_owner import describe_port_owner
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import read_status, remove_status
 
-from .raw_values import DEVICES
+from .raw_values import DEVICES_SUFFIX
 
 __all__ = [
     "DIRECTORY_DEFAULT",
     "RESTORING",
     "DirectoryLock",
-    "any_free_ports",
     "check_not_restoring",
+    "check_port",
     "choose_port",
-    "forget_earlier",
-    "holder",
-    "port_taken",
+    "clean_up_previous_run",
+    "find_free_ports",
+    "find_lock_holder",
 ]
 
 DIRECTORY_DEFAULT = Path("edgewater-data")
@@ -45,9 +45,9 @@ RESTORING = "restore.partial"
 LEFTOVER_TIMEOUT_S = 30.0
 _FRESH_S = 60.0
 _PORT_MAX = 65_535
-_PORTS = range(20_000, 32_000)
+_RANDOM_PORT_RANGE = range(20_000, 32_000)
 """Below the ephemeral range, where an outgoing connection could take a port before its server starts or restarts."""
-_TRIES = 50
+_MAX_ATTEMPTS = 50
 
 
 class DirectoryLock:
@@ -80,7 +80,7 @@ class DirectoryLock:
         """Release the lock."""
         os.close(self._descriptor)
 
-    def ports(self) -> dict[str, int]:
+    def load_ports(self) -> dict[str, int]:
         """Return the ports of the last run, keyed by service. Raise StopError if the file is invalid."""
         try:
             ports = json.loads(self._ports_path.read_bytes())
@@ -91,10 +91,10 @@ class DirectoryLock:
         if not isinstance(ports, dict) or not all(
             isinstance(port, int) and not isinstance(port, bool) and 0 < port <= _PORT_MAX for port in ports.values()
         ):
-            raise StopError(f"{self._ports_path} holds {quoted(ports)}, not ports; remove it to choose new ports")
+            raise StopError(f"{self._ports_path} holds {quote_value(ports)}, not ports; remove it to choose new ports")
         return ports
 
-    def keep_ports(self, ports: dict[str, int]) -> None:
+    def save_ports(self, ports: dict[str, int]) -> None:
         """Save the ports for the next run."""
         temporary = self._ports_path.with_suffix(".tmp")
         temporary.write_text(json.dumps(ports, indent=2) + "\n", "utf-8")
@@ -110,7 +110,7 @@ def check_not_restoring(directory: Path) -> None:
         )
 
 
-def holder(directory: Path) -> int | None:
+def find_lock_holder(directory: Path) -> int | None:
     """Return the pid of the process that has locked `directory`, or None."""
     try:
         descriptor = os.open(directory / "up.lock", os.O_RDWR | os.O_CLOEXEC)
@@ -152,33 +152,33 @@ def choose_port(
     return None if taken(usual) else usual
 
 
-def port_taken(host: str, port: int) -> str:
+def check_port(host: str, port: int) -> str:
     """Return why `host`:`port` cannot be bound, such as `in use by mosquitto, process 712`, or "" if it can."""
     try:
-        with socket.create_server((host, port), family=_family(host), backlog=1):
+        with socket.create_server((host, port), family=_get_address_family(host), backlog=1):
             return ""
     except OSError as error:
-        if error.errno == errno.EADDRINUSE and (owner := port_holder(port)):
+        if error.errno == errno.EADDRINUSE and (owner := describe_port_owner(port)):
             return f"in use by {owner}"
         # Remove the address that `create_server` appends, because the callers' messages already contain it.
         return (error.strerror or str(error)).partition(" (while")[0]
 
 
-def any_free_ports(host: str, count: int) -> int:
+def find_free_ports(host: str, count: int) -> int:
     """Return the first of `count` consecutive free ports, or the last candidate if every attempt fails."""
     first = 0
-    for _ in range(_TRIES):
-        first = _PORTS[secrets.randbelow(len(_PORTS) - count)]
-        if not any(port_taken(host, first + i) for i in range(count)):
+    for _ in range(_MAX_ATTEMPTS):
+        first = _RANDOM_PORT_RANGE[secrets.randbelow(len(_RANDOM_PORT_RANGE) - count)]
+        if not any(check_port(host, first + i) for i in range(count)):
             break
     return first
 
 
-def _family(host: str) -> socket.AddressFamily:
+def _get_address_family(host: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
-def forget_earlier(run_dir: Path, report: Callable[[str], None]) -> None:
+def clean_up_previous_run(run_dir: Path, report: Callable[[str], None]) -> None:
     """Wait for the processes of the previous run to exit, then remove their status files.
 
     They receive SIGTERM when their supervisor is killed. Raise StopError if one is still running after the timeout.
@@ -186,7 +186,7 @@ def forget_earlier(run_dir: Path, report: Callable[[str], None]) -> None:
     deadline_s = time.monotonic() + LEFTOVER_TIMEOUT_S
     for path in sorted(run_dir.glob("*.json")):
         is_reported = False
-        while (process := _written(run_dir, path.stem)) is not None and is_alive(*process):
+        while (process := _read_pid_and_time(run_dir, path.stem)) is not None and is_alive(*process):
             if process[1] < time.time() - _FRESH_S:
                 break  # The status is old, so the pid now belongs to another process.
             if not is_reported:
@@ -198,11 +198,11 @@ def forget_earlier(run_dir: Path, report: Callable[[str], None]) -> None:
                     f"stop it (kill {process[0]}) and try again"
                 )
             time.sleep(0.1)
-        if not path.stem.endswith(DEVICES):  # Device lists are carried over to the next run.
+        if not path.stem.endswith(DEVICES_SUFFIX):  # Device lists are carried over to the next run.
             remove_status(path)
 
 
-def _written(run_dir: Path, name: str) -> tuple[int, float] | None:
+def _read_pid_and_time(run_dir: Path, name: str) -> tuple[int, float] | None:
     """Return the pid and timestamp in a status file, or None if it is missing or invalid."""
     try:
         status = read_status(run_dir, name) or {}

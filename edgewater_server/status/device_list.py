@@ -6,10 +6,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from edgewater.text.units import age
+from edgewater.text.units import format_age
 
-from .reader import lake_of, look
-from .report import observe
+from .reader import get_lake_location, observe_stack
+from .report import build_status_report
 
 __all__ = ["device_list"]
 
@@ -24,26 +24,26 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[dict[st
     Raise StopError if `directory` holds no stack.
     """
     import lake
-    from lake.devices.last_seen import SeenDevice, seen_devices
-    from lake.devices.registry import ALL, known_devices, registered, registered_names
-    from lake.lazy_imports.deferred_pandas import pandas_later
+    from lake.devices.last_seen import SeenDevice, list_seen_devices
+    from lake.devices.registry import ALL_DEVICES, make_metadata_lookup, read_registered_names, read_registry
+    from lake.lazy_imports.deferred_pandas import defer_pandas_import
     from lake.stores.paths import IDENTITY
 
-    observation = look(directory, dict)
-    live_devices = {entry["device"]: entry for entry in observe(observation, None)["devices"]["devices"]}
-    lake_location = lake_of(directory, observation)
+    observation = observe_stack(directory, dict)
+    live_devices = {entry["device"]: entry for entry in build_status_report(observation, None)["devices"]["devices"]}
+    lake_location = get_lake_location(directory, observation)
     stored_devices: dict[str, SeenDevice] = {}
     names: set[str] = set()
     since = None
     snapshot = None
     if "://" in lake_location or (Path(lake_location) / IDENTITY).exists():
-        pandas_later()
+        defer_pandas_import()
         snapshot = lake.open(lake_location).snapshot()
-        stored_devices, since = seen_devices(snapshot)
-        names = registered_names(snapshot)
+        stored_devices, since = list_seen_devices(snapshot)
+        names = read_registered_names(snapshot)
     devices = list[dict[str, Any]]()
     for name in sorted([*stored_devices, *names.union(live_devices).difference(stored_devices)]):
-        if name in ("", ALL):
+        if name in ("", ALL_DEVICES):
             continue
         live, stored = live_devices.get(name), stored_devices.get(name)
         last_stored_at = None if stored is None else stored.last_at
@@ -54,13 +54,13 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[dict[st
                 "rows": max(0 if live is None else live["rows"], 0 if stored is None else stored.rows),
                 "readings": [] if stored is None else stored.readings,
                 "silent": live is not None and live["silent"],
-                "trouble": "" if live is None else _trouble(live),
+                "trouble": "" if live is None else _describe_problem(live),
             }
         )
     devices.sort(key=lambda entry: (not entry["silent"], not entry["trouble"], -(entry["seen_at"] or 0)))
     if snapshot is not None:
-        get_registry_values = known_devices(
-            registered(snapshot, None if shown is None else [entry["device"] for entry in devices[:shown]])
+        get_registry_values = make_metadata_lookup(
+            read_registry(snapshot, None if shown is None else [entry["device"] for entry in devices[:shown]])
         )
         for entry in devices[:shown]:
             if values := get_registry_values(entry["device"]):
@@ -68,9 +68,9 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[dict[st
     return devices, since
 
 
-def _trouble(device: dict[str, Any]) -> str:
+def _describe_problem(device: dict[str, Any]) -> str:
     if device["silent"]:
-        return "silent" + (f": usually seen every {age(device['usual_s'])}" if device["usual_s"] else "")
+        return "silent" + (f": usually seen every {format_age(device['usual_s'])}" if device["usual_s"] else "")
     if device["problem"] and not device["ended"]:
         return str(device["problem"])
     return f"{device['rows_dropped']:,} rows dropped" if device["rows_dropped"] else ""

@@ -10,17 +10,17 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from edgewater.text.units import age
+from edgewater.text.units import format_age
 
-__all__ = ["Trouble", "troubles_of"]
+__all__ = ["StackProblem", "find_problems"]
 
 NAMED_MAX = 5
-DROPS_S = 60.0
+RECENT_DROP_S = 60.0
 """A broker is reported as dropping messages for this long after its last drop."""
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class StackProblem:
     """A problem, printed as `subject` and `text`: "function boiler fails: ZeroDivisionError (boiler.py:7)"."""
 
     part: str
@@ -42,37 +42,37 @@ class Trouble:
         return f"{self.subject} {self.text}" + (f" ({self.count})" if self.count else "")
 
 
-def troubles_of(document: Mapping[str, Any]) -> list[Trouble]:
+def find_problems(document: Mapping[str, Any]) -> list[StackProblem]:
     """Return the problems of services, functions, jobs, MQTT brokers and devices, in this order."""
     return [
-        *_parts(document),
-        *_functions(document),
-        *_jobs(document),
-        *_brokers(document),
-        *_devices(document),
+        *_find_service_problems(document),
+        *_find_function_problems(document),
+        *_find_job_problems(document),
+        *_find_broker_problems(document),
+        *_find_device_problems(document),
     ]
 
 
-def _parts(document: Mapping[str, Any]) -> Iterator[Trouble]:
+def _find_service_problems(document: Mapping[str, Any]) -> Iterator[StackProblem]:
     brokers = {bridge["name"]: bridge["brokers"] for bridge in document["bridges"]}
     for process in document["processes"]:
         name, detail = process["name"], process["detail"]
         if process["state"] not in ("running", "waiting"):
             continue
         if detail:
-            yield Trouble(name, name, f"does not work: {detail}")
+            yield StackProblem(name, name, f"does not work: {detail}")
             continue
         for broker in brokers.get(name, ()):
             if broker["state"] != "connected":
-                yield Trouble(name, f"{name}: MQTT broker {broker['broker']}", f"is {broker['state']}")
+                yield StackProblem(name, f"{name}: MQTT broker {broker['broker']}", f"is {broker['state']}")
 
 
-def _functions(document: Mapping[str, Any]) -> Iterator[Trouble]:
+def _find_function_problems(document: Mapping[str, Any]) -> Iterator[StackProblem]:
     for function in document["functions"]:
         if function["last_error"]:
             count = f"{function['failed']:,} of {function['calls']:,} calls failed" if function["failed"] else ""
             text = f"fails: {function['last_error']}"
-            yield Trouble(
+            yield StackProblem(
                 function["part"],
                 f"function {function['name']}",
                 text,
@@ -83,10 +83,10 @@ def _functions(document: Mapping[str, Any]) -> Iterator[Trouble]:
             )
 
 
-def _jobs(document: Mapping[str, Any]) -> Iterator[Trouble]:
+def _find_job_problems(document: Mapping[str, Any]) -> Iterator[StackProblem]:
     for worker in document["workers"]:
         for failure in worker["failing"]:
-            yield Trouble(
+            yield StackProblem(
                 worker["name"],
                 f"step {failure['step']} of job {worker['job']}",
                 f"fails: {failure['last_error']}",
@@ -97,10 +97,10 @@ def _jobs(document: Mapping[str, Any]) -> Iterator[Trouble]:
             )
 
 
-def _brokers(document: Mapping[str, Any]) -> Iterator[Trouble]:
+def _find_broker_problems(document: Mapping[str, Any]) -> Iterator[StackProblem]:
     for broker in document["brokers"]:
-        if broker["last_drop_at"] is not None and document["at"] - broker["last_drop_at"] < DROPS_S:
-            yield Trouble(
+        if broker["last_drop_at"] is not None and document["at"] - broker["last_drop_at"] < RECENT_DROP_S:
+            yield StackProblem(
                 broker["name"],
                 broker["name"],
                 f"drops messages: {broker['last_drop']}",
@@ -108,23 +108,25 @@ def _brokers(document: Mapping[str, Any]) -> Iterator[Trouble]:
             )
 
 
-def _devices(document: Mapping[str, Any]) -> Iterator[Trouble]:
+def _find_device_problems(document: Mapping[str, Any]) -> Iterator[StackProblem]:
     devices = document["devices"]
     local_devices = {function["device"] for function in document["functions"]}
     problems = []
     for device in devices["devices"]:
         subject = f"device {device['device']}"
         if device["silent"] and device["seen_at"] is not None:
-            text = f"is silent: it was last seen {age(document['at'] - device['seen_at'])} ago"
-            text += f", and usually sends every {age(device['usual_s'])}" if device["usual_s"] else ""
-            problems.append(Trouble(device["part"], subject, text, kind="silent", device=device["device"], mild=True))
+            text = f"is silent: it was last seen {format_age(document['at'] - device['seen_at'])} ago"
+            text += f", and usually sends every {format_age(device['usual_s'])}" if device["usual_s"] else ""
+            problems.append(
+                StackProblem(device["part"], subject, text, kind="silent", device=device["device"], mild=True)
+            )
         elif device["problem"] and not device["ended"] and device["device"] not in local_devices:
             text = f"has a problem: {device['problem']}"
-            problems.append(Trouble(device["part"], subject, text, device=device["device"], mild=True))
+            problems.append(StackProblem(device["part"], subject, text, device=device["device"], mild=True))
     yield from problems[:NAMED_MAX]
     unnamed = max(len(problems), devices["silent"]) - NAMED_MAX
     if problems and unnamed > 0:
-        yield Trouble(
+        yield StackProblem(
             problems[0].part,
             f"{unnamed:,} more device{'s' * (unnamed != 1)}",
             f"{'is silent or has' if unnamed == 1 else 'are silent or have'} a problem: edgewater devices",

@@ -6,22 +6,31 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-__all__ = ["DEVICES", "File", "Observed", "as_mappings", "as_number", "as_text", "as_texts", "as_whole"]
+__all__ = [
+    "DEVICES_SUFFIX",
+    "StackObservation",
+    "StatusFields",
+    "as_int",
+    "as_mappings",
+    "as_number",
+    "as_string",
+    "as_strings",
+]
 
-DEVICES = "-devices"
+DEVICES_SUFFIX = "-devices"
 """The name suffix of the status files that list devices."""
 _NUMBER_MAX = 1e18
 
-File = Mapping[str, Any]
+StatusFields = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Observed:
+class StackObservation:
     """A stack at one point in time. `files`, `alive` and `memory_bytes` are keyed by the name of the status file."""
 
     directory: str
     at_s: float
-    files: Mapping[str, File]
+    files: Mapping[str, StatusFields]
     alive: Mapping[str, bool]
     memory_bytes: Mapping[str, int | None]
     lake: Mapping[str, Any]
@@ -36,22 +45,22 @@ def as_number(value: object) -> float | None:
     return value
 
 
-def as_whole(value: object) -> int:
+def as_int(value: object) -> int:
     """Return `value` as an integer, or 0 if it is not a number."""
     number = as_number(value)
     return 0 if number is None else int(number)
 
 
-def as_text(value: object) -> str:
+def as_string(value: object) -> str:
     """Return `value` if it is a string, otherwise ""."""
     return value if isinstance(value, str) else ""
 
 
-def as_texts(value: object) -> list[str]:
+def as_strings(value: object) -> list[str]:
     """Return the strings in `value`, or [] if it is not a list."""
     return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
 
 
-def as_mappings(value: object) -> list[File]:
+def as_mappings(value: object) -> list[StatusFields]:
     """Return the JSON objects in `value`, or [] if it is not a list."""
     return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []

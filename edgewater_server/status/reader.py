@@ -16,17 +16,17 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.system.process_state import is_alive, memory_bytes
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
-from .raw_values import Observed
+from .raw_values import StackObservation
 
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["LakeFigures", "lake_of", "look", "opened_lake", "read_parts"]
+__all__ = ["LakeStatsReader", "get_lake_location", "observe_stack", "open_stack_lake", "read_status_files"]
 
 _FILES_MAX = 1000
 
 
-def _read(path: Path) -> dict[str, Any] | None:
+def _read_status_file(path: Path) -> dict[str, Any] | None:
     """Return the contents of a status file, or None if it is missing or invalid."""
     try:
         with path.open("rb") as file:
@@ -36,33 +36,35 @@ def _read(path: Path) -> dict[str, Any] | None:
     return status if isinstance(status, dict) else None
 
 
-def _time(file: dict[str, Any]) -> float:
+def _get_timestamp(file: dict[str, Any]) -> float:
     at = file.get("at")
     return at if isinstance(at, float) else 0.0
 
 
-def read_parts(directory: Path) -> tuple[dict[str, dict[str, Any]], dict[str, bool]]:
+def read_status_files(directory: Path) -> tuple[dict[str, dict[str, Any]], dict[str, bool]]:
     """Return the status files and whether each one's process is alive, both keyed by service name.
 
     `directory` is a stack's data directory, or a folder that contains status files itself.
     """
     run_dir = directory / "run" if (directory / "run").is_dir() else directory
     files = {
-        path.stem: status for path in sorted(run_dir.glob("*.json"))[:_FILES_MAX] if (status := _read(path)) is not None
+        path.stem: status
+        for path in sorted(run_dir.glob("*.json"))[:_FILES_MAX]
+        if (status := _read_status_file(path)) is not None
     }
     pids = {name: file["pid"] for name, file in files.items() if type(file.get("pid")) is int and file["pid"] > 0}
-    return files, {name: is_alive(pid, _time(files[name])) for name, pid in pids.items()}
+    return files, {name: is_alive(pid, _get_timestamp(files[name])) for name, pid in pids.items()}
 
 
-def look(directory: Path, read_lake_stats: Callable[[], dict[str, Any]]) -> Observed:
+def observe_stack(directory: Path, read_lake_stats: Callable[[], dict[str, Any]]) -> StackObservation:
     """Read the current state of the stack in `directory`. Raise StopError if there is no stack."""
     run_dir = directory / "run"
     if not run_dir.is_dir():
         reason = "does not exist" if not directory.exists() else "holds no stack (it has no run/)"
         raise StopError(f"the directory {directory} {reason}; start one: edgewater up --dir {directory}")
-    files, alive = read_parts(directory)
+    files, alive = read_status_files(directory)
     pids = {name: file["pid"] for name, file in files.items() if name in alive}
-    return Observed(
+    return StackObservation(
         str(directory),
         time.time(),
         files,
@@ -73,7 +75,7 @@ def look(directory: Path, read_lake_stats: Callable[[], dict[str, Any]]) -> Obse
     )
 
 
-def lake_of(directory: Path, observation: Observed) -> str:
+def get_lake_location(directory: Path, observation: StackObservation) -> str:
     """Return the lake's path or URL, which the settings may put outside `directory`.
 
     Use the location that `up` reported, unless `up` is not running and `directory/lake` exists.
@@ -87,14 +89,14 @@ def lake_of(directory: Path, observation: Observed) -> str:
     )
 
 
-def opened_lake(directory: Path, *, create: bool = False) -> Commits:
+def open_stack_lake(directory: Path, *, create: bool = False) -> Commits:
     """Open the lake of the stack in `directory`, or `directory` itself as a lake. Raise StopError if there is none."""
     from lake.commits import open_commits
-    from lake.lazy_imports.deferred_pandas import pandas_later
+    from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-    pandas_later()
+    defer_pandas_import()
     is_stack = (directory / "run").is_dir()
-    return open_commits(lake_of(directory, look(directory, dict)) if is_stack else directory, create)
+    return open_commits(get_lake_location(directory, observe_stack(directory, dict)) if is_stack else directory, create)
 
 
 def _free_bytes(folder: Path) -> int:
@@ -103,22 +105,22 @@ def _free_bytes(folder: Path) -> int:
     return disk.f_bavail * disk.f_frsize if disk.f_favail or not disk.f_files else 0
 
 
-class LakeFigures:
+class LakeStatsReader:
     """A callable that returns the lake's last transaction and dead letter count. It opens the lake only once."""
 
     def __init__(self, directory: Path | str) -> None:
         self._directory = directory
-        self._open: Any = None
+        self._commits: Any = None
 
     def __call__(self) -> dict[str, Any]:
         stats: dict[str, Any] = {"directory": str(self._directory)}
         try:
             from lake.commits import open_commits
 
-            self._open = self._open or open_commits(self._directory)
-            snapshot = self._open.snapshot()
+            self._commits = self._commits or open_commits(self._directory)
+            snapshot = self._commits.snapshot()
             commit_records = [
-                record for record, void in self._open.records() if void is None and hasattr(record.body, "links")
+                record for record, void in self._commits.records() if void is None and hasattr(record.body, "links")
             ]
             at = next(
                 (record.at_us / 1e6 for record in reversed(commit_records) if record.number <= snapshot.transaction),

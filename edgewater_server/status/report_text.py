@@ -10,30 +10,30 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from edgewater.text.tables import aligned, cut, escaped, width_of
-from edgewater.text.units import age, size
+from edgewater.text.tables import align_columns, display_width, escape_text, truncate_to_width
+from edgewater.text.units import format_age, format_size
 
-__all__ = ["View"]
+__all__ = ["StatusRenderer"]
 
-DEVICES_SHOWN = 20
-FUNCTIONS_SHOWN = 20
-ALARMS_SHOWN = 10
+DEVICE_ROWS_MAX = 20
+FUNCTION_ROWS_MAX = 20
+ALERT_ROWS_MAX = 10
 CELL_CHARACTERS_MAX = 40
 _RED, _YELLOW, _BOLD, _PLAIN = "31", "33", "1", ""
-_WELL = ("running", "starting", "")
+_HEALTHY_STATES = ("running", "starting", "")
 
 
-def _count(value: float | None) -> str:
+def _format_count(value: float | None) -> str:
     return "-" if value is None else f"{value:,.0f}"
 
 
-def _clock(at_s: float, now_s: float) -> str:
+def _format_time(at_s: float, now_s: float) -> str:
     local = time.localtime(at_s)
     return time.strftime("%H:%M:%S" if abs(now_s - at_s) < 20 * 3600 else "%m-%d %H:%M:%S", local)
 
 
 @dataclass(frozen=True, slots=True)
-class Cell:
+class TableCell:
     """The text of a table cell and its ANSI colour code."""
 
     text: str
@@ -41,7 +41,7 @@ class Cell:
 
 
 @dataclass
-class View:
+class StatusRenderer:
     """Renders a status report. `width` is the terminal's width, or None for no limit."""
 
     document: Mapping[str, Any]
@@ -52,30 +52,30 @@ class View:
     def render(self) -> str:
         """Return the text, without a trailing newline."""
         self._lines = []
-        self._head()
+        self._add_summary()
         if any(process["alive"] for process in self.document["processes"]):
-            self._processes()
-            self._flow()
-            self._lake()
-            self._functions()
-            self._devices()
-            self._alarms()
+            self._add_processes()
+            self._add_throughput()
+            self._add_lake()
+            self._add_functions()
+            self._add_devices()
+            self._add_alerts()
         else:
-            self._lake()
+            self._add_lake()
         return "\n".join(self._lines)
 
-    def _painted(self, text: str, colour: str) -> str:
+    def _colourize(self, text: str, colour: str) -> str:
         return f"\x1b[{colour}m{text}\x1b[0m" if self.colour and colour else text
 
-    def _head(self) -> None:
+    def _add_summary(self) -> None:
         document = self.document
         stack = document["stack"]
-        summary = [escaped(document["directory"])]
+        summary = [escape_text(document["directory"])]
         endpoints = []
         if stack is not None and stack["state"] != "stopped":
-            summary.append(escaped(stack["state"]))
+            summary.append(escape_text(stack["state"]))
             if stack["since"] is not None:
-                summary[-1] += f" for {age(document['at'] - stack['since'])}"
+                summary[-1] += f" for {format_age(document['at'] - stack['since'])}"
             endpoints = [stack["mqtt_url"], *stack["http_urls"]]
             endpoints += [f"log {stack['bootstrap_servers']}"] if stack["bootstrap_servers"] else []
         warnings = [warning["text"] for warning in document["warnings"]]
@@ -83,170 +83,187 @@ class View:
             summary.append(f"{len(warnings)} warning{'s' * (len(warnings) != 1)}" if warnings else "all is well")
         self._lines.append("   ".join(summary))
         if any(endpoints):
-            self._lines.append("   ".join(escaped(endpoint) for endpoint in endpoints if endpoint))
-        self._lines += [self._painted(f"problem: {escaped(text)}", _RED) for text in document["problems"]]
-        self._lines += [self._painted(f"warning: {escaped(text)}", _YELLOW) for text in warnings]
+            self._lines.append("   ".join(escape_text(endpoint) for endpoint in endpoints if endpoint))
+        self._lines += [self._colourize(f"problem: {escape_text(text)}", _RED) for text in document["problems"]]
+        self._lines += [self._colourize(f"warning: {escape_text(text)}", _YELLOW) for text in warnings]
 
-    def _table(self, titles: Sequence[str], rows: Sequence[Sequence[str | Cell]], right: str) -> None:
+    def _add_table(self, titles: Sequence[str], rows: Sequence[Sequence[str | TableCell]], right: str) -> None:
         """Add a table. `right` has one letter for each column's alignment: `l` or `r`."""
-        cells = [[Cell(title, _BOLD) for title in titles]]
-        cells += [[value if isinstance(value, Cell) else Cell(value) for value in row] for row in rows]
-        texts = [[cut(cell.text, CELL_CHARACTERS_MAX) for cell in row[:-1]] + [row[-1].text] for row in cells]
+        cells = [[TableCell(title, _BOLD) for title in titles]]
+        cells += [[value if isinstance(value, TableCell) else TableCell(value) for value in row] for row in rows]
+        texts = [
+            [truncate_to_width(cell.text, CELL_CHARACTERS_MAX) for cell in row[:-1]] + [row[-1].text] for row in cells
+        ]
         if self.width is not None:
-            other_columns_width = sum(max(map(width_of, column)) + 2 for column in list(zip(*texts, strict=True))[:-1])
+            other_columns_width = sum(
+                max(map(display_width, column)) + 2 for column in list(zip(*texts, strict=True))[:-1]
+            )
             for row in texts:
-                row[-1] = cut(row[-1], max(self.width - other_columns_width, 8))
+                row[-1] = truncate_to_width(row[-1], max(self.width - other_columns_width, 8))
         painted = [
-            [self._painted(text, cell.colour) if text else "" for text, cell in zip(*both, strict=True)]
+            [self._colourize(text, cell.colour) if text else "" for text, cell in zip(*both, strict=True)]
             for both in zip(texts, cells, strict=True)
         ]
-        self._lines += ["", *aligned(painted, [letter == "r" for letter in right])]
+        self._lines += ["", *align_columns(painted, [letter == "r" for letter in right])]
 
-    def _processes(self) -> None:
-        rows: list[list[str | Cell]] = []
+    def _add_processes(self) -> None:
+        rows: list[list[str | TableCell]] = []
         for process in self.document["processes"]:
             since = process["since"]
             rows.append(
                 [
-                    escaped(process["name"]),
-                    Cell(escaped(process["state"]), _PLAIN if process["state"] in _WELL else _RED),
-                    _pid(process["pid"]),
-                    age(self.document["at"] - since) if since is not None and process["alive"] else "-",
-                    _count(process["restarts"]),
-                    size(process["memory_bytes"]),
-                    Cell(escaped(process["detail"]), _YELLOW),
+                    escape_text(process["name"]),
+                    TableCell(escape_text(process["state"]), _PLAIN if process["state"] in _HEALTHY_STATES else _RED),
+                    _format_pid(process["pid"]),
+                    format_age(self.document["at"] - since) if since is not None and process["alive"] else "-",
+                    _format_count(process["restarts"]),
+                    format_size(process["memory_bytes"]),
+                    TableCell(escape_text(process["detail"]), _YELLOW),
                 ]
             )
         if rows:
-            self._table(["PROCESS", "STATE", "PID", "SINCE", "RESTARTS", "MEMORY", ""], rows, "llrrrrl")
+            self._add_table(["PROCESS", "STATE", "PID", "SINCE", "RESTARTS", "MEMORY", ""], rows, "llrrrrl")
 
-    def _flow(self) -> None:
+    def _add_throughput(self) -> None:
         document = self.document
         if document["bridges"]:
             rows = [
                 [
-                    escaped(service["name"]),
-                    _rate(service["rows_per_s"]),
-                    _count(service["rows"]),
-                    size(service["in_flight_bytes"]),
-                    _count(service["duplicates"]),
-                    _count(service["dead_letters"]),
+                    escape_text(service["name"]),
+                    _format_rate(service["rows_per_s"]),
+                    _format_count(service["rows"]),
+                    format_size(service["in_flight_bytes"]),
+                    _format_count(service["duplicates"]),
+                    _format_count(service["dead_letters"]),
                 ]
                 for service in document["bridges"]
             ]
-            self._table(["INTO THE LOG", "ROWS/S", "ROWS", "UNDER WAY", "DUPLICATES", "DEAD LETTERS"], rows, "lrrrrr")
+            self._add_table(
+                ["INTO THE LOG", "ROWS/S", "ROWS", "UNDER WAY", "DUPLICATES", "DEAD LETTERS"], rows, "lrrrrr"
+            )
         if document["workers"]:
             rows = [
                 [
-                    escaped(service["name"]),
-                    _rate(service["rows_per_s"]),
-                    _count(service["rows"]),
-                    _lag(service),
-                    _freshness(service),
-                    _count(service["dead_letters"]),
+                    escape_text(service["name"]),
+                    _format_rate(service["rows_per_s"]),
+                    _format_count(service["rows"]),
+                    _format_lag(service),
+                    _format_freshness(service),
+                    _format_count(service["dead_letters"]),
                 ]
                 for service in document["workers"]
             ]
-            self._table(
+            self._add_table(
                 ["INTO THE LAKE", "ROWS/S", "ROWS", "LAG", "FRESHNESS P50/P99", "DEAD LETTERS"],
                 rows,
                 "lrrrrr",
             )
 
-    def _lake(self) -> None:
+    def _add_lake(self) -> None:
         lake = self.document["lake"]
         if not lake:
             return
         self._lines.append("")
         if lake.get("error"):
-            self._lines.append(self._painted(f"lake: {escaped(lake['error'])}", _YELLOW))
+            self._lines.append(self._colourize(f"lake: {escape_text(lake['error'])}", _YELLOW))
         elif not lake.get("transaction"):
             self._lines.append("lake: no transaction yet")
         else:
             at = lake.get("transaction_at")
-            ago = "" if at is None else f", {age(self.document['at'] - at)} ago"
+            ago = "" if at is None else f", {format_age(self.document['at'] - at)} ago"
             count = lake.get("dead_letters") or 0
             self._lines.append(
                 f"lake: transaction {lake['transaction']:,}{ago}; {count:,} dead letter{'s' * (count != 1)}"
             )
 
-    def _functions(self) -> None:
+    def _add_functions(self) -> None:
         functions = self.document["functions"]
-        rows: list[list[str | Cell]] = [
+        rows: list[list[str | TableCell]] = [
             [
-                escaped(function["name"]),
-                Cell(escaped(function["state"]), _PLAIN if function["state"] in _WELL else _RED),
-                _count(function["calls"]),
-                Cell(_count(function["failed"]), _YELLOW if function["failed"] else _PLAIN),
-                _count(function["rows"]),
-                Cell(escaped(function["last_error"]), _YELLOW)
+                escape_text(function["name"]),
+                TableCell(escape_text(function["state"]), _PLAIN if function["state"] in _HEALTHY_STATES else _RED),
+                _format_count(function["calls"]),
+                TableCell(_format_count(function["failed"]), _YELLOW if function["failed"] else _PLAIN),
+                _format_count(function["rows"]),
+                TableCell(escape_text(function["last_error"]), _YELLOW)
                 if function["last_error"]
-                else escaped(function["url"] or function["trigger"]),
+                else escape_text(function["url"] or function["trigger"]),
             ]
-            for function in functions[:FUNCTIONS_SHOWN]
+            for function in functions[:FUNCTION_ROWS_MAX]
         ]
         if rows:
-            self._table(["FUNCTION", "STATE", "CALLS", "FAILED", "ROWS", ""], rows, "llrrrl")
+            self._add_table(["FUNCTION", "STATE", "CALLS", "FAILED", "ROWS", ""], rows, "llrrrl")
         if len(functions) > len(rows):
             self._lines.append(f"({len(rows)} of {len(functions)} functions; --json lists all)")
 
-    def _devices(self) -> None:
+    def _add_devices(self) -> None:
         devices = self.document["devices"]
         entries = devices["devices"]
         if not entries:
             return
-        rows: list[list[str | Cell]] = []
-        for device in entries[:DEVICES_SHOWN]:
+        rows: list[list[str | TableCell]] = []
+        for device in entries[:DEVICE_ROWS_MAX]:
             seen = device["seen_at"]
             backlog = device["backlog_batches"]
             rows.append(
                 [
-                    escaped(device["device"]),
-                    "not yet" if seen is None else f"{age(self.document['at'] - seen)} ago",
-                    _count(device["rows"]),
-                    "-" if backlog is None else f"{backlog:,} / {size(device['backlog_bytes'])}" if backlog else "none",
-                    Cell(_count(device["rows_dropped"]), _RED if device["rows_dropped"] else _PLAIN),
-                    Cell("silent" if device["silent"] else escaped(device["problem"]), _YELLOW),
+                    escape_text(device["device"]),
+                    "not yet" if seen is None else f"{format_age(self.document['at'] - seen)} ago",
+                    _format_count(device["rows"]),
+                    "-"
+                    if backlog is None
+                    else f"{backlog:,} / {format_size(device['backlog_bytes'])}"
+                    if backlog
+                    else "none",
+                    TableCell(_format_count(device["rows_dropped"]), _RED if device["rows_dropped"] else _PLAIN),
+                    TableCell("silent" if device["silent"] else escape_text(device["problem"]), _YELLOW),
                 ]
             )
-        titles = ["DEVICE", "SEEN", "ROWS", "BACKLOG (BATCHES)", "DROPPED", "" if _quiet(rows) else "PROBLEM"]
-        self._table(titles, rows, "lrrrrl")
+        titles = [
+            "DEVICE",
+            "SEEN",
+            "ROWS",
+            "BACKLOG (BATCHES)",
+            "DROPPED",
+            "" if _is_last_column_empty(rows) else "PROBLEM",
+        ]
+        self._add_table(titles, rows, "lrrrrl")
         if devices["known"] > len(rows):
             self._lines.append(
                 f"({len(rows)} of {devices['known']:,} devices; {devices['with_backlog']:,} have a backlog, "
                 f"{devices['with_problem']:,} a problem; edgewater devices lists all)"
             )
 
-    def _alarms(self) -> None:
-        alerts = self.document["alarms"][-ALARMS_SHOWN:]
+    def _add_alerts(self) -> None:
+        alerts = self.document["alarms"][-ALERT_ROWS_MAX:]
         if alerts:
             self._lines.append("")
-            self._lines.append(self._painted("ALARMS", _BOLD))
+            self._lines.append(self._colourize("ALARMS", _BOLD))
         for alert in alerts:
             # An alert without a time describes a condition that still holds.
-            at = "now" if alert["at"] is None else _clock(alert["at"], self.document["at"])
-            text = f"{at:<8}  {escaped(alert['part'])}: {escaped(alert['text'])}"
-            self._lines.append(self._painted(text, _RED))
+            at = "now" if alert["at"] is None else _format_time(alert["at"], self.document["at"])
+            text = f"{at:<8}  {escape_text(alert['part'])}: {escape_text(alert['text'])}"
+            self._lines.append(self._colourize(text, _RED))
 
 
-def _quiet(rows: Sequence[Sequence[str | Cell]]) -> bool:
-    return all(isinstance(row[-1], Cell) and not row[-1].text for row in rows)
+def _is_last_column_empty(rows: Sequence[Sequence[str | TableCell]]) -> bool:
+    return all(isinstance(row[-1], TableCell) and not row[-1].text for row in rows)
 
 
-def _pid(pid: int | None) -> str:
+def _format_pid(pid: int | None) -> str:
     return str(pid) if pid else "-"
 
 
-def _rate(per_s: float | None) -> str:
+def _format_rate(per_s: float | None) -> str:
     return "-" if per_s is None else f"{per_s:,.1f}" if per_s < 10 else f"{per_s:,.0f}"
 
 
-def _lag(worker: Mapping[str, Any]) -> str:
+def _format_lag(worker: Mapping[str, Any]) -> str:
     lag = worker["lag_records"]
     return "-" if lag is None else "none" if lag == 0 else f"{lag:,} record{'s' * (lag != 1)}"
 
 
-def _freshness(worker: Mapping[str, Any]) -> str:
+def _format_freshness(worker: Mapping[str, Any]) -> str:
     if worker["freshness_p50_s"] is None:
         return "-"
-    return f"{age(worker['freshness_p50_s'])} / {age(worker['freshness_p99_s'])}"
+    return f"{format_age(worker['freshness_p50_s'])} / {format_age(worker['freshness_p99_s'])}"

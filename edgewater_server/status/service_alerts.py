@@ -9,14 +9,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-__all__ = ["Alarm", "AlarmWatch", "alarms_of"]
+__all__ = ["ServiceAlert", "ServiceAlertWatch", "parse_alerts"]
 
 _TIME_MAX_S = 1e11
 """The largest accepted Unix time. It is beyond any real clock, but can still be formatted as a date."""
 
 
 @dataclass(frozen=True, slots=True)
-class Alarm:
+class ServiceAlert:
     """A message from the service `part` to the operator. `at_s` is a Unix time, or None for an ongoing condition."""
 
     part: str
@@ -24,29 +24,29 @@ class Alarm:
     at_s: float | None
 
 
-def alarms_of(service: str, document: Mapping[str, Any]) -> list[Alarm]:
+def parse_alerts(service: str, document: Mapping[str, Any]) -> list[ServiceAlert]:
     """Return the alerts in a status file, oldest first, skipping malformed entries."""
     alerts = []
     entries = document.get("alarms")
     for entry in entries if isinstance(entries, list) else ():
         if isinstance(entry, str):
-            alerts.append(Alarm(service, entry, None))
+            alerts.append(ServiceAlert(service, entry, None))
         elif isinstance(entry, dict) and isinstance(entry.get("text"), str):
             at = entry.get("at")
             at_s = float(at) if isinstance(at, int | float) and abs(at) < _TIME_MAX_S else None
-            alerts.append(Alarm(service, entry["text"], at_s))
+            alerts.append(ServiceAlert(service, entry["text"], at_s))
     return alerts
 
 
-class AlarmWatch:
+class ServiceAlertWatch:
     """Tracks how many alerts of each service have been seen."""
 
     def __init__(self) -> None:
         self._counted: dict[str, tuple[object, int]] = {}
 
-    def new(self, service: str, document: Mapping[str, Any]) -> list[Alarm]:
+    def get_new_alerts(self, service: str, document: Mapping[str, Any]) -> list[ServiceAlert]:
         """Return the alerts that `service` added since the last call. The count starts over when it restarts."""
-        alerts = alarms_of(service, document)
+        alerts = parse_alerts(service, document)
         pid = document.get("pid")
         count = document.get("alarm_count")
         total = count if isinstance(count, int) else len(alerts)

@@ -6,40 +6,40 @@ from typing import Any
 
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
-from .raw_values import File, Observed, as_mappings, as_number, as_text, as_whole
+from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number, as_string
 
-__all__ = ["agent_problem", "problems_of", "process_entry"]
+__all__ = ["describe_agent_problem", "describe_process", "find_process_problems"]
 
 STALE_S = 5.0
 DISK_FULL_BYTES = 2 * STATUS_BYTES_MAX
 
 
-def process_entry(name: str, observation: Observed, service: File | None) -> dict[str, Any]:
+def describe_process(name: str, observation: StackObservation, service: StatusFields | None) -> dict[str, Any]:
     """Return a service's entry in the report. `service` is its entry in the status of `up`, with pid and restarts."""
     file = observation.files.get(name)
-    started_pid = 0 if service is None else as_whole(service.get("pid"))
-    if file is not None and started_pid and as_whole(file.get("pid")) != started_pid:
+    started_pid = 0 if service is None else as_int(service.get("pid"))
+    if file is not None and started_pid and as_int(file.get("pid")) != started_pid:
         file = None  # The file is from the previous process.
     alive = observation.alive.get(name, False) if file is not None else bool(started_pid)
     age_s = None if file is None else observation.at_s - (as_number(file.get("at")) or 0.0)
     return {
         "name": name,
-        "state": _state(file, alive=alive, age_s=age_s),
-        "detail": "" if file is None or not alive else _detail(file),
-        "pid": started_pid or None if file is None else as_whole(file.get("pid")),
+        "state": _derive_state(file, alive=alive, age_s=age_s),
+        "detail": "" if file is None or not alive else _describe_blocker(file),
+        "pid": started_pid or None if file is None else as_int(file.get("pid")),
         "alive": alive,
         "since": None if file is None else as_number(file.get("started_at")),
         "wrote": None if file is None else as_number(file.get("at")),
-        "restarts": None if service is None else as_whole(service.get("restarts")),
+        "restarts": None if service is None else as_int(service.get("restarts")),
         "memory_bytes": None if file is None else observation.memory_bytes.get(name),
     }
 
 
-def _state(file: File | None, *, alive: bool, age_s: float | None) -> str:
+def _derive_state(file: StatusFields | None, *, alive: bool, age_s: float | None) -> str:
     """Return the state that the service reports, or `starting`, `stale` or `down` if its status file is not current."""
     if file is None or age_s is None:
         return "starting"
-    reported = as_text(file.get("state")) or "running"
+    reported = as_string(file.get("state")) or "running"
     if reported == "stopped":
         return "stopped"
     if not alive:
@@ -47,31 +47,36 @@ def _state(file: File | None, *, alive: bool, age_s: float | None) -> str:
     return "stale" if age_s > STALE_S and reported != "starting" else reported
 
 
-def _detail(file: File) -> str:
+def _describe_blocker(file: StatusFields) -> str:
     """Return what prevents a live service from working, according to its status, or ""."""
-    if waiting_for := as_text(file.get("waiting_for")):
+    if waiting_for := as_string(file.get("waiting_for")):
         return f"waits for {waiting_for}"
     if "durable_rows" in file and not file.get("ready"):
-        return f"MQTT {as_text(file.get('mqtt'))}, log {as_text(file.get('log'))}"
+        return f"MQTT {as_string(file.get('mqtt'))}, log {as_string(file.get('log'))}"
     if "spool_batches" in file and not file.get("connected"):
-        return f"not connected: {as_text(file.get('last_error')) or 'no broker yet'}"
+        return f"not connected: {as_string(file.get('last_error')) or 'no broker yet'}"
     if "spool_batches" in file and file.get("bridge_answered") is False:
-        return f"no bridge answers at {as_text(file.get('connected'))}"
+        return f"no bridge answers at {as_string(file.get('connected'))}"
     return ""
 
 
-def agent_problem(file: File) -> str:
+def describe_agent_problem(file: StatusFields) -> str:
     """Return an agent's problem with its connection, its clock or its first failing function, or ""."""
-    if detail := _detail(file):
+    if detail := _describe_blocker(file):
         return detail
     if file.get("clock") == "not set":
         return "the clock of this device is not set"
     failing = [function for function in as_mappings(file.get("functions")) if function.get("last_error")]
-    return f"function {as_text(failing[0].get('name'))}: {as_text(failing[0].get('last_error'))}" if failing else ""
+    return f"function {as_string(failing[0].get('name'))}: {as_string(failing[0].get('last_error'))}" if failing else ""
 
 
-def problems_of(
-    observation: Observed, processes: list[dict[str, Any]], stack: File | None, expected: list[str], *, running: bool
+def find_process_problems(
+    observation: StackObservation,
+    processes: list[dict[str, Any]],
+    stack: StatusFields | None,
+    expected: list[str],
+    *,
+    running: bool,
 ) -> list[str]:
     """Return one line for each reason why the stack's processes are not all running."""
     up = next((process for process in processes if process["name"] == "up"), None)
@@ -79,7 +84,7 @@ def problems_of(
         assert stack is not None, "`up` is listed only if it has a status file"
         if stack.get("state") != "stopped":
             outcome = f"exited unexpectedly (process {up['pid']})"
-        elif failure := as_text(stack.get("failure")):
+        elif failure := as_string(stack.get("failure")):
             outcome = f"ended: {failure}"
         else:
             outcome = "was stopped"
@@ -94,7 +99,7 @@ def problems_of(
             "services cannot write their status, so this report is out of date; free some space"
         )
     services = as_mappings(stack.get("services")) if stack is not None else []
-    failures = {as_text(service.get("name")): as_text(service.get("failure")) for service in services}
+    failures = {as_string(service.get("name")): as_string(service.get("failure")) for service in services}
     for process in processes:
         name, pid = process["name"], process["pid"]
         if failures.get(name):

@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
-from edgewater.errors import quoted
+from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest
 
-from .raw_values import Observed, as_mappings, as_text, as_texts
+from .raw_values import StackObservation, as_mappings, as_string, as_strings
 
 __all__ = ["WarningWatch", "collect_warnings"]
 
@@ -22,19 +22,19 @@ _SAVED_FILE = "file"
 """The kind of warning for a saved file that is not in effect. `stack/auto_reload.py` prints these itself."""
 
 
-def collect_warnings(observation: Observed) -> list[dict[str, str]]:
+def collect_warnings(observation: StackObservation) -> list[dict[str, str]]:
     """Return the warnings of the running services for the status document, each once."""
     files = {
         service: file
         for service, file in observation.files.items()
         if observation.alive.get(service) and file.get("state") != "stopped"
     }
-    jobs = {as_text(file.get("job")) for file in files.values()}
-    declared = {table for file in files.values() for table in as_texts(file.get("declared_tables"))}
+    jobs = {as_string(file.get("job")) for file in files.values()}
+    declared = {table for file in files.values() for table in as_strings(file.get("declared_tables"))}
     warnings: dict[tuple[str, str, str], dict[str, str]] = {}
     for service, file in files.items():
         for entry in as_mappings(file.get("warnings"))[:WARNINGS_MAX]:
-            warning = UnmatchedName(**{field.name: as_text(entry.get(field.name)) for field in fields(UnmatchedName)})
+            warning = UnmatchedName(**{field.name: as_string(entry.get(field.name)) for field in fields(UnmatchedName)})
             if warning.job and warning.job not in jobs:
                 continue  # The views of a job stay in the lake after the job is removed.
             if warning.kind == "table" and warning.is_missing:
@@ -58,10 +58,10 @@ def collect_warnings(observation: Observed) -> list[dict[str, str]]:
             "part": "up",
             "setting": "",
             "kind": _SAVED_FILE,
-            "name": as_text(entry.get("path")),
+            "name": as_string(entry.get("path")),
             "nearest": "",
             "job": "",
-            "text": as_text(entry.get("warning")),
+            "text": as_string(entry.get("warning")),
         }
         for entry in as_mappings(files.get("up", {}).get("saved_files"))
     ]
@@ -69,7 +69,7 @@ def collect_warnings(observation: Observed) -> list[dict[str, str]]:
 
 
 @dataclass(slots=True)
-class _Active:
+class _ActiveWarning:
     since_s: float
     is_printed: bool = False
 
@@ -78,9 +78,9 @@ class WarningWatch:
     """Turns successive observations into one line when a warning appears and one when it clears."""
 
     def __init__(self) -> None:
-        self._active: dict[tuple[str, str, str], _Active] = {}
+        self._active: dict[tuple[str, str, str], _ActiveWarning] = {}
 
-    def update(self, now: Observed, document: Mapping[str, Any], now_s: float) -> list[str]:
+    def update(self, now: StackObservation, document: Mapping[str, Any], now_s: float) -> list[str]:
         """Return the lines to print. `document` is the status document of `now`."""
         lines = []
         current = {
@@ -89,7 +89,7 @@ class WarningWatch:
             if entry["kind"] != _SAVED_FILE
         }
         for key, entry in current.items():
-            active = self._active.setdefault(key, _Active(now_s))
+            active = self._active.setdefault(key, _ActiveWarning(now_s))
             if not active.is_printed and now_s >= active.since_s + DELAY_S:
                 active.is_printed = True
                 lines.append(f"warning: {entry['text']}")
@@ -98,13 +98,13 @@ class WarningWatch:
                 del self._active[key]
             elif _has_every_service_checked(now, document):
                 del self._active[key]
-                lines.append(f"warning cleared: {key[0]}, {key[1]} {quoted(key[2])}")
+                lines.append(f"warning cleared: {key[0]}, {key[1]} {quote_value(key[2])}")
         return lines
 
 
-def _has_every_service_checked(now: Observed, document: Mapping[str, Any]) -> bool:
+def _has_every_service_checked(now: StackObservation, document: Mapping[str, Any]) -> bool:
     """Return False while a service restarts: its warnings, and the tables that it declares, are unknown then."""
-    services = {as_text(service.get("name")) for service in as_mappings(now.files.get("up", {}).get("services"))}
+    services = {as_string(service.get("name")) for service in as_mappings(now.files.get("up", {}).get("services"))}
     return all(
         process["state"] in ("running", "waiting") and now.files[process["name"]].get("warnings", []) is not None
         for process in document["processes"]

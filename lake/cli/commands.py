@@ -17,12 +17,19 @@ from lake.cli.doctor import add_doctor_command
 from lake.cli.load import add_load_command
 from lake.cli.maintain import add_maintain_command
 from lake.cli.query import add_query_command
-from lake.cli.shared_options import add_command, add_json_option, opened, opened_commits, print_json, print_table
+from lake.cli.shared_options import (
+    add_command,
+    add_json_option,
+    open_selected_commits,
+    open_selected_lake,
+    print_json,
+    print_table,
+)
 from lake.cli.show import add_show_command
 from lake.cli.status import add_status_command
 
 if TYPE_CHECKING:
-    from lake.transaction_log.records import Body, Record
+    from lake.transaction_log.records import Record, RecordBody
 
 __all__ = ["add_commands"]
 
@@ -37,7 +44,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         add_command(
             commands,
             "tables",
-            _tables,
+            _run_tables,
             "list the tables with their rows, files and versions",
             "  edgewater lake tables\n  edgewater lake tables --dir /data/edgewater/lake --json\n",
             "For a table of partial aggregates, the count is that of the partial rows, which a query merges.",
@@ -46,7 +53,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     schema = add_command(
         commands,
         "schema",
-        _schema,
+        _run_schema,
         "list the columns of a table with their types and what they mean",
         "  edgewater lake schema readings\n  edgewater lake schema readings_1m --json\n",
         "For a table of partial aggregates, `fold` says how a query merges the partial rows of a group.",
@@ -59,7 +66,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     log = add_command(
         commands,
         "log",
-        _log,
+        _run_log,
         "show the records that are still in the lake's transaction log",
         "  edgewater lake log --limit 20\n",
     )
@@ -71,8 +78,8 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     add_doctor_command(commands)
 
 
-def _tables(arguments: argparse.Namespace) -> None:
-    snapshot = opened(arguments).snapshot()
+def _run_tables(arguments: argparse.Namespace) -> None:
+    snapshot = open_selected_lake(arguments).snapshot()
     rows = [
         {
             "table": name,
@@ -89,17 +96,17 @@ def _tables(arguments: argparse.Namespace) -> None:
         return
     if rows:
         print_table(rows, "")
-    for view in snapshot.saved.values():
+    for view in snapshot.saved_queries.values():
         print(f"{view.name}: a query of job {view.job}")
     print(f"snapshot at transaction {snapshot.transaction}")
 
 
-def _schema(arguments: argparse.Namespace) -> None:
-    from edgewater.text.tables import escaped
+def _run_schema(arguments: argparse.Namespace) -> None:
+    from edgewater.text.tables import escape_text
     from lake.tables.aggregate import is_mergeable
-    from lake.tables.column_docs import meaning
+    from lake.tables.column_docs import describe_column
 
-    snapshot = opened(arguments).snapshot()
+    snapshot = open_selected_lake(arguments).snapshot()
     table = arguments.table.removesuffix(PARTIALS_SUFFIX)
     columns = snapshot.columns(table)
     mergeable = is_mergeable(columns)
@@ -111,7 +118,7 @@ def _schema(arguments: argparse.Namespace) -> None:
             "column": column.name,
             "type": column.type,
             **({"fold": column.fold} if mergeable else {}),
-            "meaning": meaning(table, column.name, has_provenance),
+            "meaning": describe_column(table, column.name, has_provenance),
         }
         for column in columns
     ]
@@ -120,7 +127,7 @@ def _schema(arguments: argparse.Namespace) -> None:
         return
     print_table(rows, "")
     if mergeable:
-        keys = ", ".join(escaped(column.name) for column in columns if column.fold == "key")
+        keys = ", ".join(escape_text(column.name) for column in columns if column.fold == "key")
         print(
             f"{table} is merged when it is read: one row for each {keys}; its partial rows are "
             f"{table}{PARTIALS_SUFFIX}, which is also what plain Delta readers see"
@@ -129,8 +136,8 @@ def _schema(arguments: argparse.Namespace) -> None:
         print(f"{table} has no rows yet")
 
 
-def _log(arguments: argparse.Namespace) -> None:
-    rows = list(_records(opened_commits(arguments).records()))
+def _run_log(arguments: argparse.Namespace) -> None:
+    rows = list(_describe_records(open_selected_commits(arguments).records()))
     latest = rows[max(0, len(rows) - max(0, arguments.limit)) :]
     if arguments.json:
         print_json(latest)
@@ -140,21 +147,21 @@ def _log(arguments: argparse.Namespace) -> None:
         print(f"({len(latest):,} of {len(rows):,} records; --limit {len(rows)} shows all)")
 
 
-def _records(records: list[tuple[Record, str | None]]) -> Iterator[dict[str, Any]]:
-    from lake.time_travel import time_text
+def _describe_records(records: list[tuple[Record, str | None]]) -> Iterator[dict[str, Any]]:
+    from lake.time_travel import format_record_time
 
     for record, reason in records:
         yield {
             "number": record.number,
-            "time": time_text(record.at_us),
+            "time": format_record_time(record.at_us),
             "record": type(record.body).__name__.lower(),
-            "what": _described(record.body),
+            "what": _summarize_record(record.body),
             "writer": record.writer,
             "void": reason,
         }
 
 
-def _described(body: Body) -> str:
+def _summarize_record(body: RecordBody) -> str:
     from lake.transaction_log.records import Abort, Decision, Lease
 
     if isinstance(body, Lease):

@@ -10,27 +10,27 @@ import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 from lake.cli.shared_options import (
     add_command,
     add_json_option,
-    binary_output,
-    ellipsis,
-    opened,
+    get_binary_stdout,
+    get_ellipsis,
+    get_terminal_width,
+    open_selected_lake,
     print_json,
     print_table,
-    terminal_width,
 )
-from lake.cli.since_option import parsed_since
+from lake.cli.since_option import parse_since
 
 if TYPE_CHECKING:
-    from lake.dead_letters.search import Wanted
+    from lake.dead_letters.search import DeadLetterFilter
 
-__all__ = ["add_choice", "add_dead_letter_commands", "add_limit", "chosen"]
+__all__ = ["add_dead_letter_commands", "add_filter_options", "add_limit_option", "parse_filter_options"]
 
 LIMIT = 20
 
-_IDS = """\
+_ID_HELP = """\
 A dead letter's id is its origin: topic/partition/offset in the log, or device/epoch/seq if the device itself rejected
 the input. The suffixes #2, #3 ... distinguish dead letters with the same origin."""
 
@@ -41,24 +41,24 @@ def add_dead_letter_commands(parser: argparse.ArgumentParser) -> argparse._SubPa
     list_parser = add_command(
         commands,
         "list",
-        _list,
+        _run_list,
         "list the messages that could not be written, newest first",
         "  edgewater dead-letters list\n"
         "  edgewater dead-letters list --device pi4 --since 1h\n"
         "  edgewater dead-letters list --job alerts --since 2026-01-01T00:00Z --json\n",
-        _IDS,
+        _ID_HELP,
     )
-    add_choice(list_parser)
-    add_limit(list_parser, LIMIT)
+    add_filter_options(list_parser)
+    add_limit_option(list_parser, LIMIT)
     add_json_option(list_parser)
     show = add_command(
         commands,
         "show",
-        _show,
+        _run_show,
         "show one dead letter: its origin, full reason and payload",
         "  edgewater dead-letters show edgewater.batches/0/1234\n"
         "  edgewater dead-letters show edgewater.batches/0/1234 --raw > payload\n",
-        _IDS,
+        _ID_HELP,
     )
     show.add_argument("id", metavar="ID", help="from `edgewater dead-letters list`")
     output_format = show.add_mutually_exclusive_group()
@@ -67,44 +67,48 @@ def add_dead_letter_commands(parser: argparse.ArgumentParser) -> argparse._SubPa
     return commands
 
 
-def add_choice(parser: argparse.ArgumentParser) -> None:
+def add_filter_options(parser: argparse.ArgumentParser) -> None:
     """Add `--device`, `--job` and `--since`, which `parse_filter_options()` reads."""
     parser.add_argument("--device", metavar="NAME", help="only dead letters from this device")
     parser.add_argument("--job", metavar="NAME", help="only dead letters that this job rejected")
     parser.add_argument("--since", metavar="TIME", help="only since this time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
 
 
-def add_limit(parser: argparse.ArgumentParser, default: int) -> None:
+def add_limit_option(parser: argparse.ArgumentParser, default: int) -> None:
     """Add `--limit`. It must be at least 1, because 0 would make it look as if there were no dead letters."""
-    parser.add_argument("--limit", type=_limit, default=default, metavar="N", help="the newest N; default: %(default)s")
+    parser.add_argument(
+        "--limit", type=_parse_limit, default=default, metavar="N", help="the newest N; default: %(default)s"
+    )
 
 
-def _limit(text: str) -> int:
+def _parse_limit(text: str) -> int:
     number = int(text) if text.isdecimal() and len(text) < 19 else 0
     if number < 1:
-        raise argparse.ArgumentTypeError(f"{quoted(text)} is not a valid limit; give 1 or more")
+        raise argparse.ArgumentTypeError(f"{quote_value(text)} is not a valid limit; give 1 or more")
     return number
 
 
-def chosen(arguments: argparse.Namespace) -> Wanted:
+def parse_filter_options(arguments: argparse.Namespace) -> DeadLetterFilter:
     """Return the filter that the options describe. Raise RejectError if `--since` is invalid."""
-    from lake.dead_letters.search import Wanted
+    from lake.dead_letters.search import DeadLetterFilter
 
-    since = None if arguments.since is None else parsed_since(arguments.since, datetime.now(UTC))
-    return Wanted(arguments.device, arguments.job, since)
+    since = None if arguments.since is None else parse_since(arguments.since, datetime.now(UTC))
+    return DeadLetterFilter(arguments.device, arguments.job, since)
 
 
-def _list(arguments: argparse.Namespace) -> None:
-    from lake.dead_letters.search import dead_letters
+def _run_list(arguments: argparse.Namespace) -> None:
+    from lake.dead_letters.search import list_dead_letters
 
-    letters, total = dead_letters(opened(arguments).snapshot(), chosen(arguments), arguments.limit)
+    letters, total = list_dead_letters(
+        open_selected_lake(arguments).snapshot(), parse_filter_options(arguments), arguments.limit
+    )
     if arguments.json:
         print_json(letters)
         return
     rows = [
         {
             "id": letter["id"],
-            "time": _time(letter["received_at"]),
+            "time": _format_time(letter["received_at"]),
             "device": letter["device"],
             "job": letter["job"],
             # For a record of the message log, the topic is already part of the id.
@@ -114,29 +118,31 @@ def _list(arguments: argparse.Namespace) -> None:
         for letter in letters
     ]
     used = [name for name in ("id", "time", "reason", "device", "job", "place") if any(row[name] for row in rows)]
-    print_table([{name: row[name] for name in used} for row in rows], _nothing(arguments), whole=("id", "time"))
+    print_table(
+        [{name: row[name] for name in used} for row in rows], _get_empty_message(arguments), whole=("id", "time")
+    )
     if total > len(rows):
         print(f"({len(rows):,} of {total:,}; --limit, --since, --device and --job select others)")
 
 
-def _nothing(arguments: argparse.Namespace) -> str:
+def _get_empty_message(arguments: argparse.Namespace) -> str:
     has_filter = any(value is not None for value in (arguments.device, arguments.job, arguments.since))
     return "no dead letters match" if has_filter else "no dead letters"
 
 
-def _show(arguments: argparse.Namespace) -> None:
-    from edgewater.text.tables import escaped
-    from lake.dead_letters.payload_preview import message_lines
-    from lake.dead_letters.search import dead_letter, payload_lines
+def _run_show(arguments: argparse.Namespace) -> None:
+    from edgewater.text.tables import escape_text
+    from lake.dead_letters.payload_preview import format_message_preview
+    from lake.dead_letters.search import format_payload, get_dead_letter
 
     if arguments.raw and sys.stdout.isatty():
         raise RejectError(
             "--raw writes bytes that a terminal may interpret as commands; send them into a file or a pipe"
         )
-    letter = dead_letter(opened(arguments).snapshot(), arguments.id)
+    letter = get_dead_letter(open_selected_lake(arguments).snapshot(), arguments.id)
     payload = letter["payload"]
     if arguments.raw:
-        output = binary_output()
+        output = get_binary_stdout()
         output.write(payload or b"")
         output.flush()
         return
@@ -145,17 +151,17 @@ def _show(arguments: argparse.Namespace) -> None:
         return
     for name in ("id", "received_at", "device", "job", "topic", "partition", "offset", "epoch", "seq"):
         if letter[name] is not None:
-            value = _time(letter[name]) if name == "received_at" else str(letter[name])
-            print(f"{name.replace('_at', ''):<10}{escaped(value)}")
+            value = _format_time(letter[name]) if name == "received_at" else str(letter[name])
+            print(f"{name.replace('_at', ''):<10}{escape_text(value)}")
     print("\nreason")
     for line in (letter["reason"] or "(none)").splitlines():
-        print(f"  {escaped(line.expandtabs())}")
+        print(f"  {escape_text(line.expandtabs())}")
     print(f"\npayload, {len(payload or b''):,} bytes")
-    width = terminal_width()
-    lines = message_lines(payload, None if width is None else width - 2, ellipsis())
-    for line in payload_lines(payload) if lines is None else lines:
+    width = get_terminal_width()
+    lines = format_message_preview(payload, None if width is None else width - 2, get_ellipsis())
+    for line in format_payload(payload) if lines is None else lines:
         print(f"  {line}".rstrip())
 
 
-def _time(timestamp: Any) -> str:
+def _format_time(timestamp: Any) -> str:
     return "" if timestamp is None else f"{timestamp:%Y-%m-%d %H:%M:%S}Z"

@@ -9,12 +9,12 @@ import argparse
 from dataclasses import replace
 
 from edgewater.text.plurals import count_of
-from lake.cli.shared_options import add_command, add_json_option, opened_commits, print_json
+from lake.cli.shared_options import add_command, add_json_option, open_selected_commits, print_json
 
 __all__ = ["add_doctor_command"]
 
 _EXAMPLES = "  edgewater lake doctor\n  edgewater lake doctor --repair\n  edgewater lake doctor --deep --json\n"
-_MORE = """\
+_DESCRIPTION = """\
 Checks for committed transactions that nobody publishes, Delta logs that disagree with the published snapshot, data
 files and job states that are missing or have the wrong size, leftovers of transactions that never committed, temporary
 files, and a lease held by a dead process. It is safe to run alongside writers, which get 10 s to publish.
@@ -28,7 +28,12 @@ The exit status is 1 if there are problems, or if problems remain after --repair
 
 def add_doctor_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = add_command(
-        commands, "doctor", _doctor, "check a lake for problems, and optionally repair them", _EXAMPLES, _MORE
+        commands,
+        "doctor",
+        _run_doctor,
+        "check a lake for problems, and optionally repair them",
+        _EXAMPLES,
+        _DESCRIPTION,
     )
     parser.add_argument("--repair", action="store_true", help="repair the problems that can be fixed automatically")
     parser.add_argument("--mend", dest="repair", action="store_true", help=argparse.SUPPRESS)  # The former name.
@@ -38,10 +43,10 @@ def add_doctor_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
     add_json_option(parser)
 
 
-def _doctor(arguments: argparse.Namespace) -> int:
-    from edgewater.text.doctor_findings import shown
+def _run_doctor(arguments: argparse.Namespace) -> int:
+    from edgewater.text.doctor_findings import format_findings
 
-    with opened_commits(arguments) as commits:
+    with open_selected_commits(arguments) as commits:
         examination = commits.examine(mend=arguments.repair, deep=arguments.deep)
     if arguments.json:
         print_json(
@@ -56,9 +61,9 @@ def _doctor(arguments: argparse.Namespace) -> int:
         )
         return int(bool(examination.findings))
     repaired = [replace(finding, status="repaired", fix="") for finding in examination.mended]
-    for text in shown([*repaired, *examination.findings]):
+    for text in format_findings([*repaired, *examination.findings]):
         print(text)
-    counts = examination.looked
+    counts = examination.checked
     scope = (
         f"{count_of(counts['tables'], 'table')} with {count_of(counts['files'], 'file')} "
         f"at transaction {counts['transaction']}"

@@ -11,9 +11,9 @@ import argparse
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import RejectError, StopError, quoted
+from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.limits import MIB
-from lake.cli.shared_options import add_command, opened
+from lake.cli.shared_options import add_command, open_selected_lake
 
 __all__ = ["add_load_command"]
 
@@ -24,28 +24,28 @@ _EXAMPLES = """\
   edgewater lake load boilers boilers.csv --replace
   edgewater query "SELECT site, avg(value) FROM readings JOIN boilers USING (device) GROUP BY site"
 """
-_MORE = """\
+_DESCRIPTION = """\
 The first line names the columns. For measurements with times use `edgewater import`."""
 
 
 def add_load_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     summary = "create a table from a CSV or Parquet file"
-    parser = add_command(commands, "load", _load, summary, _EXAMPLES, _MORE)
+    parser = add_command(commands, "load", _run_load, summary, _EXAMPLES, _DESCRIPTION)
     parser.add_argument("table", metavar="TABLE", help="its name in queries")
     parser.add_argument("file", type=Path, metavar="FILE", help="CSV, with any delimiter, or .parquet")
     parser.add_argument("--replace", action="store_true", help="replace the table if it exists")
 
 
-def _load(arguments: argparse.Namespace) -> None:
-    from lake.tables.schema import KNOWN_TABLES
+def _run_load(arguments: argparse.Namespace) -> None:
+    from lake.tables.schema import BUILTIN_TABLES
 
     name: str = arguments.table
-    rows = _read(arguments.file)
-    with opened(arguments) as lake:
+    rows = _read_table_file(arguments.file)
+    with open_selected_lake(arguments) as lake:
         snapshot = lake.snapshot()
         if name in snapshot.tables:
             columns = {column.name for column in snapshot.columns(name)}
-            if name in KNOWN_TABLES or {"epoch", "seq"} <= columns:
+            if name in BUILTIN_TABLES or {"epoch", "seq"} <= columns:
                 raise RejectError(f"table {name} holds device data and cannot be replaced; choose another name")
             if not arguments.replace:
                 raise RejectError(f"there is a table {name} already; add --replace to overwrite it")
@@ -54,7 +54,7 @@ def _load(arguments: argparse.Namespace) -> None:
     print(f"table {name} has {rows.num_rows:,} row{'s' * (rows.num_rows != 1)}: {', '.join(rows.column_names)}")
 
 
-def _read(file: Path) -> Any:
+def _read_table_file(file: Path) -> Any:
     """Read a CSV or Parquet file as an Arrow table.
 
     Raise StopError if the file cannot be read, and RejectError if it is too large or cannot be parsed.
@@ -81,7 +81,7 @@ def _read(file: Path) -> Any:
     except OSError as error:
         raise StopError(f"cannot read {file}: {error.strerror or error}; check the path") from None
     except (pa.ArrowException, ValueError) as error:
-        raise RejectError(f"{quoted(str(file))} is not a table: {error}; save it as CSV with UTF-8") from None
+        raise RejectError(f"{quote_value(str(file))} is not a table: {error}; save it as CSV with UTF-8") from None
 
 
 def _has_commas(file: Path) -> bool:

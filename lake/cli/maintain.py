@@ -14,15 +14,15 @@ import time
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError, RetryError, SettingsError
 from edgewater.system.clock import SystemClock
-from edgewater.text.escaping import escaped, escaped_lines
-from lake.cli.shared_options import add_command, opened_commits
+from edgewater.text.escaping import escape_lines, escape_text
+from lake.cli.shared_options import add_command, open_selected_commits
 
 __all__ = ["SHARE", "add_maintain_command"]
 
 SHARE = 0.2
 _IDLE_S = 1.0
 
-_MORE = """\
+_DESCRIPTION = """\
 Workers do this automatically. If a running worker holds the leader lease, this command leaves the work to it.
 Compaction merges small files into larger ones, sorted by device and time, and merges partial rows with the same key.
 Rows older than --retention are deleted. So are files that no snapshot of the last hour needs, and files of
@@ -34,10 +34,10 @@ def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentP
     parser = add_command(
         commands,
         "maintain",
-        _maintain,
+        _run_maintain,
         "compact small files, expire old rows and delete unused files",
         "  edgewater lake maintain --once\n  edgewater lake maintain --retention readings=30d,readings_1m=2y\n",
-        _MORE,
+        _DESCRIPTION,
     )
     commands.choices["upkeep"] = parser
     parser.add_argument("--once", action="store_true", help="do all pending work without throttling, then exit")
@@ -49,44 +49,44 @@ def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentP
     )
 
 
-def _maintain(arguments: argparse.Namespace) -> None:
-    from lake.maintenance.retention_policy import parsed_retention
-    from lake.maintenance.throttle import Pace
+def _run_maintain(arguments: argparse.Namespace) -> None:
+    from lake.maintenance.retention_policy import parse_retention
+    from lake.maintenance.throttle import MaintenanceThrottle
     from lake.names.checker import check_names
     from lake.names.references import list_retention_references
 
     if not 0 < arguments.share <= 1:
         raise SettingsError(f"--share {arguments.share:g} is out of range; give a fraction above 0 and at most 1")
-    retention_s = parsed_retention(arguments.retention)
-    throttle = Pace(1.0 if arguments.once else arguments.share, SystemClock(), time.sleep)
-    with opened_commits(arguments) as commits:
+    retention_s = parse_retention(arguments.retention)
+    throttle = MaintenanceThrottle(1.0 if arguments.once else arguments.share, SystemClock(), time.sleep)
+    with open_selected_commits(arguments) as commits:
         maintenance = commits.maintenance(retention_s)
         commits.publish()
         for warning in check_names(commits.snapshot(), list_retention_references("--retention", retention_s)):
-            print(f"warning: {escaped(str(warning))}", file=sys.stderr, flush=True)
+            print(f"warning: {escape_text(str(warning))}", file=sys.stderr, flush=True)
         while True:
-            throttle.begin()
+            throttle.start_work()
             try:
-                summary = maintenance.step(throttle.rest)
+                summary = maintenance.step(throttle.sleep)
             except (RetryError, RejectError, FencedError) as error:
-                _failed(error, once=arguments.once)
+                _report_or_raise(error, once=arguments.once)
                 time.sleep(_IDLE_S)
                 continue
             if summary:
-                print(escaped(summary), flush=True)
-                throttle.rest()
+                print(escape_text(summary), flush=True)
+                throttle.sleep()
             elif arguments.once:
                 for name, size in maintenance.report.tables.items():
-                    print(f"{escaped(name)}: {size.files:,} files, {size.bytes:,} bytes")
+                    print(f"{escape_text(name)}: {size.files:,} files, {size.bytes:,} bytes")
                 break
             else:
-                throttle.rest()
+                throttle.sleep()
                 time.sleep(_IDLE_S)
         if not maintenance.report.elected:
             print("another process, which is the leader, maintains this lake")
 
 
-def _failed(error: EdgewaterError, *, once: bool) -> None:
+def _report_or_raise(error: EdgewaterError, *, once: bool) -> None:
     if once:
         raise error
-    print(f"edgewater: {escaped_lines(str(error))}", file=sys.stderr, flush=True)
+    print(f"edgewater: {escape_lines(str(error))}", file=sys.stderr, flush=True)

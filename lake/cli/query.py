@@ -19,12 +19,19 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from edgewater.errors import RejectError, StopError, quoted
-from lake.cli.shared_options import binary_output, ellipsis, is_utf8, opened, set_up, terminal_width
-from lake.lazy_imports.fast_startup import quick_start
+from edgewater.errors import RejectError, StopError, quote_value
+from lake.cli.shared_options import (
+    configure_command,
+    get_binary_stdout,
+    get_ellipsis,
+    get_terminal_width,
+    is_stdout_utf8,
+    open_selected_lake,
+)
+from lake.lazy_imports.fast_startup import fast_imports
 
 if TYPE_CHECKING:
-    from lake.query.engine import Answer
+    from lake.query.engine import ResultStream
     from lake.snapshot import Snapshot
 
 __all__ = ["add_query_command", "add_query_options"]
@@ -34,7 +41,7 @@ ROWS_COUNTED_MAX = 1_000_000
 ROWS_CHARTED_MAX = 1_000_000
 
 _FORMATS = ("table", "csv", "json", "parquet")
-_SUFFIXES = {
+_FORMAT_BY_SUFFIX = {
     ".csv": "csv",
     ".json": "json",
     ".jsonl": "json",
@@ -42,8 +49,8 @@ _SUFFIXES = {
     ".parquet": "parquet",
     ".txt": "table",
 }
-_WIDTH = 80
-_BYTES = re.compile(r"(\d+(?:\.\d+)?)\s*([KMGT]?)i?B?", re.IGNORECASE)
+_DEFAULT_CHART_WIDTH = 80
+_SIZE_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*([KMGT]?)i?B?", re.IGNORECASE)
 
 _HELP = "run a SQL query over the lake's tables"
 _EXAMPLES = """\
@@ -52,7 +59,7 @@ _EXAMPLES = """\
   edgewater query "SELECT minute, mean FROM readings_1m WHERE name = 'temperature'" --chart
   edgewater query "FROM readings" --output readings.parquet
 """
-_MORE = """\
+_DESCRIPTION = """\
 The SQL is DuckDB's. A query sees one consistent snapshot of all tables, never part of a transaction.
 `edgewater lake tables` lists them, `edgewater lake schema TABLE` their columns; readings_1m is merged to one row
 per device, name and minute. A query can only read the lake's tables. It cannot access files or the network.
@@ -68,7 +75,7 @@ def add_query_command(commands: argparse._SubParsersAction[argparse.ArgumentPars
 
 def add_query_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that `edgewater query` and `edgewater lake query` share."""
-    set_up(parser, _query, _HELP, _EXAMPLES.replace("edgewater query", parser.prog), _MORE)
+    configure_command(parser, _run_query, _HELP, _EXAMPLES.replace("edgewater query", parser.prog), _DESCRIPTION)
     parser.add_argument("sql", metavar="SQL", help="one SELECT statement in DuckDB's SQL")
     parser.add_argument(
         "--format", choices=_FORMATS, help="default: from the extension of the --output file, otherwise table"
@@ -88,29 +95,31 @@ def add_query_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _query(arguments: argparse.Namespace) -> None:
+def _run_query(arguments: argparse.Namespace) -> None:
     target = None if arguments.output is None else Path(arguments.output)
-    output_format = _format(arguments, target)
-    with quick_start():
-        snapshot = opened(arguments).snapshot(arguments.at)
+    output_format = _choose_format(arguments, target)
+    with fast_imports():
+        snapshot = open_selected_lake(arguments).snapshot(arguments.at)
         import_module("lake.query.engine")
-    memory_bytes = None if arguments.memory is None else _bytes(arguments.memory)
-    with snapshot.stream(_sql(arguments.sql), timeout_s=arguments.timeout_s, memory_bytes=memory_bytes) as result:
-        writer = _Writing(result, snapshot, spreadsheet=arguments.spreadsheet)
+    memory_bytes = None if arguments.memory is None else _parse_memory_size(arguments.memory)
+    with snapshot.stream(
+        _decode_sql_argument(arguments.sql), timeout_s=arguments.timeout_s, memory_bytes=memory_bytes
+    ) as result:
+        writer = _ResultWriter(result, snapshot, spreadsheet=arguments.spreadsheet)
         if target is not None:
-            with _replacing(target) as output:
-                writer.to_file(output_format, output)
+            with _open_for_atomic_replace(target) as output:
+                writer.write_to_file(output_format, output)
         elif output_format == "table":
-            print(writer.table())
+            print(writer.format_table())
         elif output_format == "chart":
-            print(writer.chart())
+            print(writer.format_charts())
         elif sys.stdout.isatty():
-            writer.to_terminal(output_format)
+            writer.write_to_terminal(output_format)
         else:
-            writer.to_file(output_format, binary_output())
+            writer.write_to_file(output_format, get_binary_stdout())
 
 
-def _sql(text: str) -> str:
+def _decode_sql_argument(text: str) -> str:
     """Recover non-ASCII characters of an argument in an ASCII locale. Raise RejectError if it is not valid UTF-8."""
     if text.isprintable() or not any(0xDC80 <= ord(character) <= 0xDCFF for character in text):
         return text
@@ -122,7 +131,7 @@ def _sql(text: str) -> str:
         ) from None
 
 
-def _format(arguments: argparse.Namespace, target: Path | None) -> str:
+def _choose_format(arguments: argparse.Namespace, target: Path | None) -> str:
     """Return the output format. Raise RejectError if the options conflict."""
     if arguments.chart:
         if arguments.format or target is not None:
@@ -130,10 +139,11 @@ def _format(arguments: argparse.Namespace, target: Path | None) -> str:
         return "chart"
     output_format: str | None = arguments.format
     if output_format is None:
-        output_format = "table" if target is None else _SUFFIXES.get(target.suffix.lower())
+        output_format = "table" if target is None else _FORMAT_BY_SUFFIX.get(target.suffix.lower())
     if output_format is None:
         raise RejectError(
-            f"the name {quoted(str(target))} implies no format; give --format {', '.join(_FORMATS[:-1])} or parquet"
+            f"the name {quote_value(str(target))} implies no format; "
+            f"give --format {', '.join(_FORMATS[:-1])} or parquet"
         )
     if arguments.spreadsheet and output_format != "csv":
         raise RejectError(f"--spreadsheet is about CSV, this is {output_format}; add --format csv")
@@ -142,74 +152,74 @@ def _format(arguments: argparse.Namespace, target: Path | None) -> str:
     return output_format
 
 
-def _bytes(text: str) -> int:
-    match = _BYTES.fullmatch(text.strip())
+def _parse_memory_size(text: str) -> int:
+    match = _SIZE_PATTERN.fullmatch(text.strip())
     if match is None:
-        raise RejectError(f"--memory {quoted(text)} is not a size; write it like 500MB or 2GB")
+        raise RejectError(f"--memory {quote_value(text)} is not a size; write it like 500MB or 2GB")
     return int(float(match[1]) * 1000 ** " KMGT".index(match[2].upper() or " "))
 
 
-class _Writing:
+class _ResultWriter:
     """Writes a streamed query result in one of the output formats."""
 
-    def __init__(self, answer: Answer, snapshot: Snapshot, *, spreadsheet: bool) -> None:
-        self._answer = answer
+    def __init__(self, answer: ResultStream, snapshot: Snapshot, *, spreadsheet: bool) -> None:
+        self._result = answer
         self._snapshot = snapshot
         self._spreadsheet = spreadsheet
 
-    def to_file(self, output_format: str, output: BinaryIO) -> None:
+    def write_to_file(self, output_format: str, output: BinaryIO) -> None:
         """Write the result as Parquet, or as CSV, JSON or a table in UTF-8."""
         if output_format == "parquet":
-            self._parquet(output)
+            self._write_parquet(output)
             return
         text = io.TextIOWrapper(output, "utf-8", newline="", write_through=True)
         try:
             if output_format == "csv":
-                self._csv(text)
+                self._write_csv(text)
             elif output_format == "json":
-                self._json(text)
+                self._write_json(text)
             else:
-                text.write(self.table(None, "…") + "\n")
+                text.write(self.format_table(None, "…") + "\n")
         finally:
             text.detach()
 
-    def to_terminal(self, output_format: str) -> None:
+    def write_to_terminal(self, output_format: str) -> None:
         """Print CSV or JSON with terminal control characters escaped."""
-        from edgewater.text.tables import escaped
+        from edgewater.text.tables import escape_text
 
         class Escaping(io.TextIOBase):
             def write(self, text: str) -> int:
-                sys.stdout.write("\n".join(map(escaped, text.split("\n"))))
+                sys.stdout.write("\n".join(map(escape_text, text.split("\n"))))
                 return len(text)
 
-        write = self._csv if output_format == "csv" else self._json
+        write = self._write_csv if output_format == "csv" else self._write_json
         write(Escaping())
 
-    def _csv(self, output: io.TextIOBase) -> None:
+    def _write_csv(self, output: io.TextIOBase) -> None:
         from lake.query.output_formats import write_csv
 
-        write_csv(self._answer.schema, self._answer, output, spreadsheet=self._spreadsheet)  # type: ignore[arg-type]
+        write_csv(self._result.schema, self._result, output, spreadsheet=self._spreadsheet)  # type: ignore[arg-type]
 
-    def _json(self, output: io.TextIOBase) -> None:
+    def _write_json(self, output: io.TextIOBase) -> None:
         from lake.query.output_formats import write_json
 
-        write_json(self._answer.schema, self._answer, output)  # type: ignore[arg-type]
+        write_json(self._result.schema, self._result, output)  # type: ignore[arg-type]
 
-    def _parquet(self, output: BinaryIO) -> None:
+    def _write_parquet(self, output: BinaryIO) -> None:
         from lake.query.output_formats import write_parquet
 
-        write_parquet(self._answer.schema, self._answer, output)
+        write_parquet(self._result.schema, self._result, output)
 
-    def table(self, width: int | None = -1, mark: str | None = None) -> str:
+    def format_table(self, width: int | None = -1, mark: str | None = None) -> str:
         """Format the first rows as a table. A `width` of -1 means the terminal's width."""
         import pyarrow as pa
 
-        from lake.devices.registry import with_units
+        from lake.devices.registry import add_units
         from lake.query.result import Result
 
         head = []
         head_rows = rows = 0
-        for batch in self._answer:
+        for batch in self._result:
             if head_rows < ROWS_SHOWN_MAX:
                 head.append(batch.slice(0, ROWS_SHOWN_MAX - head_rows))
                 head_rows += head[-1].num_rows
@@ -217,22 +227,22 @@ class _Writing:
             if rows > ROWS_COUNTED_MAX:
                 break
         total = f"more than {ROWS_COUNTED_MAX:,}" if rows > ROWS_COUNTED_MAX else f"{rows:,}"
-        return Result(with_units(self._snapshot, pa.Table.from_batches(head, self._answer.schema))).render(
+        return Result(add_units(self._snapshot, pa.Table.from_batches(head, self._result.schema))).render(
             ROWS_SHOWN_MAX,
-            width=terminal_width() if width == -1 else width,
-            ellipsis=mark or ellipsis(),
+            width=get_terminal_width() if width == -1 else width,
+            ellipsis=mark or get_ellipsis(),
             total=total if rows > head_rows else None,
         )
 
-    def chart(self) -> str:
+    def format_charts(self) -> str:
         """Draw the result as charts. Raise RejectError if it has nothing to plot or too many rows."""
         import pyarrow as pa
 
-        from lake.query.result_charts import charts
+        from lake.query.result_charts import render_charts
 
         batches = []
         rows = 0
-        for batch in self._answer:
+        for batch in self._result:
             batches.append(batch)
             rows += batch.num_rows
             if rows > ROWS_CHARTED_MAX:
@@ -240,12 +250,14 @@ class _Writing:
                     f"more than {ROWS_CHARTED_MAX:,} rows are too many for a chart; aggregate in the query, for "
                     "instance time_bucket(INTERVAL 1 MINUTE, ts) with avg(value)"
                 )
-        table = pa.Table.from_batches(batches, self._answer.schema)
-        return "\n".join(charts(table, width=terminal_width() or _WIDTH, ascii_only=not is_utf8()))
+        table = pa.Table.from_batches(batches, self._result.schema)
+        return "\n".join(
+            render_charts(table, width=get_terminal_width() or _DEFAULT_CHART_WIDTH, ascii_only=not is_stdout_utf8())
+        )
 
 
 @contextmanager
-def _replacing(target: Path) -> Iterator[BinaryIO]:
+def _open_for_atomic_replace(target: Path) -> Iterator[BinaryIO]:
     """Yield a file that replaces `target` if the block succeeds. Raise StopError if it cannot be written."""
     real = Path(os.path.realpath(target))
     if real.is_dir():

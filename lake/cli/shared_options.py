@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import msgspec
 
 from edgewater.errors import StopError
-from edgewater.settings.sections import declaration
+from edgewater.settings.sections import import_settings_class
 
 if TYPE_CHECKING:
     from lake.api import Lake
@@ -28,20 +28,20 @@ __all__ = [
     "EXIT_STATUSES",
     "add_command",
     "add_json_option",
-    "binary_output",
-    "ellipsis",
-    "is_utf8",
-    "opened",
-    "opened_commits",
+    "configure_command",
+    "get_binary_stdout",
+    "get_ellipsis",
+    "get_terminal_width",
+    "is_stdout_utf8",
+    "open_selected_commits",
+    "open_selected_lake",
     "print_json",
     "print_table",
-    "set_up",
-    "terminal_width",
 ]
 
 DIRECTORY = "edgewater-data"
 EXIT_STATUSES = "exit status: 0 done, 1 it failed, 2 the command line cannot be understood, 130 ended by Ctrl-C\n"
-_PIPE_CLOSED = 0
+_EXIT_PIPE_CLOSED = 0
 
 
 def add_command(
@@ -54,11 +54,11 @@ def add_command(
 ) -> argparse.ArgumentParser:
     """Add a subcommand, configure it with `configure_command()`, and return its parser."""
     parser = commands.add_parser(name, help=help)
-    set_up(parser, run, help, examples, more)
+    configure_command(parser, run, help, examples, more)
     return parser
 
 
-def set_up(
+def configure_command(
     parser: argparse.ArgumentParser,
     run: Callable[[argparse.Namespace], int | None],
     help: str,
@@ -79,7 +79,7 @@ def set_up(
         except BrokenPipeError:
             # The reader has closed the pipe. Nothing more may be written, not even by the flush at exit.
             sys.stdout = None
-            return _PIPE_CLOSED
+            return _EXIT_PIPE_CLOSED
         return status or 0
 
     parser.description = f"{help[:1].upper()}{help[1:]}." + (f"\n\n{more}" if more else "")
@@ -98,32 +98,32 @@ def add_json_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print one JSON object per line")
 
 
-def opened(arguments: argparse.Namespace) -> Lake:
+def open_selected_lake(arguments: argparse.Namespace) -> Lake:
     """Open the lake given by `--dir`, or the default lake. Raise StopError if there is none."""
     import lake
-    from lake.lazy_imports.deferred_pandas import pandas_later
+    from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-    pandas_later()
-    return lake.open(arguments.dir or _found_here())
+    defer_pandas_import()
+    return lake.open(arguments.dir or _find_default_lake())
 
 
-def opened_commits(arguments: argparse.Namespace) -> Commits:
+def open_selected_commits(arguments: argparse.Namespace) -> Commits:
     """Open the same lake as `open_selected_lake()`, for commands that need its transaction log."""
     from lake.commits import open_commits
-    from lake.lazy_imports.deferred_pandas import pandas_later
+    from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-    pandas_later()
-    return open_commits(arguments.dir or _found_here())
+    defer_pandas_import()
+    return open_commits(arguments.dir or _find_default_lake())
 
 
-def _found_here() -> str:
+def _find_default_lake() -> str:
     """Return the default data directory if it has a lake, otherwise the lake in the worker's settings."""
-    from edgewater.settings.loading import load
+    from edgewater.settings.loading import load_settings
     from lake.stores.paths import IDENTITY
 
     if any(Path(DIRECTORY, subfolder, IDENTITY).exists() for subfolder in ("lake", "")):
         return DIRECTORY
-    location: str = load(declaration("worker"), "worker").lake
+    location: str = load_settings(import_settings_class("worker"), "worker").lake
     if "://" in location or Path(location, IDENTITY).exists():
         return location
     raise StopError(
@@ -132,21 +132,21 @@ def _found_here() -> str:
     )
 
 
-def is_utf8() -> bool:
+def is_stdout_utf8() -> bool:
     return (getattr(sys.stdout, "encoding", None) or "ascii").lower().replace("_", "-") in ("utf-8", "utf8")
 
 
-def ellipsis() -> str:
+def get_ellipsis() -> str:
     """Return the character that marks truncated text."""
-    return "…" if is_utf8() else "~"
+    return "…" if is_stdout_utf8() else "~"
 
 
-def terminal_width() -> int | None:
+def get_terminal_width() -> int | None:
     """Return the terminal's width in columns, or None if standard output is not a terminal."""
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
-def binary_output() -> BinaryIO:
+def get_binary_stdout() -> BinaryIO:
     """Flush standard output and return its binary buffer."""
     sys.stdout.flush()
     return sys.stdout.buffer
@@ -154,7 +154,7 @@ def binary_output() -> BinaryIO:
 
 def print_json(objects: Iterable[Mapping[str, Any]]) -> None:
     """Print one JSON object per line, in UTF-8. JSON itself escapes the ASCII control characters."""
-    output = binary_output()
+    output = get_binary_stdout()
     for item in objects:
         output.write(msgspec.json.encode(item) + b"\n")
     output.flush()
@@ -178,4 +178,4 @@ def print_table(
         print(empty)
         return
     result = Result(pa.Table.from_pylist(row_list))
-    print(result.render(rows_max, 200, width=terminal_width(), ellipsis=ellipsis(), hint=hint, whole=whole))
+    print(result.render(rows_max, 200, width=get_terminal_width(), ellipsis=get_ellipsis(), hint=hint, whole=whole))

@@ -10,17 +10,17 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import EdgewaterError, RejectError
-from lake.cli.shared_options import add_command, add_json_option, opened_commits, print_json, print_table
+from lake.cli.shared_options import add_command, add_json_option, open_selected_commits, print_json, print_table
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.transaction_log.records import Blob, Change, Decision, Record
+    from lake.transaction_log.records import Blob, Decision, Record, TableChange
 
 __all__ = ["FILES_SHOWN_MAX", "add_show_command"]
 
 FILES_SHOWN_MAX = 20
 
-_VOID = {
+_REJECTION_REASONS = {
     "expired": "too many other transactions were committed after it was staged",
     "decided": "it had already been committed",
     "aborted": "it had already been aborted",
@@ -36,7 +36,7 @@ def add_show_command(commands: argparse._SubParsersAction[argparse.ArgumentParse
     parser = add_command(
         commands,
         "show",
-        _show,
+        _run_show,
         "show one transaction: its files and rows, its partitions, when it became visible",
         "  edgewater lake show 17\n  edgewater lake show 17 --json\n",
         "`edgewater lake log` lists the transactions that are still in the log.",
@@ -45,16 +45,18 @@ def add_show_command(commands: argparse._SubParsersAction[argparse.ArgumentParse
     add_json_option(parser)
 
 
-def _show(arguments: argparse.Namespace) -> None:
-    from edgewater.text.tables import escaped
+def _run_show(arguments: argparse.Namespace) -> None:
+    from edgewater.text.tables import escape_text
 
-    commits = opened_commits(arguments)
-    transaction = described(commits, arguments.number)
+    commits = open_selected_commits(arguments)
+    transaction = describe_transaction(commits, arguments.number)
     if arguments.json:
         print_json([transaction])
         return
-    print(f"transaction {transaction['number']}, {transaction['time']}, by {escaped(transaction['writer'])}")
-    print(f"staged as {transaction['staging']}" + (f"; {escaped(transaction['note'])}" if transaction["note"] else ""))
+    print(f"transaction {transaction['number']}, {transaction['time']}, by {escape_text(transaction['writer'])}")
+    print(
+        f"staged as {transaction['staging']}" + (f"; {escape_text(transaction['note'])}" if transaction["note"] else "")
+    )
     tables = [
         {key: value for key, value in table.items() if key not in ("added", "removed")}
         for table in transaction["tables"]
@@ -78,7 +80,7 @@ def _show(arguments: argparse.Namespace) -> None:
         print_table(transaction["links"], "")
     print()
     if transaction["void"]:
-        print(f"rejected ({transaction['void']}): {_VOID[transaction['void']]}")
+        print(f"rejected ({transaction['void']}): {_REJECTION_REASONS[transaction['void']]}")
     elif transaction["published"]:
         publication = transaction["published"]
         print(
@@ -89,18 +91,18 @@ def _show(arguments: argparse.Namespace) -> None:
         print("committed, but not visible yet")
 
 
-def described(commits: Commits, number: int) -> dict[str, Any]:
+def describe_transaction(commits: Commits, number: int) -> dict[str, Any]:
     """Return the details of a transaction as a JSON-serializable dict.
 
     Raise RejectError if the record is not a transaction or is not in the transaction log.
     """
-    from lake.time_travel import time_text
+    from lake.time_travel import format_record_time
     from lake.transaction_log.records import Decision, Publication
 
     records = commits.records()
     by_number = {record.number: (record, reason) for record, reason in records}
     if number not in by_number:
-        raise RejectError(_absent(number, sorted(by_number)))
+        raise RejectError(_explain_missing_record(number, sorted(by_number)))
     record, rejection = by_number[number]
     body = record.body
     if not isinstance(body, Decision):
@@ -115,15 +117,15 @@ def described(commits: Commits, number: int) -> dict[str, Any]:
         ),
         None,
     )
-    rows = _known_rows(commits, records, record, body)
+    rows = _collect_row_counts(commits, records, record, body)
     return {
         "number": number,
-        "time": time_text(record.at_us),
+        "time": format_record_time(record.at_us),
         "writer": record.writer,
         "staging": body.staging,
         "note": body.note,
         "void": rejection,
-        "tables": [_table(name, change, rows) for name, change in sorted(body.changes.items())],
+        "tables": [_describe_table_change(name, change, rows) for name, change in sorted(body.changes.items())],
         "links": [
             {
                 "job": link.job,
@@ -131,7 +133,7 @@ def described(commits: Commits, number: int) -> dict[str, Any]:
                 "origin": link.origin,
                 "offset": link.offset,
                 "topic id": link.topic_id,
-                "state bytes": sum(_size(blob) for blob in (link.state.base, *link.state.deltas)),
+                "state bytes": sum(_get_blob_size(blob) for blob in (link.state.base, *link.state.deltas)),
                 "outbox": link.outbox.count if link.outbox else 0,
             }
             for link in body.links
@@ -140,14 +142,14 @@ def described(commits: Commits, number: int) -> dict[str, Any]:
         if published is None or rejection is not None
         else {
             "number": published.number,
-            "time": time_text(published.at_us),
+            "time": format_record_time(published.at_us),
             "writer": published.writer,
             "through": published.body.through,  # type: ignore[union-attr]
         },
     }
 
 
-def _absent(number: int, existing: list[int]) -> str:
+def _explain_missing_record(number: int, existing: list[int]) -> str:
     if number < 1:
         return f"transactions are numbered from 1, there is no {number}"
     if not existing:
@@ -157,11 +159,11 @@ def _absent(number: int, existing: list[int]) -> str:
     return f"transaction {number} was cleaned from the log, which begins with record {existing[0]}"
 
 
-def _size(blob: Blob | None) -> int:
+def _get_blob_size(blob: Blob | None) -> int:
     return blob.size if blob else 0
 
 
-def _known_rows(commits: Commits, records: Records, record: Record, decision: Decision) -> dict[str, int]:
+def _collect_row_counts(commits: Commits, records: Records, record: Record, decision: Decision) -> dict[str, int]:
     """Return the row counts by path of the files that the commit adds or removes, as far as they are still known."""
     from lake.transaction_log.records import Decision
 
@@ -185,7 +187,7 @@ def _known_rows(commits: Commits, records: Records, record: Record, decision: De
     return row_counts
 
 
-def _table(name: str, change: Change, rows: dict[str, int]) -> dict[str, Any]:
+def _describe_table_change(name: str, change: TableChange, rows: dict[str, int]) -> dict[str, Any]:
     removed = [rows.get(file.path) for file in change.removes]
     return {
         "table": name,

@@ -11,7 +11,7 @@ from dataclasses import fields
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from lake.cli.shared_options import add_command, opened_commits, print_json, print_table
+from lake.cli.shared_options import add_command, open_selected_commits, print_json, print_table
 
 if TYPE_CHECKING:
     from lake.devices.completeness import DeviceStatus, LakeStatus
@@ -20,7 +20,7 @@ __all__ = ["add_status_command"]
 
 GAPS_SHOWN_MAX = 20
 
-_MORE = """\
+_DESCRIPTION = """\
 COMPLETE UNTIL is the time, by the device's clock, of its newest reading in the lake. A device's batches are
 written in order, so every earlier row of the same producer session (epoch) is accounted for: as a row, as a dead
 letter (`edgewater dead-letters list`), or as one of the gaps listed here. A gap will never be filled: its rows were
@@ -36,33 +36,33 @@ def add_status_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
     parser = add_command(
         commands,
         "status",
-        _status,
+        _run_status,
         "show up to when each device's data is complete, and what is missing",
         examples,
-        _MORE,
+        _DESCRIPTION,
     )
     parser.add_argument("--device", metavar="NAME", help="only this device")
     parser.add_argument("--json", action="store_true", help="print one JSON object, including epochs and gaps")
 
 
-def _status(arguments: argparse.Namespace) -> None:
-    from lake.devices.completeness import lake_status
+def _run_status(arguments: argparse.Namespace) -> None:
+    from lake.devices.completeness import read_lake_status
 
-    status = lake_status(opened_commits(arguments))
+    status = read_lake_status(open_selected_commits(arguments))
     devices, gaps = status.devices, status.gaps
     if arguments.device is not None:
-        devices = [_named(status, arguments.device)]
+        devices = [_find_device(status, arguments.device)]
         gaps = [gap for gap in gaps if gap["device"] == arguments.device]
     if arguments.json:
-        print_json([_object(status, devices, gaps)])
+        print_json([_status_to_json(status, devices, gaps)])
         return
     rows = [
         {
             "device": device.device,
-            "complete until": _time(device.complete_until),
-            "received": _received(device, time.time()),
+            "complete until": _format_time(device.complete_until),
+            "received": _format_received_age(device, time.time()),
             "batches": device.batches,
-            "missing": _missing(device),
+            "missing": _format_missing_rows(device),
             "dead letters": device.dead_letters,
         }
         for device in devices
@@ -70,14 +70,16 @@ def _status(arguments: argparse.Namespace) -> None:
     print_table(rows, "no device has data in the lake yet", whole=("device", "complete until", "received"))
     if gaps:
         print("\ngaps, newest first:")
-        print_table([_gap(gap) for gap in gaps[:GAPS_SHOWN_MAX]], "", whole=("device", "reason", "rows", "received"))
+        print_table(
+            [_format_gap_row(gap) for gap in gaps[:GAPS_SHOWN_MAX]], "", whole=("device", "reason", "rows", "received")
+        )
         if arguments.device is None and status.gaps_total > GAPS_SHOWN_MAX:
             print(f"({GAPS_SHOWN_MAX} of {status.gaps_total:,} gaps; the table skipped has all)")
-    print(_transactions(status))
+    print(_format_transaction_summary(status))
 
 
-def _named(status: LakeStatus, name: str) -> DeviceStatus:
-    from edgewater.errors import RejectError, quoted
+def _find_device(status: LakeStatus, name: str) -> DeviceStatus:
+    from edgewater.errors import RejectError, quote_value
 
     match = next((device for device in status.devices if device.device == name), None)
     if match is None:
@@ -86,27 +88,27 @@ def _named(status: LakeStatus, name: str) -> DeviceStatus:
         names = [device.device for device in status.devices]
         similar = difflib.get_close_matches(name, names, n=1)
         hint = f"did you mean {similar[0]}?" if similar else f"it knows {', '.join(names[:20]) or 'no device yet'}"
-        raise RejectError(f"this lake has no data from device {quoted(name)}; {hint}")
+        raise RejectError(f"this lake has no data from device {quote_value(name)}; {hint}")
     return match
 
 
-def _received(device: DeviceStatus, now: float) -> str:
+def _format_received_age(device: DeviceStatus, now: float) -> str:
     if device.received_at is not None:
-        return _age(now - device.received_at.timestamp())
-    return "" if device.received_before is None else f"over {_age(now - device.received_before.timestamp())}"
+        return _format_age(now - device.received_at.timestamp())
+    return "" if device.received_before is None else f"over {_format_age(now - device.received_before.timestamp())}"
 
 
-def _missing(device: DeviceStatus) -> str:
+def _format_missing_rows(device: DeviceStatus) -> str:
     return ", ".join(f"{rows:,} {reason}" if rows else reason for reason, rows in device.missing_rows.items()) or "none"
 
 
-def _time(timestamp: datetime | None) -> str:
+def _format_time(timestamp: datetime | None) -> str:
     if timestamp is None:
         return ""
     return f"{timestamp.astimezone(UTC):%Y-%m-%d %H:%M:%S}Z"
 
 
-def _gap(gap: dict[str, Any]) -> dict[str, Any]:
+def _format_gap_row(gap: dict[str, Any]) -> dict[str, Any]:
     first, last = gap["seq_first"], gap["seq_last"]
     return {
         "device": gap["device"],
@@ -114,15 +116,15 @@ def _gap(gap: dict[str, Any]) -> dict[str, Any]:
         "rows": "unknown" if gap["rows"] is None else f"{gap['rows']:,}",
         "stream": gap["stream"] or "unknown",
         "batches": str(first) if first == last else f"{first} to {last}",
-        "received": _time(gap["received_at"]),
+        "received": _format_time(gap["received_at"]),
         "epoch": gap["epoch"],
     }
 
 
-def _transactions(status: LakeStatus) -> str:
+def _format_transaction_summary(status: LakeStatus) -> str:
     if not status.transaction or status.transaction_at_us is None:
         return "no transaction yet"
-    age = _age(time.time() - status.transaction_at_us / 1e6)
+    age = _format_age(time.time() - status.transaction_at_us / 1e6)
     visibility = (
         f"{status.waiting} committed but not visible yet (visible: up to {status.published}); is a worker running?"
         if status.waiting
@@ -131,14 +133,14 @@ def _transactions(status: LakeStatus) -> str:
     return f"last transaction {status.transaction}, {age}; {visibility}"
 
 
-def _age(seconds: float) -> str:
+def _format_age(seconds: float) -> str:
     for size, unit in ((86400, "days"), (3600, "h"), (60, "min")):
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit} ago"
     return f"{max(0.0, seconds):.0f} s ago"
 
 
-def _device(device: DeviceStatus) -> dict[str, Any]:
+def _device_to_json(device: DeviceStatus) -> dict[str, Any]:
     epochs = [
         {
             "epoch": session.epoch,
@@ -151,7 +153,7 @@ def _device(device: DeviceStatus) -> dict[str, Any]:
     return {**{field.name: getattr(device, field.name) for field in fields(device)}, "epochs": epochs}
 
 
-def _object(status: LakeStatus, devices: list[DeviceStatus], gaps: list[dict[str, Any]]) -> dict[str, Any]:
+def _status_to_json(status: LakeStatus, devices: list[DeviceStatus], gaps: list[dict[str, Any]]) -> dict[str, Any]:
     return {
         "lake": status.location,
         "transaction": status.transaction,
@@ -159,7 +161,7 @@ def _object(status: LakeStatus, devices: list[DeviceStatus], gaps: list[dict[str
         "transaction_age_s": None if status.transaction_at_us is None else time.time() - status.transaction_at_us / 1e6,
         "published": status.published,
         "waiting": status.waiting,
-        "devices": [_device(device) for device in devices],
+        "devices": [_device_to_json(device) for device in devices],
         "gaps": gaps,
         "gaps_total": status.gaps_total,
     }

@@ -8,34 +8,34 @@ from __future__ import annotations
 from typing import Any
 
 from edgewater.errors import DecodeError
-from edgewater.protocol.batch_to_rows import values_of
+from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.columns import Column
 from edgewater.protocol.wire import Header, Kind, decode_columns, decode_header
-from edgewater.text.tables import escaped, table_lines
-from lake.time_travel import time_text
+from edgewater.text.tables import escape_text, format_table
+from lake.time_travel import format_record_time
 
-__all__ = ["ROWS_SHOWN", "message_lines"]
+__all__ = ["ROWS_SHOWN", "format_message_preview"]
 
 ROWS_SHOWN = 10
 
 
-def message_lines(payload: bytes | None, width: int | None = None, ellipsis: str = "…") -> list[str] | None:
+def format_message_preview(payload: bytes | None, width: int | None = None, ellipsis: str = "…") -> list[str] | None:
     """Return the preview as lines, with the table fitted to `width`. Return None if `payload` has no valid header."""
     try:
         header, body = decode_header(payload or b"")
     except DecodeError:
         return None
-    lines = _about(header)
+    lines = _format_header(header)
     if header.kind is not Kind.BATCH:
         return lines
     try:
         columns = decode_columns(header, body)
-        values = [_texts(column) for column in columns]
+        values = [_format_first_values(column) for column in columns]
     except (DecodeError, IndexError, UnicodeDecodeError) as error:
-        return [*lines, "", f"its rows cannot be read: {escaped(str(error))}"]
-    names = [escaped(column.name) for column in columns]
+        return [*lines, "", f"its rows cannot be read: {escape_text(str(error))}"]
+    names = [escape_text(column.name) for column in columns]
     numeric = [column.type in ("float64", "int64") for column in columns]
-    text = table_lines([names, *map(list, zip(*values, strict=True))], numeric, width=width, ellipsis=ellipsis)
+    text = format_table([names, *map(list, zip(*values, strict=True))], numeric, width=width, ellipsis=ellipsis)
     lines += ["", *text.lines]
     if header.rows > ROWS_SHOWN:
         lines.append(f"(the first {ROWS_SHOWN} of {header.rows:,} rows)")
@@ -44,7 +44,7 @@ def message_lines(payload: bytes | None, width: int | None = None, ellipsis: str
     return lines
 
 
-def _about(header: Header) -> list[str]:
+def _format_header(header: Header) -> list[str]:
     fields = {
         "message": header.kind.name.lower(),
         "device": header.device,
@@ -55,13 +55,13 @@ def _about(header: Header) -> list[str]:
     return [f"{name:<10}{value}" for name, value in fields.items() if value]
 
 
-def _texts(column: Column) -> list[str]:
-    return [_text(value, column.type) for value in values_of(column)[:ROWS_SHOWN]]
+def _format_first_values(column: Column) -> list[str]:
+    return [_format_cell(value, column.type) for value in decode_column_values(column)[:ROWS_SHOWN]]
 
 
-def _text(value: Any, type: str) -> str:
+def _format_cell(value: Any, type: str) -> str:
     if value is None:
         return ""
     if type == "timestamp":
-        return time_text(value)
-    return str(value).lower() if type == "bool" else escaped(str(value))
+        return format_record_time(value)
+    return str(value).lower() if type == "bool" else escape_text(str(value))

@@ -13,21 +13,28 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from edgewater.errors import RejectError, quoted
-from edgewater.text.tables import escaped
+from edgewater.errors import RejectError, quote_value
+from edgewater.text.tables import escape_text
 from lake.snapshot import Snapshot
 
-__all__ = ["PLACE_IN_LOG", "SHOWN_BYTES_MAX", "Wanted", "dead_letter", "dead_letters", "payload_lines"]
+__all__ = [
+    "LOG_POSITION_SQL",
+    "SHOWN_BYTES_MAX",
+    "DeadLetterFilter",
+    "format_payload",
+    "get_dead_letter",
+    "list_dead_letters",
+]
 
 SHOWN_BYTES_MAX = 4096
-_BYTES_A_LINE = 16
+_HEX_BYTES_PER_LINE = 16
 
-PLACE_IN_LOG = """concat_ws('/', topic, "partition", "offset")"""
+LOG_POSITION_SQL = """concat_ws('/', topic, "partition", "offset")"""
 """A SQL expression over `dead_letters` that gives a dead letter's position in the message log."""
-_NUMBERED = f"""
+_WITH_ORIGIN = f"""
     SELECT *,
         CASE WHEN "offset" IS NULL THEN concat_ws('/', device, epoch, seq)
-        ELSE {PLACE_IN_LOG} END AS place
+        ELSE {LOG_POSITION_SQL} END AS place
     FROM dead_letters
 """  # noqa: S608 - constants
 _WITH_IDS = f"""
@@ -38,14 +45,14 @@ _WITH_IDS = f"""
             row_number() OVER (
                 PARTITION BY place ORDER BY received_at, job, topic, reason, md5(coalesce(payload, ''::BLOB))
             ) AS nth
-        FROM ({_NUMBERED})
+        FROM ({_WITH_ORIGIN})
     )
 """  # noqa: S608 - constants
 _COLUMNS = 'id, received_at, device, job, topic, "partition", "offset", epoch, seq, reason'
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class DeadLetterFilter:
     """Selects dead letters. A field that is None matches all of them."""
 
     device: str | None = None
@@ -53,7 +60,9 @@ class Wanted:
     since: datetime | None = None
 
 
-def dead_letters(snapshot: Snapshot, letter_filter: Wanted, limit: int) -> tuple[list[dict[str, Any]], int]:
+def list_dead_letters(
+    snapshot: Snapshot, letter_filter: DeadLetterFilter, limit: int
+) -> tuple[list[dict[str, Any]], int]:
     """Return the newest `limit` matches, newest first and without payloads, and the total number of matches."""
     conditions, parameters = ["true"], []
     for condition, value in (
@@ -74,7 +83,7 @@ def dead_letters(snapshot: Snapshot, letter_filter: Wanted, limit: int) -> tuple
     return rows.dicts(), total["n"]
 
 
-def dead_letter(snapshot: Snapshot, identifier: str) -> dict[str, Any]:
+def get_dead_letter(snapshot: Snapshot, identifier: str) -> dict[str, Any]:
     """Return one dead letter with its payload. Raise RejectError if the id does not exist."""
     origin, _, nth = identifier.partition("#")
     number = int(nth) if nth.isdecimal() else 0 if nth else 1
@@ -85,24 +94,24 @@ def dead_letter(snapshot: Snapshot, identifier: str) -> dict[str, Any]:
     matches: list[dict[str, Any]] = rows.dicts()
     if not matches:
         raise RejectError(
-            f"there is no dead letter {quoted(identifier)}; `edgewater dead-letters list` shows their ids "
+            f"there is no dead letter {quote_value(identifier)}; `edgewater dead-letters list` shows their ids "
             "(topic/partition/offset, or device/epoch/seq)"
         )
     return matches[0]
 
 
-def payload_lines(payload: bytes | None) -> list[str]:
+def format_payload(payload: bytes | None) -> list[str]:
     """Format a payload as text if possible, otherwise as a hex dump. A last line says if it was truncated."""
     if not payload:
         return ["(empty)"]
     head = payload[:SHOWN_BYTES_MAX]
-    lines = _text_lines(head) or _hex_lines(head)
+    lines = _format_as_text(head) or _format_as_hex(head)
     if len(payload) > len(head):
         lines.append(f"({len(head):,} of {len(payload):,} bytes; --raw into a file or a pipe gives all)")
     return lines
 
 
-def _text_lines(content: bytes) -> list[str] | None:
+def _format_as_text(content: bytes) -> list[str] | None:
     """Return the lines of `content`, or None if it is not printable UTF-8. A truncated last character is ignored."""
     try:
         text = content.decode()
@@ -112,13 +121,13 @@ def _text_lines(content: bytes) -> list[str] | None:
         text = content[: error.start].decode()
     if not all(character.isprintable() or character in "\r\n\t" for character in text):
         return None
-    return [escaped(line.expandtabs()) for line in text.splitlines()]
+    return [escape_text(line.expandtabs()) for line in text.splitlines()]
 
 
-def _hex_lines(content: bytes) -> list[str]:
+def _format_as_hex(content: bytes) -> list[str]:
     lines = []
-    for start in range(0, len(content), _BYTES_A_LINE):
-        chunk = content[start : start + _BYTES_A_LINE]
+    for start in range(0, len(content), _HEX_BYTES_PER_LINE):
+        chunk = content[start : start + _HEX_BYTES_PER_LINE]
         characters = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in chunk)
-        lines.append(f"{start:08x}  {chunk.hex(' ', 1):<{_BYTES_A_LINE * 3 - 1}}  {characters}")
+        lines.append(f"{start:08x}  {chunk.hex(' ', 1):<{_HEX_BYTES_PER_LINE * 3 - 1}}  {characters}")
     return lines

@@ -24,17 +24,22 @@ from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.names import epoch_created_s
 from lake.commits import Commits
-from lake.query.engine import run
+from lake.query.engine import run_query
 from lake.snapshot import Snapshot
-from lake.tables.schema import KNOWN_TABLES
+from lake.tables.schema import BUILTIN_TABLES
 
-__all__ = ["DEFAULT_JOB", "FILES_READ_MAX", "GAPS_MAX", "DeviceStatus", "EpochStatus", "LakeStatus", "lake_status"]
+__all__ = ["DEFAULT_JOB", "FILES_READ_MAX", "GAPS_MAX", "DeviceStatus", "EpochStatus", "LakeStatus", "read_lake_status"]
 
 DEFAULT_JOB = "readings"
 FILES_READ_MAX = 64
 GAPS_MAX = 100
 TABLES_READ_MAX = 20
-_LANDED = {"ts": "timestamp", "device": "string", "received_at": "timestamp", "unset_clock": "string"}.items()
+_RAW_STREAM_COLUMNS = {
+    "ts": "timestamp",
+    "device": "string",
+    "received_at": "timestamp",
+    "unset_clock": "string",
+}.items()
 """The columns of every table that stores a stream as devices sent it."""
 
 
@@ -80,24 +85,24 @@ class LakeStatus:
     gaps_total: int
 
 
-def lake_status(commits: Commits) -> LakeStatus:
+def read_lake_status(commits: Commits) -> LakeStatus:
     """Return the lake's status. Raise StopError or DecodeError if the default job's state cannot be read."""
     progress = commits.progress()
     snapshot = commits.snapshot()
-    devices = _Devices()
+    devices = _DeviceStatuses()
     for partition in sorted(number for job, number in progress.chains if job == DEFAULT_JOB):
-        _add_epochs(commits.chain(DEFAULT_JOB, partition).state, devices)
-    newest = f"SELECT device, {_newest('last_ts')} FROM readings_1m_partials GROUP BY device"  # noqa: S608 - constants
-    for row in _rows(snapshot, newest):
+        _add_epochs(commits.read_position(DEFAULT_JOB, partition).state, devices)
+    newest = f"SELECT device, {_build_newest_time_sql('last_ts')} FROM readings_1m_partials GROUP BY device"  # noqa: S608 - constants
+    for row in _query_rows(snapshot, newest):
         devices[row["device"]].complete_until = row["newest"]
-    _add_received(snapshot, devices)
+    _add_receive_times(snapshot, devices)
     sums = "SELECT device, coalesce(reason, '') AS reason, sum(rows) AS rows FROM skipped GROUP BY ALL ORDER BY ALL"
-    for row in _rows(snapshot, sums):
+    for row in _query_rows(snapshot, sums):
         devices[row["device"]].missing_rows[row["reason"]] = int(row["rows"] or 0)
-    for row in _rows(snapshot, "SELECT device, count(*) AS letters FROM dead_letters GROUP BY device"):
+    for row in _query_rows(snapshot, "SELECT device, count(*) AS letters FROM dead_letters GROUP BY device"):
         devices[row["device"]].dead_letters = row["letters"]
     gaps = f"SELECT * FROM skipped ORDER BY received_at DESC, device, epoch, seq_first DESC LIMIT {GAPS_MAX}"  # noqa: S608
-    (total,) = _rows(snapshot, "SELECT count(*) AS gaps FROM skipped")
+    (total,) = _query_rows(snapshot, "SELECT count(*) AS gaps FROM skipped")
     return LakeStatus(
         commits.location,
         progress.transaction,
@@ -105,12 +110,12 @@ def lake_status(commits: Commits) -> LakeStatus:
         progress.published,
         progress.waiting,
         [device for name, device in sorted(devices.items()) if name],
-        _rows(snapshot, gaps),
+        _query_rows(snapshot, gaps),
         total["gaps"],
     )
 
 
-class _Devices(dict[str, DeviceStatus]):
+class _DeviceStatuses(dict[str, DeviceStatus]):
     """Statuses by device name, created on first access. Rows without a device are counted under an empty name."""
 
     def __missing__(self, name: str) -> DeviceStatus:
@@ -118,12 +123,12 @@ class _Devices(dict[str, DeviceStatus]):
         return self[name]
 
 
-def _newest(column: str) -> str:
+def _build_newest_time_sql(column: str) -> str:
     """Return SQL for the latest valid time in `column`. Nanoseconds sent as microseconds would give the year 50,000."""
     return f"max({column}) FILTER (epoch_us({column}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX}) AS newest"
 
 
-def _rows(snapshot: Snapshot, sql: str) -> list[dict[str, Any]]:
+def _query_rows(snapshot: Snapshot, sql: str) -> list[dict[str, Any]]:
     # Replace null device names with empty strings, so that they can be sorted.
     return [
         {key: value if key != "device" else value or "" for key, value in row.items()}
@@ -131,7 +136,7 @@ def _rows(snapshot: Snapshot, sql: str) -> list[dict[str, Any]]:
     ]
 
 
-def _add_epochs(state: bytes, devices: _Devices) -> None:
+def _add_epochs(state: bytes, devices: _DeviceStatuses) -> None:
     if not state:
         return
     for (name, epoch), session in sorted(PartitionDedup.from_bytes(state).epochs().items()):
@@ -140,35 +145,35 @@ def _add_epochs(state: bytes, devices: _Devices) -> None:
         devices[name].batches += session.acknowledged
 
 
-def _add_received(snapshot: Snapshot, devices: _Devices) -> None:
+def _add_receive_times(snapshot: Snapshot, devices: _DeviceStatuses) -> None:
     """Set when each device's newest rows were received, from the most recently received files."""
-    relation, before = snapshot.newest("readings", "received_at", FILES_READ_MAX)
+    relation, before = snapshot.relation_of_newest_files("readings", "received_at", FILES_READ_MAX)
     sql = "SELECT device, max(received_at) AS received FROM readings GROUP BY device"
-    for row in run([relation], sql).dicts():
+    for row in run_query([relation], sql).dicts():
         devices[row["device"] or ""].received_at = row["received"]
-    _add_own_streams(snapshot, devices)
+    _add_times_from_other_streams(snapshot, devices)
     for device in devices.values():
         if device.received_at is None:
             device.received_before = before
 
 
-def _add_own_streams(snapshot: Snapshot, devices: _Devices) -> None:
+def _add_times_from_other_streams(snapshot: Snapshot, devices: _DeviceStatuses) -> None:
     """Set both times for devices that send no readings, from the newest files of their other streams' tables."""
     others = {name: device for name, device in devices.items() if device.complete_until is None and device.batches}
-    for table in [name for name in snapshot.tables if name not in KNOWN_TABLES or name == "readings_text"][
+    for table in [name for name in snapshot.tables if name not in BUILTIN_TABLES or name == "readings_text"][
         :TABLES_READ_MAX
     ]:
         types = {column.name: column.type for column in snapshot.columns(table)}
-        if not others or not types.items() >= _LANDED:
+        if not others or not types.items() >= _RAW_STREAM_COLUMNS:
             continue
-        relation, _ = snapshot.newest(table, "received_at", FILES_READ_MAX)
-        times = f"max(received_at) AS received, {_newest('ts')}"
+        relation, _ = snapshot.relation_of_newest_files(table, "received_at", FILES_READ_MAX)
+        times = f"max(received_at) AS received, {_build_newest_time_sql('ts')}"
         sql = f'SELECT device, {times} FROM "{table}" WHERE unset_clock IS NULL GROUP BY device'  # noqa: S608 - checked
-        for row in run([relation], sql).dicts():
+        for row in run_query([relation], sql).dicts():
             if (device := others.get(row["device"] or "")) is not None:
-                device.received_at = _later(device.received_at, row["received"])
-                device.complete_until = _later(device.complete_until, row["newest"])
+                device.received_at = _latest_of(device.received_at, row["received"])
+                device.complete_until = _latest_of(device.complete_until, row["newest"])
 
 
-def _later(first: datetime | None, second: datetime | None) -> datetime | None:
+def _latest_of(first: datetime | None, second: datetime | None) -> datetime | None:
     return max(filter(None, (first, second)), default=None)

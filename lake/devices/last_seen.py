@@ -13,19 +13,19 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
-from lake.query.engine import Limits, run
+from lake.query.engine import QueryLimits, run_query
 from lake.query.errors import QueryTooLargeError
-from lake.query.per_file_cache import by_file
-from lake.query.raw_rows import stored_as
+from lake.query.per_file_cache import query_per_file
+from lake.query.raw_rows import raw_rows_source
 from lake.snapshot import Snapshot, sort_newest_first
-from lake.tables.schema import KNOWN_TABLES
-from lake.tables.sql_quoting import literal
+from lake.tables.schema import BUILTIN_TABLES
+from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["SeenDevice", "seen_devices"]
+__all__ = ["SeenDevice", "list_seen_devices"]
 
 ROWS_READ_MAX = 10_000_000
 TABLES_READ_MAX = 20
-_LIMITS = Limits(None, 500_000_000)
+_LIMITS = QueryLimits(None, 500_000_000)
 _READINGS = (("readings_1m", "last_ts", "sum(count)"), ("readings_text", "ts", "count(*)"))
 
 
@@ -40,28 +40,30 @@ class SeenDevice:
     readings: list[str] = field(default_factory=list)
 
 
-def seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | None]:
+def list_seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | None]:
     """Return the devices by name, and the time from which rows were read. That time is None if all rows were read."""
     devices: dict[str, SeenDevice] = {}
     since: datetime | None = None
     row_budget = ROWS_READ_MAX
-    stream_tables = [name for name in snapshot.tables if name not in KNOWN_TABLES and _has_device(snapshot, name)]
+    stream_tables = [
+        name for name in snapshot.tables if name not in BUILTIN_TABLES and _is_raw_stream_table(snapshot, name)
+    ]
     sources = [(*source, "name") for source in _READINGS] + [
         (name, "ts", "count(*)", "") for name in stream_tables[:TABLES_READ_MAX]
     ]
     for table, time, count, name in sources:
         if table not in snapshot.tables:
             continue
-        files, before = _newest(snapshot.file_list(table), time, row_budget)
+        files, before = _select_newest_files(snapshot.file_list(table), time, row_budget)
         row_budget -= pc.sum(files["num_records"]).as_py() or 0
         since = max(filter(None, (since, before)), default=None)
-        relation = snapshot.stored(table, files)
+        relation = snapshot.stored_relation(table, files)
         newest = f"max({time}) FILTER (epoch_us({time}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
-        columns = f"device, {name or literal(table)} AS name, epoch({newest}) AS last, ({count})::BIGINT AS rows"
+        columns = f"device, {name or quote_literal(table)} AS name, epoch({newest}) AS last, ({count})::BIGINT AS rows"
         try:
-            rows = by_file(relation, snapshot.files(table), columns, "true", (), _LIMITS)
+            rows = query_per_file(relation, snapshot.files(table), columns, "true", (), _LIMITS)
         except QueryTooLargeError:
-            rows = run([relation], f"SELECT {columns} FROM {stored_as(relation)} GROUP BY ALL").arrow()  # noqa: S608
+            rows = run_query([relation], f"SELECT {columns} FROM {raw_rows_source(relation)} GROUP BY ALL").arrow()  # noqa: S608
         merged = rows.group_by(["device", "name"]).aggregate([("last", "max"), ("rows", "sum")])
         merged = merged.sort_by([("device", "ascending"), ("name", "ascending")])
         for device, reading, last, added in zip(*(column.to_pylist() for column in merged.columns), strict=True):
@@ -74,12 +76,12 @@ def seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | 
     return devices, since
 
 
-def _has_device(snapshot: Snapshot, table: str) -> bool:
+def _is_raw_stream_table(snapshot: Snapshot, table: str) -> bool:
     """Return True if the table stores a stream as devices sent it."""
     return {"ts", "device", "received_at", "unset_clock"} <= {column.name for column in snapshot.columns(table)}
 
 
-def _newest(files: pa.Table, column: str, rows: int) -> tuple[pa.Table, datetime | None]:
+def _select_newest_files(files: pa.Table, column: str, rows: int) -> tuple[pa.Table, datetime | None]:
     """Return the newest files with up to `rows` rows (at least one file), and the latest time in the others."""
     high = f"max.{column}"
     if high not in files.column_names or (pc.sum(files["num_records"]).as_py() or 0) <= rows:

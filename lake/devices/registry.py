@@ -25,33 +25,41 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError, quoted
-from lake.devices.registry_tables import ALL, DEVICES, LIMITS, PLAIN, devices_schema, get_labels, limits_schema
+from edgewater.errors import LimitError, RejectError, quote_value
+from lake.devices.registry_tables import (
+    ALL_DEVICES,
+    DEVICE_FIELDS,
+    DEVICES,
+    LIMITS,
+    devices_schema,
+    get_labels,
+    limits_schema,
+)
 
 if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshot import Snapshot
 
 __all__ = [
-    "ALL",
-    "PLAIN",
-    "Entry",
-    "change",
-    "known_devices",
-    "register_version",
-    "registered",
-    "registered_names",
-    "with_units",
+    "ALL_DEVICES",
+    "DEVICE_FIELDS",
+    "RegistryEntry",
+    "add_units",
+    "get_registry_version",
+    "make_metadata_lookup",
+    "read_registered_names",
+    "read_registry",
+    "update_registry",
 ]
 
 LABELS_MAX = 100
-_ANSWERS = {"yes": "yes", "true": "yes", "1": "yes", "no": "no", "false": "no", "0": "no"}
+_BOOLEAN_WORDS = {"yes": "yes", "true": "yes", "1": "yes", "no": "no", "false": "no", "0": "no"}
 _LABEL = re.compile(r"label\.([a-z][a-z0-9_]{0,40})")
 _READING = re.compile(r"(.{1,128})\.(unit|low|high)", re.DOTALL)
 
 
 @dataclass(slots=True)
-class Entry:
+class RegistryEntry:
     """One device's metadata. `values` uses the keys that users type, such as `site`, `label.kind` and
     `temperature.unit`.
     """
@@ -60,11 +68,11 @@ class Entry:
     values: dict[str, str] = field(default_factory=dict)
 
 
-def registered(snapshot: Snapshot, devices: str | list[str] | None = None) -> dict[str, Entry]:
+def read_registry(snapshot: Snapshot, devices: str | list[str] | None = None) -> dict[str, RegistryEntry]:
     """Return the registry's entries by device. If `devices` is given, return only theirs and that of `ALL_DEVICES`."""
-    names = [] if devices is None else [ALL, *([devices] if isinstance(devices, str) else devices)]
+    names = [] if devices is None else [ALL_DEVICES, *([devices] if isinstance(devices, str) else devices)]
     where = f"WHERE device IN ({', '.join('?' * len(names))})" if names else ""
-    by_device = defaultdict[str, Entry](Entry)
+    by_device = defaultdict[str, RegistryEntry](RegistryEntry)
     for table in (DEVICES, LIMITS):
         if table not in snapshot.tables:
             continue
@@ -85,18 +93,18 @@ def registered(snapshot: Snapshot, devices: str | list[str] | None = None) -> di
     return dict(sorted(by_device.items()))
 
 
-def registered_names(snapshot: Snapshot) -> set[str]:
+def read_registered_names(snapshot: Snapshot) -> set[str]:
     """Return the names of all entries in the registry."""
     tables = [f"SELECT device FROM {table}_partials" for table in (DEVICES, LIMITS) if table in snapshot.tables]  # noqa: S608
     return {*snapshot.query(" UNION ALL ".join(tables)).arrow()["device"].to_pylist()} if tables else set()
 
 
-def register_version(snapshot: Snapshot) -> tuple[int | None, ...]:
+def get_registry_version(snapshot: Snapshot) -> tuple[int | None, ...]:
     """Return a value that changes whenever the registry changes."""
     return tuple(map(snapshot.versions.get, (DEVICES, LIMITS)))
 
 
-def with_units(snapshot: Snapshot, rows: pa.Table) -> pa.Table:
+def add_units(snapshot: Snapshot, rows: pa.Table) -> pa.Table:
     """Add units to a query result for display.
 
     Rows of readings get a column `unit`. A column that is named after a reading gets the unit in its name.
@@ -110,8 +118,8 @@ def with_units(snapshot: Snapshot, rows: pa.Table) -> pa.Table:
 
     def unit(device: str | None, reading: str) -> str | None:
         if device is None:  # Without a device, use a unit only if all entries agree on it.
-            return units[reading].get(ALL) if len({*units[reading].values()}) == 1 else None
-        return units[reading].get(device) or units[reading].get(ALL)
+            return units[reading].get(ALL_DEVICES) if len({*units[reading].values()}) == 1 else None
+        return units[reading].get(device) or units[reading].get(ALL_DEVICES)
 
     if {"name", "value"} <= {*rows.column_names}:
         row_units = [*map(unit, devices, map(str, rows["name"].to_pylist()))]
@@ -122,14 +130,14 @@ def with_units(snapshot: Snapshot, rows: pa.Table) -> pa.Table:
     )
 
 
-def known_devices(entries: Mapping[str, Entry]) -> Callable[[str], Mapping[str, str]]:
+def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str], Mapping[str, str]]:
     """Return a function that gives a device's metadata by its name, including the defaults for all devices."""
-    defaults = entries[ALL].values if ALL in entries else {}
+    defaults = entries[ALL_DEVICES].values if ALL_DEVICES in entries else {}
     by_device = {name: {**defaults, **entry.values} for name, entry in entries.items()}
     return lambda device: by_device.get(device, defaults)
 
 
-def change(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetime) -> None:
+def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetime) -> None:
     """Set values (device -> key -> value) in one transaction. An empty value clears its key.
 
     Raise RejectError for an unknown key or an invalid value.
@@ -137,12 +145,12 @@ def change(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetim
     devices = []
     limits: dict[tuple[str, str], dict[str, Any]] = {}
     labels: dict[str, None] = {}
-    existing_labels = _labels(lake.snapshot())
+    existing_labels = _get_existing_labels(lake.snapshot())
     for device, values in changes.items():
         row = {"device": device, "changed_at": now}
         for key, value in values.items():
-            if key in PLAIN:
-                row[key] = _yes_or_no(value) if key == "expected" and value else value
+            if key in DEVICE_FIELDS:
+                row[key] = _parse_yes_or_no(value) if key == "expected" and value else value
             elif match := _LABEL.fullmatch(key):
                 labels[match[1]] = None
                 row[f"label_{match[1]}"] = value
@@ -153,7 +161,7 @@ def change(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetim
                 )
                 limit_row[match[2]] = value
             else:
-                raise RejectError(f"there is no {key}; {_meant(key, existing_labels)}")
+                raise RejectError(f"there is no {key}; {_suggest_key(key, existing_labels)}")
         if len(row) > 2:
             devices.append(row)
     if len(labels.keys() | existing_labels) > LABELS_MAX:
@@ -169,7 +177,7 @@ def change(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetim
         lake.write(appends)
 
 
-def _labels(snapshot: Snapshot) -> set[str]:
+def _get_existing_labels(snapshot: Snapshot) -> set[str]:
     return get_labels(snapshot.stored_columns(DEVICES))
 
 
@@ -181,20 +189,20 @@ def _check_limit(key: str, setting: str, value: str) -> None:
     except ValueError:
         is_number = False
     if not is_number:
-        raise RejectError(f"{key}={quoted(value)} is not a number")
+        raise RejectError(f"{key}={quote_value(value)} is not a number")
 
 
-def _yes_or_no(value: str) -> str:
-    if value.lower() not in _ANSWERS:
-        raise RejectError(f"expected={quoted(value)} is neither yes nor no")
-    return _ANSWERS[value.lower()]
+def _parse_yes_or_no(value: str) -> str:
+    if value.lower() not in _BOOLEAN_WORDS:
+        raise RejectError(f"expected={quote_value(value)} is neither yes nor no")
+    return _BOOLEAN_WORDS[value.lower()]
 
 
-def _meant(key: str, labels: Iterable[str]) -> str:
-    keys = [*PLAIN, *(f"label.{name}" for name in sorted(labels))]
+def _suggest_key(key: str, labels: Iterable[str]) -> str:
+    keys = [*DEVICE_FIELDS, *(f"label.{name}" for name in sorted(labels))]
     matches = difflib.get_close_matches(key, keys, n=1)
     return (
         f"did you mean {matches[0]}?"
         if matches
-        else (f"set {', '.join(PLAIN)}, label.NAME, or a reading's unit, low or high: temperature.unit=°C")
+        else (f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, low or high: temperature.unit=°C")
     )

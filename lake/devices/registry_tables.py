@@ -7,43 +7,61 @@ from collections.abc import Container, Iterable
 import pyarrow as pa
 
 from lake.query.relations import Relation
-from lake.tables.schema import FOLD, columns_of
-from lake.tables.sql_quoting import identifier, literal
+from lake.tables.schema import MERGE_RULE_KEY, columns_from_schema
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
-__all__ = ["ALL", "DEVICES", "LIMITS", "PLAIN", "devices_schema", "get_labels", "limits_schema", "views_over"]
+__all__ = [
+    "ALL_DEVICES",
+    "DEVICES",
+    "DEVICE_FIELDS",
+    "LIMITS",
+    "build_registry_relations",
+    "devices_schema",
+    "get_labels",
+    "limits_schema",
+]
 
 DEVICES = "edgewater_devices"
 LIMITS = "edgewater_limits"
-PLAIN = ("name", "site", "owner", "position", "expected")
-OF_READING = ("unit", "low", "high")
-ALL = "*"
+DEVICE_FIELDS = ("name", "site", "owner", "position", "expected")
+READING_FIELDS = ("unit", "low", "high")
+ALL_DEVICES = "*"
 """A wildcard in place of a device name: the setting applies to every device that has the reading."""
-_SEEN = "edgewater_seen"
+_SEEN_DEVICES_TABLE = "edgewater_seen"
 
 
-def _column(name: str, kind: pa.DataType, fold: str) -> pa.Field:
-    return pa.field(name, kind, metadata={FOLD: fold.encode()})
+def _merged_field(name: str, kind: pa.DataType, fold: str) -> pa.Field:
+    return pa.field(name, kind, metadata={MERGE_RULE_KEY: fold.encode()})
 
 
-def _last(names: Iterable[str]) -> list[pa.Field]:
-    return [_column(name, pa.string(), "last(changed_at)") for name in names]
+def _last_value_fields(names: Iterable[str]) -> list[pa.Field]:
+    return [_merged_field(name, pa.string(), "last(changed_at)") for name in names]
 
 
-_CHANGED = _column("changed_at", pa.timestamp("us", tz="UTC"), "max")
+_CHANGED_AT_FIELD = _merged_field("changed_at", pa.timestamp("us", tz="UTC"), "max")
 
 
 def devices_schema(labels: Iterable[str] = ()) -> pa.Schema:
     """Return the schema of `edgewater_devices` with a column for each of `labels`."""
     return pa.schema(
-        [_column("device", pa.string(), "key"), _CHANGED, *_last([*PLAIN, *(f"label_{n}" for n in labels)])]
+        [
+            _merged_field("device", pa.string(), "key"),
+            _CHANGED_AT_FIELD,
+            *_last_value_fields([*DEVICE_FIELDS, *(f"label_{n}" for n in labels)]),
+        ]
     )
 
 
 def limits_schema() -> pa.Schema:
     """Return the schema of `edgewater_limits`. Numbers are stored as strings, so that an empty string can clear one."""
     return pa.schema(
-        [_column("device", pa.string(), "key"), _column("reading", pa.string(), "key"), _CHANGED, *_last(OF_READING)]
+        [
+            _merged_field("device", pa.string(), "key"),
+            _merged_field("reading", pa.string(), "key"),
+            _CHANGED_AT_FIELD,
+            *_last_value_fields(READING_FIELDS),
+        ]
     )
 
 
@@ -52,7 +70,9 @@ def get_labels(columns: Iterable[Column]) -> set[str]:
     return {column.name.removeprefix("label_") for column in columns if column.name.startswith("label_")}
 
 
-def views_over(tables: Container[str], device_columns: Iterable[Column], devices: list[str]) -> list[Relation]:
+def build_registry_relations(
+    tables: Container[str], device_columns: Iterable[Column], devices: list[str]
+) -> list[Relation]:
     """Return the views `devices` and `device_readings`, and the relations that they need besides the snapshot's
     `tables`.
 
@@ -60,21 +80,25 @@ def views_over(tables: Container[str], device_columns: Iterable[Column], devices
     the names of all devices that have readings.
     """
     schemas = [(DEVICES, devices_schema()), (LIMITS, limits_schema())]
-    relations = [Relation(table, columns_of(schema, table), []) for table, schema in schemas if table not in tables]
+    relations = [
+        Relation(table, columns_from_schema(schema, table), []) for table, schema in schemas if table not in tables
+    ]
     seen = pa.table({"device": pa.array(devices, pa.string())})
-    relations.append(Relation(_SEEN, (Column("device", "string"),), None, rows=seen))
+    relations.append(Relation(_SEEN_DEVICES_TABLE, (Column("device", "string"),), None, rows=seen))
     views = {"devices": _devices_sql(get_labels(device_columns)), "device_readings": _readings_sql()}
     unshadowed_views = [(name, sql) for name, sql in views.items() if name not in tables]
     return relations + [Relation(name, (), None, select=sql) for name, sql in unshadowed_views]
 
 
 def _devices_sql(labels: Iterable[str]) -> str:
-    plain = ", ".join(f"nullif(r.{name}, '') AS {name}" for name in PLAIN[1:])
-    struct = ", ".join(f"{literal(name)}: nullif(r.{identifier(f'label_{name}')}, '')" for name in sorted(labels))
+    plain = ", ".join(f"nullif(r.{name}, '') AS {name}" for name in DEVICE_FIELDS[1:])
+    struct = ", ".join(
+        f"{quote_literal(name)}: nullif(r.{quote_identifier(f'label_{name}')}, '')" for name in sorted(labels)
+    )
     label = f", {{{struct}}} AS label" if struct else ""
     return (
         f"SELECT device, coalesce(nullif(r.name, ''), device) AS name, {plain}{label} "  # noqa: S608 - names are quoted
-        f"FROM {_SEEN} FULL JOIN {DEVICES} r USING (device)"
+        f"FROM {_SEEN_DEVICES_TABLE} FULL JOIN {DEVICES} r USING (device)"
     )
 
 
@@ -84,5 +108,5 @@ def _readings_sql() -> str:
         "coalesce(nullif(own.unit, ''), nullif(every.unit, '')) AS unit "
         "FROM readings r LEFT JOIN devices d USING (device) "
         f"LEFT JOIN {LIMITS} own ON own.device = r.device AND own.reading = r.name "
-        f"LEFT JOIN {LIMITS} every ON every.device = '{ALL}' AND every.reading = r.name"
+        f"LEFT JOIN {LIMITS} every ON every.device = '{ALL_DEVICES}' AND every.reading = r.name"
     )

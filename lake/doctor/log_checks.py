@@ -23,60 +23,60 @@ from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.clock import Clock
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
-from lake.doctor.table_checks import few, looked_at, table_findings, wrong
+from lake.doctor.table_checks import abbreviate_names, build_problem, check_tables, get_expected_tables
 from lake.stores import paths as layout
 from lake.stores.storage import LEFTOVER_S, Storage
 from lake.tables.staging import read_blob
-from lake.time_travel import time_text
+from lake.time_travel import format_record_time
 from lake.transaction_log.coordinator import Coordinator
-from lake.transaction_log.file_liveness import Fate, Fates
+from lake.transaction_log.file_liveness import FileClassifier, FileState
 from lake.transaction_log.lease import process_is_gone
-from lake.transaction_log.log_state import ChainState, LogState
+from lake.transaction_log.log_state import LogState, PositionState
 from lake.transaction_log.records import Blob
 
-__all__ = ["PATIENCE_S", "STAGED_S", "Examination", "examine"]
+__all__ = ["PUBLISH_TIMEOUT_S", "STALE_STAGING_S", "DoctorReport", "examine_lake"]
 
-PATIENCE_S = 10.0
+PUBLISH_TIMEOUT_S = 10.0
 """How long a running writer gets to publish committed transactions before they are reported. Longer than a lease."""
-STAGED_S = 3600
+STALE_STAGING_S = 3600
 
-_MEND = "`edgewater lake doctor --repair`"
+_REPAIR_COMMAND = "`edgewater lake doctor --repair`"
 
 
 @dataclass(slots=True)
-class Examination:
+class DoctorReport:
     """The problems that remain, the problems that were repaired, and counts of what was checked."""
 
     findings: list[Finding] = field(default_factory=list)
     mended: list[Finding] = field(default_factory=list)
-    looked: dict[str, int] = field(default_factory=dict)
+    checked: dict[str, int] = field(default_factory=dict)
 
 
-def examine(
+def examine_lake(
     storage: Storage, coordinator: Coordinator, clock: Clock, *, deep: bool, mend: bool, patience_s: float
-) -> Examination:
+) -> DoctorReport:
     """Run all checks. With `mend`, repair what can be repaired and run the checks again.
 
     Raises:
         RetryError: The storage does not respond.
         StopError: The transaction log itself cannot be read.
     """
-    doctor = _Doctor(storage, coordinator, clock, deep, patience_s)
-    findings, counts = doctor.look()
+    doctor = _LakeChecker(storage, coordinator, clock, deep, patience_s)
+    findings, counts = doctor.run_checks()
     if not mend or not findings:
-        return Examination(findings, [], counts)
+        return DoctorReport(findings, [], counts)
     for finding in findings:
         if finding.act is not None:
             with suppress(RetryError):  # The second pass reports a failed repair.
                 finding.act()
-    remaining, counts = doctor.look()
+    remaining, counts = doctor.run_checks()
     remaining_keys = {(finding.check, finding.subject) for finding in remaining}
-    return Examination(
+    return DoctorReport(
         remaining, [problem for problem in findings if (problem.check, problem.subject) not in remaining_keys], counts
     )
 
 
-class _Doctor:
+class _LakeChecker:
     """Runs the checks on one lake."""
 
     def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock, deep: bool, patience_s: float) -> None:
@@ -86,24 +86,24 @@ class _Doctor:
         self._deep = deep
         self._patience_s = patience_s
 
-    def look(self) -> tuple[list[Finding], dict[str, int]]:
+    def run_checks(self) -> tuple[list[Finding], dict[str, int]]:
         """Return the current problems, and counts of what was checked."""
-        findings = [*self._waiting(), *self._lease()]
-        expected = self._coordinator.view(looked_at)
-        table_problems = list(table_findings(self._storage, expected, deep=self._deep))
+        findings = [*self._check_unpublished(), *self._check_lease()]
+        expected = self._coordinator.read_state(get_expected_tables)
+        table_problems = list(check_tables(self._storage, expected, deep=self._deep))
         if table_problems:
             # A writer may have been active during either pass, so report only the problems that both passes found.
-            expected_now = self._coordinator.view(looked_at)
+            expected_now = self._coordinator.read_state(get_expected_tables)
             if expected_now != expected:
                 before = {(finding.subject, finding.evidence) for finding in table_problems}
                 table_problems = [
                     finding
-                    for finding in table_findings(self._storage, expected_now, deep=self._deep)
+                    for finding in check_tables(self._storage, expected_now, deep=self._deep)
                     if (finding.subject, finding.evidence) in before
                 ]
         findings += table_problems
-        findings += self._states()
-        findings += [*self._staged(), *self._temporary()]
+        findings += self._check_job_states()
+        findings += [*self._check_staged_files(), *self._check_temporary_files()]
         counts = {
             "tables": len(expected.tables),
             "files": sum(len(files) for files in expected.live.values()),
@@ -111,41 +111,45 @@ class _Doctor:
         }
         return findings, counts
 
-    def _waiting(self) -> Iterator[Finding]:
+    def _check_unpublished(self) -> Iterator[Finding]:
         """Report committed transactions that no writer publishes."""
-        pending = self._coordinator.view(lambda log_state: sorted(log_state.pending))
+        pending = self._coordinator.read_state(lambda log_state: sorted(log_state.pending))
         deadline_s = time.monotonic() + self._patience_s
         while pending and time.monotonic() < deadline_s:
             time.sleep(min(0.1, self._patience_s))
-            still_pending = self._coordinator.view(lambda log_state: set(log_state.pending))
+            still_pending = self._coordinator.read_state(lambda log_state: set(log_state.pending))
             pending = [number for number in pending if number in still_pending]
         if not pending:
             return
-        at_us, holder = self._coordinator.view(
-            lambda log_state: (_oldest_us(log_state), _holder(log_state, self._clock.time_us()))
+        at_us, holder = self._coordinator.read_state(
+            lambda log_state: (
+                _get_oldest_pending_us(log_state),
+                _describe_lease_holder(log_state, self._clock.time_us()),
+            )
         )
-        yield wrong(
+        yield build_problem(
             "transactions",
             "waiting",
-            f"{len(pending)} committed, from {pending[0]} to {pending[-1]}, the oldest at {time_text(at_us)}, are not "
+            f"{len(pending)} committed, from {pending[0]} to {pending[-1]}, "
+            f"the oldest at {format_record_time(at_us)}, are not "
             f"visible, and no writer published them within {self._patience_s:g} s ({holder})",
-            f"{_MEND} publishes them, as any worker does",
-            self._apply_all,
+            f"{_REPAIR_COMMAND} publishes them, as any worker does",
+            self._publish_all,
         )
 
-    def _apply_all(self) -> None:
+    def _publish_all(self) -> None:
         """Publish everything that is committed now. If another process holds the lease, wait for it to expire."""
-        last = self._coordinator.view(lambda log_state: max(log_state.pending, default=0))
-        deadline_s = time.monotonic() + 3 * PATIENCE_S
+        last = self._coordinator.read_state(lambda log_state: max(log_state.pending, default=0))
+        deadline_s = time.monotonic() + 3 * PUBLISH_TIMEOUT_S
         while self._coordinator.apply() < last:
             if time.monotonic() > deadline_s:
                 raise RetryError(f"transaction {last} is not visible yet")
             time.sleep(0.1)
         self._coordinator.release()
 
-    def _lease(self) -> Iterator[Finding]:
+    def _check_lease(self) -> Iterator[Finding]:
         """Report a lease that is held by a dead process."""
-        current = self._coordinator.view(lambda log_state: log_state.lease)
+        current = self._coordinator.read_state(lambda log_state: log_state.lease)
         if (
             current is None
             or current.lease.duration_ms == 0
@@ -153,31 +157,31 @@ class _Doctor:
         ):
             return
         number = current.number
-        yield wrong(
+        yield build_problem(
             "lease",
             "holder",
             f"lease {number} is held by process {current.lease.process.partition(' ')[0]} of this machine, which is no "
-            f"longer running (last sign of life {time_text(current.sign_us)})",
-            f"{_MEND} releases it; the next writer would take it over anyway",
-            lambda: self._coordinator.give_back(number),
+            f"longer running (last sign of life {format_record_time(current.sign_us)})",
+            f"{_REPAIR_COMMAND} releases it; the next writer would take it over anyway",
+            lambda: self._coordinator.release_dead_lease(number),
         )
 
-    def _states(self) -> Iterator[Finding]:
+    def _check_job_states(self) -> Iterator[Finding]:
         """Report missing or damaged state and outbox files that the consumer positions refer to."""
-        positions = self._coordinator.view(lambda log_state: dict(log_state.chains))
+        positions = self._coordinator.read_state(lambda log_state: dict(log_state.chains))
         for (job, partition), position in sorted(positions.items()):
-            for blob in _blobs(position):
-                problem = self._problem(blob)
+            for blob in _list_blobs(position):
+                problem = self._check_blob(blob)
                 # The position may have advanced in the meantime, and its old state may have been deleted.
-                if problem and self._coordinator.view(lambda now: now.chains.get((job, partition))) == position:  # noqa: B023
-                    yield wrong(
+                if problem and self._coordinator.read_state(lambda now: now.chains.get((job, partition))) == position:  # noqa: B023
+                    yield build_problem(
                         "states",
                         f"{job}/{partition} {blob.path}",
                         f"{blob.path}, the state of {job}/{partition} at transaction {position.transaction}, {problem}",
                         "restore it from a copy of the lake; without it this partition of the job cannot continue",
                     )
 
-    def _problem(self, blob: Blob) -> str | None:
+    def _check_blob(self, blob: Blob) -> str | None:
         if blob.path is None:
             return None
         size = self._storage.size(blob.path)
@@ -192,39 +196,39 @@ class _Doctor:
                 return "has the wrong checksum"
         return None
 
-    def _staged(self) -> Iterator[Finding]:
+    def _check_staged_files(self) -> Iterator[Finding]:
         """Report the files of transactions that were aborted, have expired, or have stayed uncommitted for too long."""
-        folders = [layout.STATES, *(layout.table_folder(name) for name in self._table_names())]
+        folders = [layout.STATES, *(layout.table_folder(name) for name in self._list_table_names())]
         paths = [f"{folder}/{name}" for folder in folders for name in self._storage.list(folder)]
         # List the files before reading the log, so that a file that is committed in between is not mistaken for an
         # orphan.
-        orphans = self._coordinator.view(lambda log_state: _abandoned(log_state, paths))
+        orphans = self._coordinator.read_state(lambda log_state: _find_orphans(log_state, paths))
         if orphans:
-            yield wrong(
+            yield build_problem(
                 "staged",
                 "given up",
-                f"{count_of(len(orphans), 'file')} of aborted or expired transactions: {few(orphans)}",
-                f"{_MEND} deletes them",
+                f"{count_of(len(orphans), 'file')} of aborted or expired transactions: {abbreviate_names(orphans)}",
+                f"{_REPAIR_COMMAND} deletes them",
                 lambda: self._delete(orphans),
             )
-        uncommitted = self._coordinator.view(lambda log_state: _undecided(log_state, paths))
+        uncommitted = self._coordinator.read_state(lambda log_state: _group_uncommitted_files(log_state, paths))
         stale = {
             staging: files
             for staging, files in sorted(uncommitted.items())
-            if all((self._age_s(path) or 0) > STAGED_S for path in files)
+            if all((self._get_file_age_s(path) or 0) > STALE_STAGING_S for path in files)
         }
         if stale:
             files = [path for staged_paths in stale.values() for path in staged_paths]
-            yield wrong(
+            yield build_problem(
                 "staged",
                 "undecided",
                 f"{count_of(len(files), 'file')} of {count_of(len(stale), 'transaction')} staged "
-                f"more than {STAGED_S} s ago and never committed: {few(files)}",
-                f"{_MEND} aborts the transactions and deletes the files; a live writer stages them again",
-                lambda: self._give_up(stale),
+                f"more than {STALE_STAGING_S} s ago and never committed: {abbreviate_names(files)}",
+                f"{_REPAIR_COMMAND} aborts the transactions and deletes the files; a live writer stages them again",
+                lambda: self._abort_and_delete(stale),
             )
 
-    def _give_up(self, ids: dict[str, list[str]]) -> None:
+    def _abort_and_delete(self, ids: dict[str, list[str]]) -> None:
         for staging, paths in ids.items():
             if self._coordinator.give_up(staging):
                 self._delete(paths)
@@ -233,22 +237,23 @@ class _Doctor:
         for path in paths:
             self._storage.delete(path)
 
-    def _table_names(self) -> list[str]:
-        in_log = self._coordinator.view(lambda log_state: list(log_state.tables))
+    def _list_table_names(self) -> list[str]:
+        in_log = self._coordinator.read_state(lambda log_state: list(log_state.tables))
         return sorted({*in_log, *self._storage.list(layout.TABLES)})
 
-    def _temporary(self) -> Iterator[Finding]:
+    def _check_temporary_files(self) -> Iterator[Finding]:
         """Report the temporary files that a killed process left while writing a record or a Delta commit."""
-        if leftovers := self._storage.leftovers():
-            yield wrong(
+        if leftovers := self._storage.list_leftovers():
+            yield build_problem(
                 "temporary",
                 "files",
-                f"{count_of(len(leftovers), 'temporary file')} older than {LEFTOVER_S:.0f} s: {few(leftovers)}",
-                f"{_MEND} deletes them",
+                f"{count_of(len(leftovers), 'temporary file')} older than {LEFTOVER_S:.0f} s: "
+                f"{abbreviate_names(leftovers)}",
+                f"{_REPAIR_COMMAND} deletes them",
                 lambda: self._delete(leftovers),
             )
 
-    def _age_s(self, path: str) -> float | None:
+    def _get_file_age_s(self, path: str) -> float | None:
         """Return the seconds since a local file was modified, or None if it is gone or in an object store."""
         try:
             return self._clock.time_us() / 1e6 - os.stat(self._storage.location(path)).st_mtime
@@ -256,11 +261,11 @@ class _Doctor:
             return None
 
 
-def _oldest_us(log_state: LogState) -> int:
+def _get_oldest_pending_us(log_state: LogState) -> int:
     return log_state.pending[min(log_state.pending)].at_us if log_state.pending else log_state.clock_us
 
 
-def _holder(log_state: LogState, now_us: int) -> str:
+def _describe_lease_holder(log_state: LogState, now_us: int) -> str:
     current = log_state.lease
     if current is None or current.lease.duration_ms == 0:
         return "nobody holds the lease"
@@ -269,21 +274,21 @@ def _holder(log_state: LogState, now_us: int) -> str:
     return f"lease {current.number} of process {process}, last sign of life {age_s:.0f} s ago"
 
 
-def _blobs(position: ChainState) -> list[Blob]:
+def _list_blobs(position: PositionState) -> list[Blob]:
     blobs = [position.state.base, *position.state.deltas, position.outbox.content if position.outbox else None]
     return [blob for blob in blobs if blob is not None]
 
 
-def _abandoned(log_state: LogState, paths: Sequence[str]) -> list[str]:
+def _find_orphans(log_state: LogState, paths: Sequence[str]) -> list[str]:
     """Return the paths of aborted or expired transactions. Obsolete committed files are left to maintenance."""
-    file_states = Fates(log_state)
+    file_states = FileClassifier(log_state)
     return [path for path in paths if file_states.is_orphan(path)]
 
 
-def _undecided(log_state: LogState, paths: Sequence[str]) -> dict[str, list[str]]:
-    file_states = Fates(log_state)
+def _group_uncommitted_files(log_state: LogState, paths: Sequence[str]) -> dict[str, list[str]]:
+    file_states = FileClassifier(log_state)
     by_staging_id: dict[str, list[str]] = {}
     for path in paths:
-        if file_states.of(path) is Fate.OPEN:
-            by_staging_id.setdefault(layout.staging_of(path) or "", []).append(path)
+        if file_states.classify(path) is FileState.OPEN:
+            by_staging_id.setdefault(layout.parse_staging_id(path) or "", []).append(path)
     return by_staging_id

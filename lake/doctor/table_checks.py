@@ -14,24 +14,24 @@ from typing import Any
 from edgewater.errors import RejectError
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
-from lake.query.engine import run
-from lake.query.raw_rows import stored_as
-from lake.snapshot import Snapshot, TableAt
+from lake.query.engine import run_query
+from lake.query.raw_rows import raw_rows_source
+from lake.snapshot import Snapshot, TableVersion
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.time_travel import pinned
+from lake.time_travel import resolve_snapshot
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 
-__all__ = ["Looked", "few", "looked_at", "table_findings", "wrong"]
+__all__ = ["ExpectedTables", "abbreviate_names", "build_problem", "check_tables", "get_expected_tables"]
 
 NAMES_MAX = 3
 
-_COPY = "restore from a copy of the lake"
+_RESTORE_HINT = "restore from a copy of the lake"
 
 
 @dataclass(frozen=True, slots=True)
-class Looked:
+class ExpectedTables:
     """The state of the tables according to the transaction log.
 
     `tables` and `live` have the published snapshot's tables and their files. `waiting` has the sizes of the files that
@@ -39,18 +39,18 @@ class Looked:
     """
 
     transaction: int
-    tables: dict[str, TableAt]
+    tables: dict[str, TableVersion]
     live: dict[str, frozenset[str]]
     waiting: dict[str, dict[str, int]]
 
 
-def wrong(check: str, subject: str, evidence: str, fix: str, act: Callable[[], None] | None = None) -> Finding:
+def build_problem(check: str, subject: str, evidence: str, fix: str, act: Callable[[], None] | None = None) -> Finding:
     """Return a finding that reports a problem with `subject`. Calling `act` repairs it."""
     return Finding(check, "WRONG", evidence, fix, subject, act)
 
 
-def looked_at(log_state: LogState) -> Looked:
-    transaction, tables = pinned(log_state, None, 0)
+def get_expected_tables(log_state: LogState) -> ExpectedTables:
+    transaction, tables = resolve_snapshot(log_state, None, 0)
     unpublished: dict[str, dict[str, int]] = {}
     for record in log_state.pending.values():
         assert isinstance(record.body, Decision), "only decisions are pending"
@@ -60,61 +60,64 @@ def looked_at(log_state: LogState) -> Looked:
         for path in [path for path in files if path not in log_state.tables[name].files]:
             del files[path]
     live = {name: frozenset(files) for name, files in log_state.published_files().items()}
-    return Looked(transaction, tables, live, unpublished)
+    return ExpectedTables(transaction, tables, live, unpublished)
 
 
-def table_findings(storage: Storage, expected: Looked, *, deep: bool) -> Iterator[Finding]:
+def check_tables(storage: Storage, expected: ExpectedTables, *, deep: bool) -> Iterator[Finding]:
     """Yield the problems of all tables that the transaction log knows."""
     snapshot = Snapshot(storage, expected.transaction, expected.tables)
     for name in sorted({*expected.live, *expected.tables}):
-        yield from _sizes(storage, name, expected.waiting.get(name, {}))
+        yield from _check_file_sizes(storage, name, expected.waiting.get(name, {}))
         table = expected.tables.get(name)
         if table is None:
             continue
-        yield from _log(storage, name, table.version, name in expected.waiting)
+        yield from _check_delta_version(storage, name, table.version, name in expected.waiting)
         try:
             files = snapshot.file_list(name)
         except RejectError as error:
-            yield wrong(
-                "tables", f"{name} log", f"the Delta log of {name} is damaged: {error}", f"{_COPY}: {_logs(name)}"
+            yield build_problem(
+                "tables",
+                f"{name} log",
+                f"the Delta log of {name} is damaged: {error}",
+                f"{_RESTORE_HINT}: {_get_delta_log_path(name)}",
             )
             continue
         sizes = dict(zip(files["path"].to_pylist(), files["size_bytes"].to_pylist(), strict=True)) if len(files) else {}
-        yield from _content(name, table.version, set(sizes), set(expected.live.get(name, ())))
-        yield from _sizes(storage, name, sizes)
+        yield from _check_file_list(name, table.version, set(sizes), set(expected.live.get(name, ())))
+        yield from _check_file_sizes(storage, name, sizes)
         if deep:
-            yield from _read(storage, snapshot, name)
+            yield from _check_file_contents(storage, snapshot, name)
 
 
-def _logs(name: str) -> str:
+def _get_delta_log_path(name: str) -> str:
     return f"{paths.table_folder(name)}/_delta_log"
 
 
-def _log(storage: Storage, name: str, published: int, has_unpublished: bool) -> Iterator[Finding]:
+def _check_delta_version(storage: Storage, name: str, published: int, has_unpublished: bool) -> Iterator[Finding]:
     """Check that the Delta log ends at the published version."""
-    last = max(paths.numbers_in(storage.list(_logs(name))), default=-1)
+    last = max(paths.parse_record_numbers(storage.list(_get_delta_log_path(name))), default=-1)
     if last < published:
-        yield wrong(
+        yield build_problem(
             "tables",
             f"{name} behind",
             f"the Delta log of {name} ends with version {last}, published is {published}",
-            f"{_COPY}: {_logs(name)}",
+            f"{_RESTORE_HINT}: {_get_delta_log_path(name)}",
         )
     if last > published and not has_unpublished:
-        yield wrong(
+        yield build_problem(
             "tables",
             f"{name} ahead",
             f"the Delta log of {name} has version {last}, published is {published}: another program wrote "
-            f"it ({', '.join(_operations(storage, name, published + 1, last))})",
+            f"it ({', '.join(_describe_delta_commits(storage, name, published + 1, last))})",
             f"restore version {published} with the tool that wrote it; only Edgewater may write the lake's tables",
         )
 
 
-def _operations(storage: Storage, name: str, first: int, last: int) -> list[str]:
+def _describe_delta_commits(storage: Storage, name: str, first: int, last: int) -> list[str]:
     """Return the operation and the engine that each of the first few Delta commits records."""
     descriptions = []
     for number in range(first, min(last, first + NAMES_MAX - 1) + 1):
-        content = storage.read(f"{_logs(name)}/{number:020d}.json") or b""
+        content = storage.read(f"{_get_delta_log_path(name)}/{number:020d}.json") or b""
         actions: list[Any] = []
         try:
             actions = [json.loads(line) for line in content.splitlines() if line.strip()]
@@ -129,24 +132,26 @@ def _operations(storage: Storage, name: str, first: int, last: int) -> list[str]
     return descriptions
 
 
-def _content(name: str, version: int, delta: set[str], log: set[str]) -> Iterator[Finding]:
+def _check_file_list(name: str, version: int, delta: set[str], log: set[str]) -> Iterator[Finding]:
     """Check that the published Delta version lists the same files as the transaction log."""
     if delta == log:
         return
     parts = []
     if missing := log - delta:
-        parts.append(f"lacks {count_of(len(missing), 'file')} that the transaction log has ({few(missing)})")
+        parts.append(
+            f"lacks {count_of(len(missing), 'file')} that the transaction log has ({abbreviate_names(missing)})"
+        )
     if extra := delta - log:
-        parts.append(f"has {count_of(len(extra), 'file')} that the transaction log lacks ({few(extra)})")
-    yield wrong(
+        parts.append(f"has {count_of(len(extra), 'file')} that the transaction log lacks ({abbreviate_names(extra)})")
+    yield build_problem(
         "tables",
         f"{name} content",
         f"version {version} of {name} {' and '.join(parts)}",
-        f"{_COPY}: {_logs(name)}; the transaction log is authoritative",
+        f"{_RESTORE_HINT}: {_get_delta_log_path(name)}; the transaction log is authoritative",
     )
 
 
-def _sizes(storage: Storage, name: str, sizes: dict[str, int]) -> Iterator[Finding]:
+def _check_file_sizes(storage: Storage, name: str, sizes: dict[str, int]) -> Iterator[Finding]:
     """Check that the files exist and have the expected sizes."""
     missing, wrong_size = [], []
     for path, size in sorted(sizes.items()):
@@ -156,12 +161,12 @@ def _sizes(storage: Storage, name: str, sizes: dict[str, int]) -> Iterator[Findi
         elif actual_size != size:
             wrong_size.append(f"{path} ({actual_size} bytes, not {size})")
     if missing:
-        yield _damaged(name, "missing", missing, "missing")
+        yield _build_file_problem(name, "missing", missing, "missing")
     if wrong_size:
-        yield _damaged(name, "size", wrong_size, "with the wrong size")
+        yield _build_file_problem(name, "size", wrong_size, "with the wrong size")
 
 
-def _read(storage: Storage, snapshot: Snapshot, name: str) -> Iterator[Finding]:
+def _check_file_contents(storage: Storage, snapshot: Snapshot, name: str) -> Iterator[Finding]:
     """Check that every value in the files can be read, and that the row counts match their statistics."""
     files = snapshot.file_list(name)
     damaged = []
@@ -169,26 +174,26 @@ def _read(storage: Storage, snapshot: Snapshot, name: str) -> Iterator[Finding]:
         path, rows = str(files["path"][index].as_py()), files["num_records"][index].as_py()
         if storage.size(f"{paths.table_folder(name)}/{path}") is None:
             continue  # The size check reports this file.
-        relation = snapshot.stored(name, files.slice(index, 1))
+        relation = snapshot.stored_relation(name, files.slice(index, 1))
         # Hashing each row forces every value to be read without keeping any in memory.
-        sql = f'SELECT count(*) AS rows, bit_xor(hash("{name}")) AS hash FROM {stored_as(relation)}'  # noqa: S608
+        sql = f'SELECT count(*) AS rows, bit_xor(hash("{name}")) AS hash FROM {raw_rows_source(relation)}'  # noqa: S608
         try:
-            actual_rows = run([relation], sql).arrow()["rows"][0].as_py()
+            actual_rows = run_query([relation], sql).arrow()["rows"][0].as_py()
         except RejectError as error:
             damaged.append(f"{path} ({str(error).splitlines()[0]})")
             continue
         if actual_rows != rows:
             damaged.append(f"{path} ({actual_rows} rows, not {rows})")
     if damaged:
-        yield _damaged(name, "content", damaged, "with damaged content")
+        yield _build_file_problem(name, "content", damaged, "with damaged content")
 
 
-def _damaged(table: str, kind: str, files: Sequence[str], description: str) -> Finding:
-    evidence = f"{count_of(len(files), 'live file')} of {table} {description}: {few(files)}"
-    return wrong("files", f"{table} {kind}", evidence, f"{_COPY}: into {paths.table_folder(table)}")
+def _build_file_problem(table: str, kind: str, files: Sequence[str], description: str) -> Finding:
+    evidence = f"{count_of(len(files), 'live file')} of {table} {description}: {abbreviate_names(files)}"
+    return build_problem("files", f"{table} {kind}", evidence, f"{_RESTORE_HINT}: into {paths.table_folder(table)}")
 
 
-def few(names: Sequence[str] | set[str]) -> str:
+def abbreviate_names(names: Sequence[str] | set[str]) -> str:
     """Join the first NAMES_MAX names in sorted order, and say how many more there are."""
     first_names = ", ".join(sorted(names)[:NAMES_MAX])
     return first_names if len(names) <= NAMES_MAX else f"{first_names} and {len(names) - NAMES_MAX} more"

@@ -13,25 +13,25 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-__all__ = ["pandas_later"]
+__all__ = ["defer_pandas_import"]
 
 
-def pandas_later() -> None:
+def defer_pandas_import() -> None:
     """Hide pandas from pyarrow's first import attempt. Functions and jobs can still import and use pandas normally.
 
     Call this only in Edgewater's own processes, before they start threads.
     """
-    if "pandas" in sys.modules or any(isinstance(finder, _Finder) for finder in sys.meta_path):
+    if "pandas" in sys.modules or any(isinstance(finder, _PandasImportHook) for finder in sys.meta_path):
         return
     import pyarrow as pa
 
-    finder = _Finder()
+    finder = _PandasImportHook()
     sys.meta_path.insert(0, finder)
     pa.scalar(0)
     finder.hides = False
 
 
-class _Finder:
+class _PandasImportHook:
     """An import hook that first hides pandas, and later makes pyarrow detect it when it is really imported."""
 
     hides = True

@@ -11,11 +11,11 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-__all__ = ["quick_start"]
+__all__ = ["fast_imports"]
 
 
 @contextmanager
-def quick_start() -> Iterator[None]:
+def fast_imports() -> Iterator[None]:
     """Block numpy and dateutil, and pause garbage collection. Use this around the code that first imports pyarrow.
 
     Do nothing if pyarrow or numpy is already loaded: then this is another program's process, or not the first call.

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-__all__ = ["FILES_MIN", "GROWTH", "INPUTS_MAX", "FileFacts", "Limits", "to_merge"]
+__all__ = ["FILES_MIN", "GROWTH", "INPUTS_MAX", "FileStats", "MergeLimits", "choose_files_to_merge"]
 
 FILES_MIN = 8
 GROWTH = 4
@@ -23,7 +23,7 @@ INPUTS_MAX = 500
 
 
 @dataclass(frozen=True, slots=True)
-class FileFacts:
+class FileStats:
     """A file's size and row count from the Delta log, and the bounds and null count of its time column.
 
     The bounds are in microseconds since 1970, or None if unknown.
@@ -38,14 +38,14 @@ class FileFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class MergeLimits:
     """The maximum number of file bytes and rows that one merge may read."""
 
     file_bytes: int
     rows: int
 
 
-def to_merge(files: Iterable[FileFacts], limits: Limits) -> tuple[FileFacts, ...]:
+def choose_files_to_merge(files: Iterable[FileStats], limits: MergeLimits) -> tuple[FileStats, ...]:
     """Return the files to merge into one, or an empty tuple if no merge is worthwhile now."""
     small = sorted(
         (file for file in files if file.size * 2 < limits.file_bytes and file.rows * 2 < limits.rows),

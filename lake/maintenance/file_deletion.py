@@ -11,56 +11,61 @@ files are deleted at most a quarter of an hour after their retention time, at th
 from __future__ import annotations
 
 from edgewater.system.crash_points import crash_point
-from lake.maintenance.file_replacement import Changing
-from lake.maintenance.vacuum_plan import Condemned, condemned
+from lake.maintenance.file_replacement import MaintenanceContext
+from lake.maintenance.vacuum_plan import VacuumPlan, plan_vacuum
 from lake.query.spill import delete_leftovers
 from lake.stores import paths
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 
-__all__ = ["DELETES_MAX", "IDLE_INTERVAL_S", "INTERVAL_S", "Deleting"]
+__all__ = ["DELETES_MAX", "IDLE_INTERVAL_S", "INTERVAL_S", "Vacuum"]
 
 DELETES_MAX = 2000
 INTERVAL_S = 60.0
 IDLE_INTERVAL_S = 600.0
 
 
-class Deleting:
+class Vacuum:
     """Deletes unneeded files in small steps. It is not thread-safe."""
 
-    def __init__(self, context: Changing) -> None:
-        self._changing = context
-        self._mark: tuple[int, ...] = ()
+    def __init__(self, context: MaintenanceContext) -> None:
+        self._context = context
+        self._last_change_marker: tuple[int, ...] = ()
         self._due_s = 0.0
         self._idle_due_s = 0.0
-        self._undated = False
+        self._has_undated_files = False
 
     def step(self) -> str | None:
         """Delete some files. Return a description, or None if there is nothing to delete now."""
-        context = self._changing
+        context = self._context
         now_s = context.clock.monotonic_s()
-        marker = context.coordinator.view(_mark)
-        if now_s < (self._idle_due_s if marker == self._mark else self._due_s) or not context.coordinator.leads():
+        marker = context.coordinator.read_state(_get_change_marker)
+        if (
+            now_s < (self._idle_due_s if marker == self._last_change_marker else self._due_s)
+            or not context.coordinator.try_acquire_lease()
+        ):
             return None
-        plan = self._condemned()
+        plan = self._scan_files()
         for staging in plan.to_abort:
             crash_point("lake.vacuum.before_abort")
             context.coordinator.give_up(staging)
         if plan.to_abort:
-            plan = self._condemned()
+            plan = self._scan_files()
         file_paths = [*plan.orphans, *plan.files][:DELETES_MAX]
         if len(file_paths) == len(plan.orphans) + len(plan.files):
-            self._mark = context.coordinator.view(_mark)
+            self._last_change_marker = context.coordinator.read_state(_get_change_marker)
             self._due_s = now_s + INTERVAL_S
-            self._undated = plan.undated
+            self._has_undated_files = plan.undated
             next_abort_in_s = (
-                IDLE_INTERVAL_S if plan.ripe_us is None else plan.ripe_us / 1e6 - context.clock.time_us() / 1e6
+                IDLE_INTERVAL_S
+                if plan.next_abort_us is None
+                else plan.next_abort_us / 1e6 - context.clock.time_us() / 1e6
             )
             self._idle_due_s = now_s + min(max(INTERVAL_S, next_abort_in_s), IDLE_INTERVAL_S)
-        return self._deleted(file_paths, min(len(plan.orphans), len(file_paths)))
+        return self._delete_files(file_paths, min(len(plan.orphans), len(file_paths)))
 
-    def _deleted(self, file_paths: list[str], orphans: int) -> str | None:
-        context = self._changing
+    def _delete_files(self, file_paths: list[str], orphans: int) -> str | None:
+        context = self._context
         if file_paths:
             crash_point("lake.vacuum.before_delete")
         for path in file_paths:
@@ -68,7 +73,7 @@ class Deleting:
             crash_point("lake.vacuum.between")
         context.report.orphans_deleted += orphans
         context.report.files_deleted += len(file_paths) - orphans
-        temporary = context.storage.leftovers()[:DELETES_MAX]
+        temporary = context.storage.list_leftovers()[:DELETES_MAX]
         for path in temporary:
             context.storage.delete(path)
         leftovers = len(temporary) + delete_leftovers()
@@ -77,43 +82,43 @@ class Deleting:
         unneeded = len(file_paths) - orphans
         return f"deleted {unneeded} files that nothing needs, {orphans} orphans, {leftovers} temporary files"
 
-    def _condemned(self) -> Condemned:
-        context = self._changing
+    def _scan_files(self) -> VacuumPlan:
+        context = self._context
         tables = {
             *context.storage.list(paths.TABLES),
-            *context.coordinator.view(lambda log_state: list(log_state.tables)),
+            *context.coordinator.read_state(lambda log_state: list(log_state.tables)),
         }
         folders = [paths.STATES, *(paths.table_folder(table) for table in sorted(tables))]
         file_paths = [f"{folder}/{name}" for folder in folders for name in context.storage.list(folder)]
         now_us = context.clock.time_us()
-        return context.coordinator.view(lambda log_state: condemned(log_state, file_paths, now_us))
+        return context.coordinator.read_state(lambda log_state: plan_vacuum(log_state, file_paths, now_us))
 
-    def tick(self) -> str | None:
+    def advance_idle_clock(self) -> str | None:
         """Commit an empty transaction if an idle lake's clock must advance before files can be deleted.
 
         This lets removed files expire, and gives orphans a known age. Return a description, or None if it was not
         needed.
         """
-        context = self._changing
+        context = self._context
         now_us = context.coordinator.time_us()
 
         def is_waiting_for_clock(log_state: LogState) -> bool:
             oldest_us = now_us - log_state.parameters.snapshots_kept_s * 1_000_000
             removed = any(next(iter(file_paths.values())) < oldest_us for file_paths in log_state.removed.values())
-            return removed or (self._undated and log_state.clock_us < now_us - round(INTERVAL_S * 1_000_000))
+            return removed or (self._has_undated_files and log_state.clock_us < now_us - round(INTERVAL_S * 1_000_000))
 
-        if not context.coordinator.view(is_waiting_for_clock) or not context.coordinator.leads():
+        if not context.coordinator.read_state(is_waiting_for_clock) or not context.coordinator.try_acquire_lease():
             return None
         if now_us > context.clock.time_us():
             # Only lease records carry the log's time; all others carry this machine's.
-            context.coordinator.let_time_pass()
+            context.coordinator.advance_log_clock()
         number = context.coordinator.commit(Decision(context.new_staging(), {}, note="upkeep"))
         context.coordinator.apply()
         self._due_s = 0.0
-        self._undated = False
+        self._has_undated_files = False
         return f"advanced the clock so that removed files can expire, transaction {number}"
 
 
-def _mark(log_state: LogState) -> tuple[int, ...]:
+def _get_change_marker(log_state: LogState) -> tuple[int, ...]:
     """Return a value that changes whenever more files may have become deletable."""
     return log_state.published_through, log_state.forgotten_through, len(log_state.aborted)

@@ -15,26 +15,26 @@ from edgewater.limits import MIB
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
-from lake.maintenance.compaction_plan import FileFacts
-from lake.maintenance.file_merging import Source, rewritten
-from lake.maintenance.report import Report
-from lake.maintenance.table_cache import TableView, TableViews
+from lake.maintenance.compaction_plan import FileStats
+from lake.maintenance.file_merging import MergeInput, write_merged_file
+from lake.maintenance.report import MaintenanceReport
+from lake.maintenance.table_cache import CachedTable, TableCache
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.transaction_log.coordinator import Coordinator
-from lake.transaction_log.records import Change, Decision, File, RemovedFile
+from lake.transaction_log.records import Decision, File, RemovedFile, TableChange
 
-__all__ = ["ASIDE_S_MAX", "Changing", "Policy"]
+__all__ = ["SUSPENSION_S_MAX", "MaintenanceContext", "MaintenancePolicy"]
 
-ASIDE_S_MAX = 3600.0
+SUSPENSION_S_MAX = 3600.0
 
-_ASIDE_S = 60.0
+_FIRST_SUSPENSION_S = 60.0
 _ROWS_MAX = 20_000_000
 _ROWS_MIN = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class MaintenancePolicy:
     """The maximum size of a merged file, DuckDB's memory limit, and the maximum age of rows by table name."""
 
     file_bytes: int = 128 * MIB
@@ -43,40 +43,45 @@ class Policy:
 
 
 @dataclass(slots=True)
-class _Trouble:
+class _Suspension:
     """Maintenance skips a table until `until_s` after a failure."""
 
-    backoff: Backoff = field(default_factory=lambda: Backoff(_ASIDE_S, ASIDE_S_MAX))
+    backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_SUSPENSION_S, SUSPENSION_S_MAX))
     until_s: float = 0.0
 
 
-class Changing:
+class MaintenanceContext:
     """The state and operations that compaction, retention and vacuum share. It is not thread-safe."""
 
     def __init__(
-        self, storage: Storage, coordinator: Coordinator, clock: Clock, policy: Policy, report: Report
+        self,
+        storage: Storage,
+        coordinator: Coordinator,
+        clock: Clock,
+        policy: MaintenancePolicy,
+        report: MaintenanceReport,
     ) -> None:
         self.storage = storage
         self.coordinator = coordinator
         self.clock = clock
         self.policy = policy
         self.report = report
-        self.tables = TableViews(storage, coordinator, clock)
-        self._troubles: dict[str, _Trouble] = {}
-        self._fewer: dict[str, tuple[int, float]] = {}
+        self.tables = TableCache(storage, coordinator, clock)
+        self._suspensions: dict[str, _Suspension] = {}
+        self._reduced_row_limits: dict[str, tuple[int, float]] = {}
         """By table, the reduced row limit for merges and the time until which it applies."""
 
-    def is_aside(self, view: TableView) -> bool:
+    def is_suspended(self, view: CachedTable) -> bool:
         """Return True if the table is being skipped after a failure."""
-        suspension = self._troubles.get(view.name)
+        suspension = self._suspensions.get(view.name)
         return suspension is not None and self.clock.monotonic_s() < suspension.until_s
 
-    def rows_max(self, view: TableView) -> int:
+    def rows_max(self, view: CachedTable) -> int:
         """Return the maximum number of rows in one merge of the table."""
-        rows, until_s = self._fewer.get(view.name, (_ROWS_MAX, 0.0))
+        rows, until_s = self._reduced_row_limits.get(view.name, (_ROWS_MAX, 0.0))
         return rows if self.clock.monotonic_s() < until_s else _ROWS_MAX
 
-    def take_fewer(self, view: TableView, rows: int) -> int | None:
+    def reduce_row_limit(self, view: CachedTable, rows: int) -> int | None:
         """Halve the limit after a merge of `rows` rows ran out of memory.
 
         Return it, or None if it is at its minimum.
@@ -84,33 +89,38 @@ class Changing:
         limit = max(_ROWS_MIN, rows // 2)
         if limit >= rows:
             return None
-        self._fewer[view.name] = limit, self.clock.monotonic_s() + ASIDE_S_MAX
+        self._reduced_row_limits[view.name] = limit, self.clock.monotonic_s() + SUSPENSION_S_MAX
         return limit
 
     @contextmanager
-    def attempt(self, view: TableView) -> Iterator[None]:
+    def suspend_on_failure(self, view: CachedTable) -> Iterator[None]:
         """Suspend maintenance of the table if reading or writing its rows fails inside the context."""
         try:
             yield
         except (RejectError, RetryError):
-            suspension = self._troubles.setdefault(view.name, _Trouble())
+            suspension = self._suspensions.setdefault(view.name, _Suspension())
             suspension.until_s = self.clock.monotonic_s() + suspension.backoff.next_s()
             raise
-        if view.name in self._troubles:
-            self._troubles[view.name].backoff.reset()
+        if view.name in self._suspensions:
+            self._suspensions[view.name].backoff.reset()
 
     def new_staging(self) -> str:
         """Return a new staging id."""
-        return self.coordinator.view(lambda log_state: paths.new_staging(log_state.number))
+        return self.coordinator.read_state(lambda log_state: paths.new_staging(log_state.number))
 
-    def written(
-        self, staging: str, source: Source, throttle: Callable[[], None], cutoff_us: int | None = None, expired: int = 0
+    def write_replacement(
+        self,
+        staging: str,
+        source: MergeInput,
+        throttle: Callable[[], None],
+        cutoff_us: int | None = None,
+        expired: int = 0,
     ) -> File:
         """Call `write_merged_file()`, and delete the file if that fails."""
         memory_bytes = self.policy.memory_bytes
         self.report.bytes_read += sum(file.size for file in source.files)
         try:
-            file = rewritten(
+            file = write_merged_file(
                 self.storage, source, staging, memory_bytes, throttle, cutoff_us=cutoff_us, expired=expired
             )
         except BaseException:
@@ -120,11 +130,11 @@ class Changing:
         self.report.bytes_written += file.size
         return file
 
-    def decided(
+    def commit_replacement(
         self,
         staging: str,
         table: str,
-        removes: tuple[FileFacts, ...],
+        removes: tuple[FileStats, ...],
         add: File | None,
         *,
         data_change: bool,
@@ -135,12 +145,12 @@ class Changing:
         Return None if the commit was rejected, in which case the new file is deleted, or if the transaction log no
         longer knows its outcome. Raise RetryError if the outcome is unknown, or the commit is not applied yet.
         """
-        change = Change(
+        change = TableChange(
             adds=(add,) if add else (),
             removes=tuple(RemovedFile(file.path, file.size) for file in removes),
             data_change=data_change,
         )
-        self.tables.forget(table)
+        self.tables.invalidate(table)
         try:
             number = self.coordinator.commit(Decision(staging, {table: change}, note=note))
         except FencedError:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-__all__ = ["Report", "TableSize"]
+__all__ = ["MaintenanceReport", "TableSize"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,7 +20,7 @@ class TableSize:
 
 
 @dataclass(slots=True)
-class Report:
+class MaintenanceReport:
     """Counters since the process started.
 
     `last_merge_us` is in microseconds since 1970, or 0 before the first merge.
@@ -45,11 +45,11 @@ class Report:
         """The sum of the bytes read and written."""
         return self.bytes_read + self.bytes_written
 
-    def failed(self, text: str) -> None:
+    def record_error(self, text: str) -> None:
         self.errors += 1
         self.last_error = text
 
-    def fields(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Return the counters as JSON values."""
         # Copy the tables first, because the maintenance thread may add one in the meantime.
         return {

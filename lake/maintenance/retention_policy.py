@@ -15,12 +15,20 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.streams import UNSET_CLOCK
-from lake.maintenance.compaction_plan import FileFacts
+from lake.maintenance.compaction_plan import FileStats
 from lake.transaction_log.records import Column
 
-__all__ = ["AGE_S_MIN", "RECEIVED_AT", "Expiring", "expiring", "has_marks", "parsed_retention", "time_column"]
+__all__ = [
+    "AGE_S_MIN",
+    "RECEIVED_AT",
+    "ExpiredFiles",
+    "find_expired_files",
+    "find_time_column",
+    "has_unset_clock_column",
+    "parse_retention",
+]
 
 RECEIVED_AT = "received_at"
 
@@ -31,31 +39,31 @@ _AGE_S_MAX = 1000 * _UNITS_S["y"]
 
 
 @dataclass(frozen=True, slots=True)
-class Expiring:
+class ExpiredFiles:
     """The files in which all rows have expired (`whole`), and the files in which some may have (`border`)."""
 
-    whole: tuple[FileFacts, ...]
-    border: tuple[FileFacts, ...]
+    whole: tuple[FileStats, ...]
+    border: tuple[FileStats, ...]
 
 
-def parsed_retention(text: str) -> dict[str, int]:
+def parse_retention(text: str) -> dict[str, int]:
     """Return the maximum age in seconds by table name. Raise SettingsError if `text` is invalid."""
     ages: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         match = _AGE.fullmatch(part)
         if match is None or match[1] in ages:
             raise SettingsError(
-                f"retention {quoted(part)} is not TABLE=AGE, or its table is there twice; "
+                f"retention {quote_value(part)} is not TABLE=AGE, or its table is there twice; "
                 "write it like readings=30d,readings_1m=2y (s, min, h, d, w, y)"
             )
         age_s = int(match[2]) * _UNITS_S[match[3]]
         if not AGE_S_MIN <= age_s <= _AGE_S_MAX:
-            raise SettingsError(f"retention {quoted(part)} is {age_s} s; give an age from {AGE_S_MIN} s to 1000y")
+            raise SettingsError(f"retention {quote_value(part)} is {age_s} s; give an age from {AGE_S_MIN} s to 1000y")
         ages[match[1]] = age_s
     return ages
 
 
-def time_column(columns: Iterable[Column]) -> str | None:
+def find_time_column(columns: Iterable[Column]) -> str | None:
     """Return the column that determines a row's age, or None if there is none.
 
     In a mergeable table it must be a key.
@@ -70,15 +78,15 @@ def time_column(columns: Iterable[Column]) -> str | None:
     return "ts" if "ts" in names else names[0] if names else None
 
 
-def has_marks(columns: Iterable[Column]) -> bool:
+def has_unset_clock_column(columns: Iterable[Column]) -> bool:
     """Return True if rows with these columns can mark their `ts` as coming from a clock that was not set."""
     columns = list(columns)
     types = {column.name: column.type for column in columns}
     has_columns = types.get(UNSET_CLOCK) == "string" and types.get(RECEIVED_AT) == "timestamp"
-    return has_columns and time_column(columns) == "ts"
+    return has_columns and find_time_column(columns) == "ts"
 
 
-def expiring(files: Iterable[FileFacts], cutoff_us: int) -> Expiring:
+def find_expired_files(files: Iterable[FileStats], cutoff_us: int) -> ExpiredFiles:
     """Find the `files` that have rows before `cutoff_us`.
 
     A file with an unknown bound may have some, and must be read.
@@ -89,4 +97,4 @@ def expiring(files: Iterable[FileFacts], cutoff_us: int) -> Expiring:
             whole.append(file)
         elif (file.low_us is None or file.low_us < cutoff_us) and file.nulls < file.rows:
             border.append(file)
-    return Expiring(tuple(whole), tuple(border))
+    return ExpiredFiles(tuple(whole), tuple(border))

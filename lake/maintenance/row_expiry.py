@@ -14,78 +14,84 @@ from collections import deque
 from collections.abc import Callable
 
 from edgewater.system.crash_points import crash_point
-from lake.maintenance.compaction_plan import FileFacts
-from lake.maintenance.file_merging import Source, counted_before
-from lake.maintenance.file_replacement import Changing
-from lake.maintenance.retention_policy import expiring, time_column
-from lake.maintenance.table_cache import TableView
+from lake.maintenance.compaction_plan import FileStats
+from lake.maintenance.file_merging import MergeInput, count_expired_rows
+from lake.maintenance.file_replacement import MaintenanceContext
+from lake.maintenance.retention_policy import find_expired_files, find_time_column
+from lake.maintenance.table_cache import CachedTable
 
-__all__ = ["REMOVES_MAX", "Expiry"]
+__all__ = ["REMOVES_MAX", "RetentionEnforcer"]
 
 REMOVES_MAX = 10_000
 
 _INTERVAL_S = 60.0
 
 
-class Expiry:
+class RetentionEnforcer:
     """Deletes expired rows in small steps. It is not thread-safe."""
 
-    def __init__(self, context: Changing) -> None:
-        self._changing = context
+    def __init__(self, context: MaintenanceContext) -> None:
+        self._context = context
         self._due_s: dict[str, float] = {}
-        self._border: deque[tuple[str, FileFacts, int]] = deque()
+        self._straddling_files: deque[tuple[str, FileStats, int]] = deque()
 
     def step(self, throttle: Callable[[], None]) -> str | None:
         """Delete some expired rows. Return a description, or None if there is nothing to delete now."""
-        context = self._changing
+        context = self._context
         now_s, now_us = context.clock.monotonic_s(), context.clock.time_us()
-        for view in context.tables.views():
+        for view in context.tables.list_tables():
             age_s = context.policy.retention_s.get(view.name)
-            if age_s is None or now_s < self._due_s.get(view.name, now_s) or time_column(view.columns) is None:
+            if age_s is None or now_s < self._due_s.get(view.name, now_s) or find_time_column(view.columns) is None:
                 continue
             cutoff_us = now_us - age_s * 1_000_000
-            expired = expiring(view.files, cutoff_us)
+            expired = find_expired_files(view.files, cutoff_us)
             if expired.whole:
-                return self._whole(view, expired.whole[:REMOVES_MAX])
+                return self._remove_expired_files(view, expired.whole[:REMOVES_MAX])
             self._due_s[view.name] = now_s + max(_INTERVAL_S, age_s / 100)
-            self._border.extend((view.name, file, cutoff_us) for file in expired.border)
-        while self._border:
-            description = self._border_file(*self._border.popleft(), throttle)
+            self._straddling_files.extend((view.name, file, cutoff_us) for file in expired.border)
+        while self._straddling_files:
+            description = self._rewrite_straddling_file(*self._straddling_files.popleft(), throttle)
             if description:
                 return description
         return None
 
-    def _whole(self, view: TableView, files: tuple[FileFacts, ...]) -> str | None:
-        context = self._changing
-        if not context.coordinator.leads():
+    def _remove_expired_files(self, view: CachedTable, files: tuple[FileStats, ...]) -> str | None:
+        context = self._context
+        if not context.coordinator.try_acquire_lease():
             return None
         crash_point("lake.expire.before_decide")
-        number = context.decided(context.new_staging(), view.name, files, None, data_change=True, note="retention")
+        number = context.commit_replacement(
+            context.new_staging(), view.name, files, None, data_change=True, note="retention"
+        )
         if number is None:
             return None
         rows = sum(file.rows for file in files)
         context.report.rows_expired += rows
         return f"{view.name}: {len(files)} files of {rows:,} rows were too old, transaction {number}"
 
-    def _border_file(self, table: str, file: FileFacts, cutoff_us: int, throttle: Callable[[], None]) -> str | None:
+    def _rewrite_straddling_file(
+        self, table: str, file: FileStats, cutoff_us: int, throttle: Callable[[], None]
+    ) -> str | None:
         """Rewrite `file` without its expired rows, if it is still in the table and most of its rows have expired."""
-        context = self._changing
-        view = context.tables.view(table)
-        if view is None or file not in view.files or context.is_aside(view):
+        context = self._context
+        view = context.tables.get_table(table)
+        if view is None or file not in view.files or context.is_suspended(view):
             return None
-        source = Source(table, view.columns, view.evolved, (file,))
-        with context.attempt(view):
+        source = MergeInput(table, view.columns, view.evolved, (file,))
+        with context.suspend_on_failure(view):
             context.report.bytes_read += file.size
-            expired = counted_before(context.storage, source, cutoff_us, context.policy.memory_bytes)
+            expired = count_expired_rows(context.storage, source, cutoff_us, context.policy.memory_bytes)
             throttle()
-            if expired * 2 <= file.rows or not context.coordinator.leads():
+            if expired * 2 <= file.rows or not context.coordinator.try_acquire_lease():
                 return None
             staging = context.new_staging()
             crash_point("lake.expire.before_write")
             replacement = (
-                context.written(staging, source, throttle, cutoff_us, expired) if expired < file.rows else None
+                context.write_replacement(staging, source, throttle, cutoff_us, expired)
+                if expired < file.rows
+                else None
             )
-        number = context.decided(staging, table, (file,), replacement, data_change=True, note="retention")
+        number = context.commit_replacement(staging, table, (file,), replacement, data_change=True, note="retention")
         if number is None:
             return None
         context.report.rows_expired += expired

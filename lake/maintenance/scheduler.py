@@ -21,36 +21,36 @@ from collections.abc import Callable
 
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
-from lake.maintenance.compaction_plan import FileFacts, Limits, to_merge
-from lake.maintenance.file_deletion import Deleting
-from lake.maintenance.file_merging import Source
-from lake.maintenance.file_replacement import Changing, Policy
-from lake.maintenance.report import Report
-from lake.maintenance.row_expiry import Expiry
-from lake.maintenance.table_cache import TableView
+from lake.maintenance.compaction_plan import FileStats, MergeLimits, choose_files_to_merge
+from lake.maintenance.file_deletion import Vacuum
+from lake.maintenance.file_merging import MergeInput
+from lake.maintenance.file_replacement import MaintenanceContext, MaintenancePolicy
+from lake.maintenance.report import MaintenanceReport
+from lake.maintenance.row_expiry import RetentionEnforcer
+from lake.maintenance.table_cache import CachedTable
 from lake.query.errors import QueryTooLargeError
 from lake.stores.storage import Storage
 from lake.transaction_log.coordinator import Coordinator
 
-__all__ = ["Maintenance", "Policy"]
+__all__ = ["Maintenance", "MaintenancePolicy"]
 
 
-def _at_once() -> None:
+def _no_throttle() -> None:
     pass
 
 
 class Maintenance:
     """Schedules one process's maintenance of one lake. It is not thread-safe."""
 
-    def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock, policy: Policy) -> None:
-        self.report = Report()
+    def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock, policy: MaintenancePolicy) -> None:
+        self.report = MaintenanceReport()
         self._coordinator = coordinator
-        self._changing = Changing(storage, coordinator, clock, policy, self.report)
-        self._expiry = Expiry(self._changing)
-        self._deleting = Deleting(self._changing)
+        self._context = MaintenanceContext(storage, coordinator, clock, policy, self.report)
+        self._retention = RetentionEnforcer(self._context)
+        self._vacuum = Vacuum(self._context)
         self._upgraded: set[str] = set()
 
-    def step(self, rest: Callable[[], None] = _at_once) -> str | None:
+    def step(self, rest: Callable[[], None] = _no_throttle) -> str | None:
         """Do one small piece of work and describe it. Return None if there is none, or another process is the leader.
 
         `rest` is called during longer steps to throttle them, and may raise an exception to cancel the step.
@@ -62,37 +62,43 @@ class Maintenance:
         self.report.elected = self._coordinator.may_lead()
         if not self.report.elected:
             return None
-        self._changing.tables.look(rest)
-        self.report.tables = self._changing.tables.sizes()
-        description = self._deleting.step() or self._expiry.step(rest) or self._merge(rest)
-        return description or self._upgrade_table() or self._deleting.tick()
+        self._context.tables.refresh(rest)
+        self.report.tables = self._context.tables.sizes()
+        description = self._vacuum.step() or self._retention.step(rest) or self._compact(rest)
+        return description or self._upgrade_table() or self._vacuum.advance_idle_clock()
 
     def _upgrade_table(self) -> str | None:
         """Give a table of an earlier release its list of columns for `data_skipping`.
 
         Any transaction on the table does that. An empty one reaches the tables that nobody writes to any more."""
-        context = self._changing
-        for view in context.tables.views():
-            if not view.has_skipping_columns and view.name not in self._upgraded and context.coordinator.leads():
+        context = self._context
+        for view in context.tables.list_tables():
+            if (
+                not view.has_skipping_columns
+                and view.name not in self._upgraded
+                and context.coordinator.try_acquire_lease()
+            ):
                 self._upgraded.add(view.name)
-                context.decided(context.new_staging(), view.name, (), None, data_change=False, note="statistics")
+                context.commit_replacement(
+                    context.new_staging(), view.name, (), None, data_change=False, note="statistics"
+                )
                 return f"{view.name}: listed the columns by which Delta readers may skip files"
         return None
 
-    def _merge(self, throttle: Callable[[], None]) -> str | None:
+    def _compact(self, throttle: Callable[[], None]) -> str | None:
         """Merge the small files of the table that has the most files to merge."""
-        context = self._changing
-        view, files = self._most_to_merge()
-        if view is None or not context.coordinator.leads():
+        context = self._context
+        view, files = self._choose_compaction()
+        if view is None or not context.coordinator.try_acquire_lease():
             return None
-        source = Source(view.name, view.columns, view.evolved, files)
-        with context.attempt(view):
+        source = MergeInput(view.name, view.columns, view.evolved, files)
+        with context.suspend_on_failure(view):
             crash_point("lake.compact.before_write")
             staging = context.new_staging()
             try:
-                file = context.written(staging, source, throttle)
+                file = context.write_replacement(staging, source, throttle)
             except QueryTooLargeError:
-                row_limit = context.take_fewer(view, source.rows)
+                row_limit = context.reduce_row_limit(view, source.rows)
                 if row_limit is None:
                     raise
                 return (
@@ -100,7 +106,7 @@ class Maintenance:
                     f"bytes of memory available; the next merge has at most {row_limit:,}"
                 )
             crash_point("lake.compact.after_write")
-        number = context.decided(staging, view.name, files, file, data_change=False, note="compaction")
+        number = context.commit_replacement(staging, view.name, files, file, data_change=False, note="compaction")
         if number is None:
             return f"{view.name}: {len(files)} merged files discarded, because another transaction removed some of them"
         report = self.report
@@ -110,12 +116,14 @@ class Maintenance:
         report.last_merge_us = context.clock.time_us()
         return f"{view.name}: {len(files)} files of {size:,} bytes merged into {file.size:,}, transaction {number}"
 
-    def _most_to_merge(self) -> tuple[TableView | None, tuple[FileFacts, ...]]:
-        context = self._changing
-        best: tuple[TableView | None, tuple[FileFacts, ...]] = None, ()
-        for view in context.tables.views():
-            if not context.is_aside(view):
-                files = to_merge(view.files, Limits(context.policy.file_bytes, context.rows_max(view)))
+    def _choose_compaction(self) -> tuple[CachedTable | None, tuple[FileStats, ...]]:
+        context = self._context
+        best: tuple[CachedTable | None, tuple[FileStats, ...]] = None, ()
+        for view in context.tables.list_tables():
+            if not context.is_suspended(view):
+                files = choose_files_to_merge(
+                    view.files, MergeLimits(context.policy.file_bytes, context.rows_max(view))
+                )
                 if len(files) > len(best[1]):
                     best = view, files
         return best

@@ -10,12 +10,12 @@ from collections.abc import Callable
 
 from edgewater.system.clock import Clock
 
-__all__ = ["REST_S_MAX", "Pace"]
+__all__ = ["SLEEP_S_MAX", "MaintenanceThrottle"]
 
-REST_S_MAX = 10.0
+SLEEP_S_MAX = 10.0
 
 
-class Pace:
+class MaintenanceThrottle:
     """Computes how long maintenance must sleep, and sleeps by calling `wait`, which may raise to cancel the work.
 
     `share` is the fraction of time spent working, above 0 and at most 1. A `bytes_per_s` of 0 means no limit.
@@ -28,23 +28,23 @@ class Pace:
         self._clock = clock
         self._wait = wait
         self._owed_s = 0.0
-        self._moved = 0
-        self._began_s = clock.monotonic_s()
+        self._total_bytes = 0
+        self._started_s = clock.monotonic_s()
 
-    def begin(self) -> None:
+    def start_work(self) -> None:
         """Mark the start of a piece of work."""
-        self._began_s = self._clock.monotonic_s()
+        self._started_s = self._clock.monotonic_s()
 
-    def moved(self, total: int) -> None:
+    def record_bytes(self, total: int) -> None:
         """Record the `total` bytes read and written since the process started. The next sleeps make up for them."""
         if self._bytes_per_s:
-            self._owed_s += (total - self._moved) / self._bytes_per_s
-        self._moved = total
+            self._owed_s += (total - self._total_bytes) / self._bytes_per_s
+        self._total_bytes = total
 
-    def rest(self) -> None:
+    def sleep(self) -> None:
         """Sleep in proportion to the work done since `start_work()` or the previous sleep."""
-        self._owed_s += (self._clock.monotonic_s() - self._began_s) * (1 / self._share - 1)
-        sleep_s = min(self._owed_s, REST_S_MAX)
+        self._owed_s += (self._clock.monotonic_s() - self._started_s) * (1 / self._share - 1)
+        sleep_s = min(self._owed_s, SLEEP_S_MAX)
         self._wait(sleep_s)
         self._owed_s -= sleep_s
-        self.begin()
+        self.start_work()

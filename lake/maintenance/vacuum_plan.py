@@ -17,16 +17,16 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from lake.stores import paths
-from lake.transaction_log.file_liveness import Fate, Fates
+from lake.transaction_log.file_liveness import FileClassifier, FileState
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["ABORTS_MAX", "Condemned", "condemned"]
+__all__ = ["ABORTS_MAX", "VacuumPlan", "plan_vacuum"]
 
 ABORTS_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Condemned:
+class VacuumPlan:
     """The result of `plan_vacuum()`.
 
     Attributes:
@@ -41,39 +41,39 @@ class Condemned:
     orphans: tuple[str, ...]
     to_abort: tuple[str, ...]
     undated: bool
-    ripe_us: int | None
+    next_abort_us: int | None
 
 
-def condemned(log_state: LogState, file_paths: Iterable[str], now_us: int) -> Condemned:
+def plan_vacuum(log_state: LogState, file_paths: Iterable[str], now_us: int) -> VacuumPlan:
     """Decide which files can be deleted and which stale staged transactions to abort.
 
     `file_paths` are relative to the lake's root.
     """
-    classifier = Fates(log_state)
+    classifier = FileClassifier(log_state)
     files = []
     orphans = []
     undated = False
     next_abort_us = None
     to_abort: dict[str, None] = {}
     for path in file_paths:
-        state = classifier.of(path)
-        if state is Fate.GIVEN_UP:
+        state = classifier.classify(path)
+        if state is FileState.GIVEN_UP:
             orphans.append(path)
-        elif state is Fate.UNNEEDED:
+        elif state is FileState.UNNEEDED:
             files.append(path)
-        elif state is Fate.OPEN:
-            staging = paths.staging_of(path) or ""
-            time_us = _ripe_us(log_state, paths.staging_base(staging) or 0)
+        elif state is FileState.OPEN:
+            staging = paths.parse_staging_id(path) or ""
+            time_us = _get_abort_time_us(log_state, paths.staging_base(staging) or 0)
             if time_us is None:
                 undated = True
             elif time_us < now_us and len(to_abort) < ABORTS_MAX:
                 to_abort[staging] = None
             else:
                 next_abort_us = min(time_us, next_abort_us or time_us)
-    return Condemned(tuple(files), tuple(orphans), tuple(to_abort), undated, next_abort_us)
+    return VacuumPlan(tuple(files), tuple(orphans), tuple(to_abort), undated, next_abort_us)
 
 
-def _ripe_us(log_state: LogState, base: int) -> int | None:
+def _get_abort_time_us(log_state: LogState, base: int) -> int | None:
     """Return when staging ids with this `base` can be aborted, or None if nothing has been published since."""
     if base < log_state.forgotten_through:
         return 0

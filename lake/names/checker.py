@@ -13,11 +13,11 @@ from itertools import islice
 from edgewater.errors import LimitError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import DOES_NOT_EXIST, WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
-from edgewater.text.tables import cut
-from lake.maintenance.retention_policy import time_column
+from edgewater.text.tables import truncate_to_width
+from lake.maintenance.retention_policy import find_time_column
 from lake.query.wide_view import wide_columns
 from lake.snapshot import Snapshot
-from lake.tables.schema import KNOWN_TABLES
+from lake.tables.schema import BUILTIN_TABLES
 
 from .readings import ReadingNames
 from .references import Kind, Reference, list_queryable_tables
@@ -58,7 +58,7 @@ class NameChecker:
 
         `streams` are the streams that the caller has seen in the message log, whether or not they have a table.
         """
-        state = snapshot.transaction, snapshot.held_names, tuple(references), streams
+        state = snapshot.transaction, snapshot.uncommitted_file_names, tuple(references), streams
         if state == self._state:
             return self._warnings
         readings = [reference for reference in references if reference.kind in _READING_KINDS]
@@ -120,7 +120,7 @@ class _Catalog:
         reason = self._explain_unsuitable(reference)
         nearest, examples = ("", "") if reason else _suggest(reference.name, names)
         return UnmatchedName(
-            cut(reference.setting, _CHARACTERS_MAX),
+            truncate_to_width(reference.setting, _CHARACTERS_MAX),
             noun,
             reference.name[:_CHARACTERS_MAX],
             reason or self._explain_missing(kind),
@@ -162,7 +162,9 @@ class _Catalog:
             case Kind.TABLE:
                 return list_queryable_tables(snapshot)
             case Kind.EXPIRING_TABLE:
-                return [table for table in {*snapshot.tables, *KNOWN_TABLES} if time_column(snapshot.columns(table))]
+                return [
+                    table for table in {*snapshot.tables, *BUILTIN_TABLES} if find_time_column(snapshot.columns(table))
+                ]
             case Kind.STREAM_TABLE:
                 return {READINGS, READINGS_TEXT, *_list_stream_tables(snapshot)}
             case Kind.STREAM:
@@ -183,4 +185,4 @@ class _Catalog:
 @lru_cache(4 * WARNINGS_MAX)
 def _suggest(name: str, names: frozenset[str]) -> tuple[str, str]:
     """Return the nearest of `names` and a few examples. Cached, because a warning is recomputed while rows arrive."""
-    return find_nearest(name, names)[:_CHARACTERS_MAX], cut(list_examples(names), _CHARACTERS_MAX)
+    return find_nearest(name, names)[:_CHARACTERS_MAX], truncate_to_width(list_examples(names), _CHARACTERS_MAX)

@@ -46,7 +46,7 @@ class ReadingNames:
         self._searched.intersection_update(newest)
         unread = [file for file in newest if file not in self._searched]
         batch = unread[:FILES_PER_SEARCH]
-        relation = snapshot.with_files(self._table, batch)
+        relation = snapshot.relation_with_files(self._table, batch)
         uncommitted = None if relation.rows is None else relation.rows["name"]
         try:
             names = distinct_values(batch, relation.filesystem, uncommitted, keep=False)

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
-from lake.query.saved_queries import read_by, tree_of, wanted_by
-from lake.query.syntax_tree import nodes_of
+from lake.query.saved_queries import find_referenced_tables, find_required_queries, parse_query
+from lake.query.syntax_tree import walk_syntax_tree
 from lake.snapshot import WIDE, Snapshot
-from lake.tables.schema import KNOWN_TABLES
+from lake.tables.schema import BUILTIN_TABLES
 
 __all__ = [
     "Kind",
@@ -67,9 +67,9 @@ def list_retention_references(setting: str, tables: Iterable[str]) -> list[Refer
 
 def list_queryable_tables(snapshot: Snapshot) -> set[str]:
     """Return the names of all tables and views that a query can read."""
-    stored = {*snapshot.tables, *KNOWN_TABLES}
+    stored = {*snapshot.tables, *BUILTIN_TABLES}
     mergeable = [table for table in stored if any(column.fold for column in snapshot.columns(table))]
-    return {*stored, *(table + PARTIALS_SUFFIX for table in mergeable), *_VIEWS, *snapshot.saved}
+    return {*stored, *(table + PARTIALS_SUFFIX for table in mergeable), *_VIEWS, *snapshot.saved_queries}
 
 
 def list_query_references(setting: str, sql: str, job: str = "") -> list[Reference]:
@@ -78,9 +78,9 @@ def list_query_references(setting: str, sql: str, job: str = "") -> list[Referen
     A reading is recognized in `name = '...'`, `name IN (...)` and `mean_of('...')`, and as a column of a query that
     reads only `wide`. Raise RejectError if `sql` is not one SELECT.
     """
-    nodes = [*nodes_of(tree_of(setting, sql))]
+    nodes = [*walk_syntax_tree(parse_query(setting, sql))]
     in_catalog = {node["table_name"].lower() for node in nodes if node.get("schema_name") not in (None, "", "main")}
-    tables = [table for table in read_by(setting, sql) if table not in in_catalog]
+    tables = [table for table in find_referenced_tables(setting, sql) if table not in in_catalog]
     names = [(Kind.TABLE, table) for table in tables]
     for node in nodes:
         if node.get("type") == "SELECT_NODE":
@@ -96,7 +96,7 @@ def list_query_references(setting: str, sql: str, job: str = "") -> list[Referen
 def is_missing_name_error(snapshot: Snapshot, sql: str, error: Exception) -> bool:
     """Return True if `sql` failed only for a table or reading that does not exist, which is reported as a warning."""
     try:
-        texts = [sql, *(view.query for view in wanted_by(sql, snapshot.saved))]
+        texts = [sql, *(view.query for view in find_required_queries(sql, snapshot.saved_queries))]
         references = [reference for text in texts for reference in list_query_references("the query", text)]
     except RejectError:
         return False  # The query has another fault, which the caller reports.

@@ -24,16 +24,23 @@ from typing import Any
 
 from lake.query.spill import is_unused, spill_folder
 
-__all__ = ["KEPT_MAX", "Database", "close_kept", "database", "leaves_nothing", "own_cursor"]
+__all__ = [
+    "CACHED_DATABASES_MAX",
+    "BorrowedDatabase",
+    "borrow_database",
+    "close_cached_databases",
+    "is_stateless_query",
+    "open_shared_cursor",
+]
 
-KEPT_MAX = 4
+CACHED_DATABASES_MAX = 4
 
-_LEAVING = re.compile(r"resource|logs|query|serialized|u&", re.IGNORECASE)
+_STATEFUL_FUNCTION = re.compile(r"resource|logs|query|serialized|u&", re.IGNORECASE)
 """Matches the names of DuckDB functions that register something, clear its log, or execute a string."""
 
 
 @dataclass(slots=True)
-class Database:
+class BorrowedDatabase:
     """A DuckDB instance that one query is using.
 
     `is_new` means that its views still have to be created. The query sets `is_reusable` when it has finished cleanly.
@@ -42,32 +49,32 @@ class Database:
     connection: Any
     spill: Path
     is_new: bool
-    is_over: bool = False
+    is_reusable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class _Kept:
+class _CachedDatabase:
     key: object
     connection: Any
     spill: Path
 
 
-_kept: list[_Kept] = []
-_own: dict[str, Any] = {}
+_cached_databases: list[_CachedDatabase] = []
+_shared_databases: dict[str, Any] = {}
 """The instances for internal queries, by purpose. Each is closed when neither this dict nor a query refers to it."""
 _lock = Lock()
 
 
-def leaves_nothing(sql: str) -> bool:
+def is_stateless_query(sql: str) -> bool:
     """Return True if the SELECT cannot affect the results of later queries on the same instance."""
-    return _LEAVING.search(sql) is None
+    return _STATEFUL_FUNCTION.search(sql) is None
 
 
 @contextmanager
-def database(key: object, connect: Callable[[], Any]) -> Iterator[Database]:
+def borrow_database(key: object, connect: Callable[[], Any]) -> Iterator[BorrowedDatabase]:
     """Lend the cached instance with an equal `key`, or a new one from `connect`. A key of None disables caching."""
     with ExitStack() as folder:
-        entry = None if key is None else _taken(key)
+        entry = None if key is None else _pop_cached(key)
         if entry is not None:
             try:
                 folder.enter_context(spill_folder(entry.spill))
@@ -77,71 +84,71 @@ def database(key: object, connect: Callable[[], Any]) -> Iterator[Database]:
         is_new = entry is None
         if entry is None:
             spill = folder.enter_context(spill_folder())
-            entry = _Kept(key, connect(), spill)
+            entry = _CachedDatabase(key, connect(), spill)
         # Per-connection settings, such as the seed of random(), end with the query's own connection.
-        borrowed = Database(entry.connection if is_new else entry.connection.cursor(), entry.spill, is_new)
+        borrowed = BorrowedDatabase(entry.connection if is_new else entry.connection.cursor(), entry.spill, is_new)
         try:
             yield borrowed
         except BaseException:
-            borrowed.is_over = False
+            borrowed.is_reusable = False
             raise
         finally:
             if not is_new:
                 borrowed.connection.close()
-            if key is not None and borrowed.is_over and is_unused(entry.spill):
-                _keep(entry)
+            if key is not None and borrowed.is_reusable and is_unused(entry.spill):
+                _add_to_cache(entry)
             else:
                 entry.connection.close()
 
 
-def _taken(key: object) -> _Kept | None:
+def _pop_cached(key: object) -> _CachedDatabase | None:
     with _lock:
-        match = next((entry for entry in reversed(_kept) if entry.key == key), None)
+        match = next((entry for entry in reversed(_cached_databases) if entry.key == key), None)
         if match is not None:
-            _kept.remove(match)
+            _cached_databases.remove(match)
         return match
 
 
-def _keep(entry: _Kept) -> None:
+def _add_to_cache(entry: _CachedDatabase) -> None:
     with _lock:
-        _kept.append(entry)
-        oldest = _kept.pop(0) if len(_kept) > KEPT_MAX else None
+        _cached_databases.append(entry)
+        oldest = _cached_databases.pop(0) if len(_cached_databases) > CACHED_DATABASES_MAX else None
     if oldest is not None:
         oldest.connection.close()
 
 
 @contextmanager
-def own_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
+def open_shared_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
     """Open a connection to the shared instance `name` for internal queries. `connect` creates the instance on first
     use.
     """
     with _lock:
-        if name not in _own:
-            _own[name] = connect()
-        cursor = _own[name].cursor()
+        if name not in _shared_databases:
+            _shared_databases[name] = connect()
+        cursor = _shared_databases[name].cursor()
     try:
         yield cursor
     finally:
         cursor.close()
 
 
-def close_kept() -> None:
+def close_cached_databases() -> None:
     """Close all instances that no query is using."""
     with _lock:
-        _close()
+        _close_all_locked()
 
 
-def _close() -> None:
-    _own.clear()
-    while _kept:
-        _kept.pop().connection.close()
+def _close_all_locked() -> None:
+    _shared_databases.clear()
+    while _cached_databases:
+        _cached_databases.pop().connection.close()
 
 
 def _before_fork() -> None:
     """Close all instances, and hold the lock until after the fork so that none is cached in the meantime."""
     _lock.acquire()
-    _close()
+    _close_all_locked()
 
 
-atexit.register(close_kept)
+atexit.register(close_cached_databases)
 os.register_at_fork(before=_before_fork, after_in_parent=_lock.release, after_in_child=_lock.release)

@@ -10,7 +10,7 @@ import threading
 from types import FrameType, TracebackType
 from typing import Protocol, Self
 
-__all__ = ["Deadline", "Interruptible"]
+__all__ = ["Interruptible", "QueryDeadline"]
 
 
 class Interruptible(Protocol):
@@ -19,7 +19,7 @@ class Interruptible(Protocol):
     def interrupt(self) -> None: ...
 
 
-class Deadline:
+class QueryDeadline:
     """Interrupts a connection repeatedly after the time limit or Ctrl-C.
 
     Once is not enough: an interrupt between two statements is lost, and so is a KeyboardInterrupt that Python raises in
@@ -27,43 +27,43 @@ class Deadline:
     """
 
     def __init__(self, connection: Interruptible, timeout_s: float | None) -> None:
-        self.passed = False
-        self.stopped = False
+        self.timed_out = False
+        self.interrupted_by_user = False
         """Whether the user pressed Ctrl-C."""
         self._connection = connection
         self._timeout_s = timeout_s
         self._woken = threading.Event()
-        self._over = threading.Event()
+        self._finished = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="lake-query-deadline", daemon=True)
         # A program that handles SIGINT in its own way keeps doing so.
-        self._hears = (
+        self._handles_sigint = (
             threading.current_thread() is threading.main_thread()
             and signal.getsignal(signal.SIGINT) is signal.default_int_handler
         )
 
     def __enter__(self) -> Self:
-        if self._hears:
-            signal.signal(signal.SIGINT, self._stop)
-        if self._hears or self._timeout_s is not None:
+        if self._handles_sigint:
+            signal.signal(signal.SIGINT, self._on_sigint)
+        if self._handles_sigint or self._timeout_s is not None:
             self._thread.start()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._over.set()
+        self._finished.set()
         self._woken.set()
         if self._thread.ident is not None:
             self._thread.join()
-        if self._hears:
+        if self._handles_sigint:
             signal.signal(signal.SIGINT, signal.default_int_handler)
 
-    def _stop(self, number: int, frame: FrameType | None) -> None:
-        self.stopped = True
+    def _on_sigint(self, number: int, frame: FrameType | None) -> None:
+        self.interrupted_by_user = True
         self._woken.set()
         signal.default_int_handler(number, frame)
 
     def _watch(self) -> None:
-        self.passed = not self._woken.wait(self._timeout_s)
-        while not self._over.wait(0.02):
+        self.timed_out = not self._woken.wait(self._timeout_s)
+        while not self._finished.wait(0.02):
             self._connection.interrupt()

@@ -24,29 +24,29 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import MIB
-from lake.query.connection_cache import database, leaves_nothing, own_cursor
-from lake.query.deadline import Deadline
-from lake.query.macros import MACROS, uses_windows
-from lake.query.relations import Relation, dataset_name, pattern, rows_name, views_of
+from lake.query.connection_cache import borrow_database, is_stateless_query, open_shared_cursor
+from lake.query.deadline import QueryDeadline
+from lake.query.macros import MACROS, uses_macros
+from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
 from lake.query.result import Result
-from lake.tables.sql_quoting import identifier, literal
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = [
     "BATCH_ROWS",
     "MEMORY_BYTES_MIN",
     "SPILL_MAX",
-    "Answer",
-    "Limits",
-    "Parameters",
+    "QueryLimits",
+    "QueryParameters",
     "Relation",
-    "answering",
-    "asking",
-    "run",
-    "run_own",
-    "select_sql",
-    "syntax_tree",
+    "ResultStream",
+    "build_select",
+    "open_in_memory_session",
+    "parse_sql_to_json",
+    "run_internal_query",
+    "run_query",
+    "stream_query",
 ]
 
 BATCH_ROWS = 1_000_000
@@ -55,7 +55,7 @@ MEMORY_BYTES_MIN = 64_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class QueryLimits:
     """The resources that a query may use. None means no time limit, 80 % of the machine's memory, and one thread per
     CPU.
     """
@@ -81,66 +81,66 @@ class Limits:
         return self.memory_bytes or os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2
 
 
-_NO_LIMITS = Limits()
+_NO_LIMITS = QueryLimits()
 
-Parameters = Sequence[object] | Mapping[str, object]
+QueryParameters = Sequence[object] | Mapping[str, object]
 """A value for each `?`, or values by name or number for `$` parameters."""
 
 
-class Answer:
+class ResultStream:
     """The result of a query as a stream of record batches. It can be iterated only once."""
 
     def __init__(self, query: _Query, reader: pa.RecordBatchReader) -> None:
         self.schema: pa.Schema = reader.schema
-        self.is_over = False
+        self.is_exhausted = False
         self._query = query
         self._reader = reader
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
         while True:
-            with self._query.guarded():
+            with self._query.translate_errors():
                 batch = next(self._reader, None)
             if batch is None:
-                self.is_over = True
+                self.is_exhausted = True
                 return
             yield batch
 
 
 @contextmanager
-def answering(
+def stream_query(
     relations: Sequence[Relation],
     sql: str,
-    parameters: Parameters | None = None,
-    limits: Limits = _NO_LIMITS,
+    parameters: QueryParameters | None = None,
+    limits: QueryLimits = _NO_LIMITS,
     *,
     batch_rows: int = BATCH_ROWS,
     keep: bool = False,
-) -> Iterator[Answer]:
+) -> Iterator[ResultStream]:
     """Run the SELECT `sql` on `relations`, and provide its result in batches of `batch_rows` while the context is open.
 
     With `keep`, the DuckDB instance is cached for similar queries. Raise RejectError with DuckDB's reason on failure.
     """
-    key = _key(relations, limits, sql) if keep and leaves_nothing(sql) else None
-    with database(key, lambda: duckdb.connect(":memory:")) as instance:
+    key = _build_cache_key(relations, limits, sql) if keep and is_stateless_query(sql) else None
+    with borrow_database(key, lambda: duckdb.connect(":memory:")) as instance:
         query = _Query(instance.connection, relations, sql, parameters, limits)
-        with Deadline(instance.connection, limits.timeout_s) as query.deadline:
+        with QueryDeadline(instance.connection, limits.timeout_s) as query.deadline:
             try:
-                with query.guarded():
-                    _register(instance.connection, relations)
+                with query.translate_errors():
+                    _register_arrow_sources(instance.connection, relations)
                     if instance.is_new:
-                        _set_up(
-                            instance.connection, relations, str(instance.spill), limits, windows=uses_windows([sql])
+                        _create_views_and_lock_down(
+                            instance.connection, relations, str(instance.spill), limits, windows=uses_macros([sql])
                         )
-                    reader = query.started(batch_rows)
-                result = Answer(query, reader)
+                    reader = query.start(batch_rows)
+                result = ResultStream(query, reader)
                 yield result
-                instance.is_over = result.is_over
+                instance.is_reusable = result.is_exhausted
             finally:
                 # Do not wait for work on rows that the caller no longer wants.
                 instance.connection.interrupt()
 
 
-def _key(relations: Sequence[Relation], limits: Limits, sql: str) -> object:
+def _build_cache_key(relations: Sequence[Relation], limits: QueryLimits, sql: str) -> object:
     """Return a key that is equal for queries that can share a DuckDB instance.
 
     In-memory rows and files in an object store may differ, because they are registered for each query.
@@ -154,14 +154,14 @@ def _key(relations: Sequence[Relation], limits: Limits, sql: str) -> object:
         )
         for relation in relations
     ]
-    return normalized, limits.memory_bytes, limits.threads, uses_windows([sql])
+    return normalized, limits.memory_bytes, limits.threads, uses_macros([sql])
 
 
-def run(
+def run_query(
     relations: Sequence[Relation],
     sql: str,
-    parameters: Parameters | None = None,
-    limits: Limits = _NO_LIMITS,
+    parameters: QueryParameters | None = None,
+    limits: QueryLimits = _NO_LIMITS,
     *,
     keep: bool = False,
 ) -> Result:
@@ -171,11 +171,11 @@ def run(
         RejectError: The query failed. The message has DuckDB's reason.
         LimitError: The result is too large to hold in memory.
     """
-    with answering(relations, sql, parameters, limits, keep=keep) as result:
-        return Result(_whole(result, limits))
+    with stream_query(relations, sql, parameters, limits, keep=keep) as result:
+        return Result(_read_all(result, limits))
 
 
-def run_own(relation: Relation, sql: str, parameters: Parameters, limits: Limits) -> Result:
+def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters, limits: QueryLimits) -> Result:
     """Run a SELECT that Edgewater issues repeatedly on the stored rows of `relation` (see `raw_rows_source()`).
 
     The SQL must be constant, with user input only in `parameters`. DuckDB then needs no restriction on files, so one
@@ -188,20 +188,26 @@ def run_own(relation: Relation, sql: str, parameters: Parameters, limits: Limits
         _configure(connection, "", limits)
         return connection
 
-    name, rows = next(iter(views_of(relation).items()))
-    with own_cursor("open", connect) as connection:
+    name, rows = next(iter(build_view_definitions(relation).items()))
+    with open_shared_cursor("open", connect) as connection:
         query = _Query(
-            connection, [relation], f"WITH {identifier(name)} AS NOT MATERIALIZED ({rows}) {sql}", parameters, limits
+            connection,
+            [relation],
+            f"WITH {quote_identifier(name)} AS NOT MATERIALIZED ({rows}) {sql}",
+            parameters,
+            limits,
         )
-        with Deadline(connection, limits.timeout_s) as query.deadline:
-            with query.guarded():
-                _register(connection, [relation])
-                reader = query.started()
-            return Result(_whole(Answer(query, reader), limits))
+        with QueryDeadline(connection, limits.timeout_s) as query.deadline:
+            with query.translate_errors():
+                _register_arrow_sources(connection, [relation])
+                reader = query.start()
+            return Result(_read_all(ResultStream(query, reader), limits))
 
 
 @contextmanager
-def asking(relations: Sequence[Relation]) -> Iterator[Callable[[str, Parameters | None], pa.Table]]:
+def open_in_memory_session(
+    relations: Sequence[Relation],
+) -> Iterator[Callable[[str, QueryParameters | None], pa.Table]]:
     """Provide a function that runs a SELECT with parameters on `relations`, none of which may have files.
 
     All sessions share one DuckDB instance that cannot access files. Each session sees only its own views.
@@ -209,32 +215,32 @@ def asking(relations: Sequence[Relation]) -> Iterator[Callable[[str, Parameters 
 
     def connect() -> duckdb.DuckDBPyConnection:
         connection = duckdb.connect(":memory:")
-        _set_up(connection, [], "", _NO_LIMITS, windows=True)
+        _create_views_and_lock_down(connection, [], "", _NO_LIMITS, windows=True)
         return connection
 
-    with own_cursor("closed", connect) as connection:
-        _register(connection, relations)
+    with open_shared_cursor("closed", connect) as connection:
+        _register_arrow_sources(connection, relations)
         _create_views(connection, relations, "TEMPORARY VIEW")
 
-        def run_select(sql: str, parameters: Parameters | None = None) -> pa.Table:
+        def run_select(sql: str, parameters: QueryParameters | None = None) -> pa.Table:
             query = _Query(connection, relations, sql, parameters, _NO_LIMITS)
-            with Deadline(connection, None) as query.deadline:
-                with query.guarded():
-                    reader = query.started()
-                return _whole(Answer(query, reader), _NO_LIMITS)
+            with QueryDeadline(connection, None) as query.deadline:
+                with query.translate_errors():
+                    reader = query.start()
+                return _read_all(ResultStream(query, reader), _NO_LIMITS)
 
         yield run_select
 
 
-def syntax_tree(sql: str) -> str:
+def parse_sql_to_json(sql: str) -> str:
     """Return DuckDB's syntax tree of the SELECTs in `sql` as JSON. For other statements, its member `error` is true."""
-    with own_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
+    with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
         row = connection.execute("SELECT json_serialize_sql(?)", [sql]).fetchone()
     assert row is not None, "a SELECT without FROM has a row"
     return str(row[0])
 
 
-def _whole(result: Answer, limits: Limits) -> pa.Table:
+def _read_all(result: ResultStream, limits: QueryLimits) -> pa.Table:
     batches = []
     size = 0
     for batch in result:
@@ -259,10 +265,10 @@ class _Query:
         connection: duckdb.DuckDBPyConnection,
         relations: Sequence[Relation],
         sql: str,
-        parameters: Parameters | None,
-        limits: Limits,
+        parameters: QueryParameters | None,
+        limits: QueryLimits,
     ) -> None:
-        self.deadline = Deadline(connection, None)
+        self.deadline = QueryDeadline(connection, None)
         self._connection = connection
         self._relations = relations
         self._sql = sql
@@ -271,34 +277,36 @@ class _Query:
             self._parameters = dict(parameters) if isinstance(parameters, Mapping) else list(parameters)
         self._limits = limits
 
-    def started(self, batch_rows: int = BATCH_ROWS) -> pa.RecordBatchReader:
+    def start(self, batch_rows: int = BATCH_ROWS) -> pa.RecordBatchReader:
         """Start the query and return a reader of its result. Raise RejectError unless the SQL is exactly one SELECT."""
         statements = self._connection.extract_statements(self._sql)
         if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
-            raise RejectError(f"a query is one SELECT statement, this is {_described(statements)}: {quoted(self._sql)}")
+            raise RejectError(
+                f"a query is one SELECT statement, this is {_describe_statements(statements)}: {quote_value(self._sql)}"
+            )
         relation: Any = self._connection.sql(self._sql, params=self._parameters)
         return relation.to_arrow_reader(batch_rows)
 
     @contextmanager
-    def guarded(self) -> Iterator[None]:
+    def translate_errors(self) -> Iterator[None]:
         """Turn DuckDB's errors inside the context into RejectError or KeyboardInterrupt."""
         try:
             yield
         except (duckdb.Error, OSError) as error:
-            if self.deadline.stopped:
+            if self.deadline.interrupted_by_user:
                 raise KeyboardInterrupt from None
             # After the first batch, errors pass through Arrow, which turns them into OSError.
-            raise self._explained(self._placed(error)) from error
+            raise self._build_error(self._add_error_position(error)) from error
         except RuntimeError as error:
             if "Query interrupted" in str(error):
                 raise KeyboardInterrupt from None  # This is how DuckDB reports a signal.
             raise
-        if self.deadline.stopped:
+        if self.deadline.interrupted_by_user:
             raise KeyboardInterrupt
-        if self.deadline.passed:
-            raise self._explained("")
+        if self.deadline.timed_out:
+            raise self._build_error("")
 
-    def _placed(self, error: Exception) -> str:
+    def _add_error_position(self, error: Exception) -> str:
         """Return the error's text with its position in the SQL. DuckDB omits that for a relation, but reports it for
         EXPLAIN.
         """
@@ -314,24 +322,24 @@ class _Query:
                 return f"{reason}\n\nLINE {int(number) - 1}:{rest}"
         return reason
 
-    def _explained(self, reason: str) -> RejectError:
+    def _build_error(self, reason: str) -> RejectError:
         # imported late, since most queries succeed
-        from lake.query.errors import QueryTooLargeError, explained, is_too_large
+        from lake.query.errors import QueryTooLargeError, explain_query_error, is_out_of_memory
 
-        if self.deadline.passed:
+        if self.deadline.timed_out:
             return RejectError(
                 f"the query took longer than {self._limits.timeout_s:g} s; filter by device and time, aggregate, "
                 "or allow more (--timeout-s, timeout_s=)"
             )
         columns: dict[str, list[str]] = {}
         for relation in self._relations:
-            columns |= {name: [column.name for column in relation.columns] for name in views_of(relation)}
-        kind = QueryTooLargeError if is_too_large(reason) else RejectError
+            columns |= {name: [column.name for column in relation.columns] for name in build_view_definitions(relation)}
+        kind = QueryTooLargeError if is_out_of_memory(reason) else RejectError
         names = next((relation.names for relation in self._relations if relation.names is not None), tuple)
-        return kind(explained(reason, self._sql, columns, names))
+        return kind(explain_query_error(reason, self._sql, columns, names))
 
 
-def _described(statements: Sequence[duckdb.Statement]) -> str:
+def _describe_statements(statements: Sequence[duckdb.Statement]) -> str:
     if len(statements) == 1:
         kind = statements[0].type.name
         if kind == "MULTI":
@@ -340,32 +348,32 @@ def _described(statements: Sequence[duckdb.Statement]) -> str:
     return f"{len(statements)} statements" if statements else "empty"
 
 
-def select_sql(
+def build_select(
     table: str, columns: Sequence[str] | None, conditions: Sequence[tuple[str, str, object]]
 ) -> tuple[str, list[object]]:
     """Return a SELECT of `columns` (None for all) that applies every (column, operator, value), and its parameters."""
-    selected = "*" if columns is None else ", ".join(map(identifier, columns))
-    where = " AND ".join(f"{identifier(name)} {operator} ?" for name, operator, _ in conditions)
+    selected = "*" if columns is None else ", ".join(map(quote_identifier, columns))
+    where = " AND ".join(f"{quote_identifier(name)} {operator} ?" for name, operator, _ in conditions)
     return (
-        f"SELECT {selected} FROM {identifier(table)}" + (f" WHERE {where}" if where else ""),  # noqa: S608 - names are quoted
+        f"SELECT {selected} FROM {quote_identifier(table)}" + (f" WHERE {where}" if where else ""),  # noqa: S608 - names are quoted
         [value for _, _, value in conditions],
     )
 
 
-def _register(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
+def _register_arrow_sources(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
     """Register in-memory rows and object store files, which DuckDB cannot open itself, on this connection only."""
     for relation in relations:
         if relation.files and relation.filesystem is not None:
-            from lake.query.object_store_dataset import dataset_of
+            from lake.query.object_store_dataset import open_dataset
 
             connection.register(
-                dataset_name(relation), dataset_of(relation.files, relation.columns, relation.filesystem)
+                dataset_name(relation), open_dataset(relation.files, relation.columns, relation.filesystem)
             )
         if relation.rows is not None:
             connection.register(rows_name(relation), relation.rows)
 
 
-def _configure(connection: duckdb.DuckDBPyConnection, spill: str, limits: Limits) -> None:
+def _configure(connection: duckdb.DuckDBPyConnection, spill: str, limits: QueryLimits) -> None:
     """Apply the settings that every instance has. `spill` is the folder for temporary files, or empty for none."""
     # Use GLOBAL where possible, so that later connections inherit the setting.
     connection.execute("SET GLOBAL TimeZone = 'UTC'")
@@ -379,17 +387,17 @@ def _configure(connection: duckdb.DuckDBPyConnection, spill: str, limits: Limits
         connection.execute(f"SET memory_limit = '{limits.memory_bytes // MIB}MiB'")
     if limits.threads is not None:
         connection.execute(f"SET threads = {limits.threads}")
-    connection.execute(f"SET temp_directory = {literal(spill)}")
-    connection.execute(f"SET max_temp_directory_size = {literal(SPILL_MAX)}")
+    connection.execute(f"SET temp_directory = {quote_literal(spill)}")
+    connection.execute(f"SET max_temp_directory_size = {quote_literal(SPILL_MAX)}")
     # A lake's files never change.
     connection.execute("SET GLOBAL parquet_metadata_cache = true")
 
 
-def _set_up(
+def _create_views_and_lock_down(
     connection: duckdb.DuckDBPyConnection,
     relations: Sequence[Relation],
     spill: str,
-    limits: Limits,
+    limits: QueryLimits,
     *,
     windows: bool = False,
 ) -> None:
@@ -400,33 +408,35 @@ def _set_up(
     _configure(connection, spill, limits)
     files = [file for relation in relations if relation.filesystem is None for file in relation.files or []]
     # DuckDB checks both the glob pattern and the file that it matches.
-    allowed = dict.fromkeys([*files, *map(pattern, files)])
-    connection.execute(f"SET allowed_paths = [{', '.join(map(literal, allowed))}]")
+    allowed = dict.fromkeys([*files, *map(escape_glob, files)])
+    connection.execute(f"SET allowed_paths = [{', '.join(map(quote_literal, allowed))}]")
     builtin = [relation for relation in relations if not relation.job]
     _create_views(connection, builtin, "VIEW")
     texts = [relation.select or "" for relation in relations if relation.job]
-    if windows or uses_windows(texts):
+    if windows or uses_macros(texts):
         for macro in MACROS:
             connection.execute(macro)
     connection.execute("SET enable_external_access = false")
     connection.execute("SET lock_configuration = true")
     # Users' SQL runs only now, so it has no more rights than the query that reads it.
-    _create_saved(connection, [relation for relation in relations if relation.job])
+    _create_saved_views(connection, [relation for relation in relations if relation.job])
 
 
-def _create_saved(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
+def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation]) -> None:
     for relation in relations:
         query = relation.select or ""
         try:
             statements = connection.extract_statements(query)
             if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
-                raise RejectError(f"table {relation.name} of job {relation.job} is {_described(statements)}, no SELECT")
-            connection.execute(f"CREATE VIEW {identifier(relation.name)} AS {query}")
+                raise RejectError(
+                    f"table {relation.name} of job {relation.job} is {_describe_statements(statements)}, no SELECT"
+                )
+            connection.execute(f"CREATE VIEW {quote_identifier(relation.name)} AS {query}")
         except duckdb.Error as error:
             raise RejectError(f"table {relation.name} of job {relation.job} cannot be read: {error}") from None
 
 
 def _create_views(connection: duckdb.DuckDBPyConnection, relations: Sequence[Relation], kind: str) -> None:
     for relation in relations:
-        for name, select in views_of(relation).items():
-            connection.execute(f"CREATE {kind} {identifier(name)} AS {select}")
+        for name, select in build_view_definitions(relation).items():
+            connection.execute(f"CREATE {kind} {quote_identifier(name)} AS {select}")

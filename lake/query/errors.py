@@ -13,33 +13,33 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from edgewater.errors import RejectError
-from edgewater.text.tables import escaped
-from lake.tables.sql_quoting import literal
+from edgewater.text.tables import escape_text
+from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["NAMES_MAX", "QueryTooLargeError", "explained", "is_too_large"]
+__all__ = ["NAMES_MAX", "QueryTooLargeError", "explain_query_error", "is_out_of_memory"]
 
 NAMES_MAX = 40
 
-_TABLE = re.compile(r"Table with name \"?(.+?)\"? does not exist!")
-_COLUMN = re.compile(r"Referenced column \"(.+?)\" (?:was )?not found")
-_QUALIFIED = re.compile(r"(?:Table|Values list) \"(.+?)\" does not have a column named \"(.+?)\"")
-_FUNCTION = re.compile(
+_UNKNOWN_TABLE = re.compile(r"Table with name \"?(.+?)\"? does not exist!")
+_UNKNOWN_COLUMN = re.compile(r"Referenced column \"(.+?)\" (?:was )?not found")
+_UNKNOWN_QUALIFIED_COLUMN = re.compile(r"(?:Table|Values list) \"(.+?)\" does not have a column named \"(.+?)\"")
+_UNKNOWN_FUNCTION = re.compile(
     r"(?:Scalar|Aggregate|Table|Macro)? ?Function with name \"?(.+?)\"? (?:does not exist|is not in)"
 )
-_GONE = re.compile(r"No files found that match the pattern \"(.+?)\"")
-_KIND = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Range|Not implemented) Error: ")
+_MISSING_FILE = re.compile(r"No files found that match the pattern \"(.+?)\"")
+_ERROR_PREFIX = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Range|Not implemented) Error: ")
 
 
 class QueryTooLargeError(RejectError):
     """A query needs more memory or temporary disk space than it is allowed. Query less at once, or raise the limit."""
 
 
-def is_too_large(reason: str) -> bool:
+def is_out_of_memory(reason: str) -> bool:
     """Return True if DuckDB's `reason` says that it ran out of memory or temporary disk space."""
     return reason.lstrip().startswith("Out of Memory Error")
 
 
-def explained(
+def explain_query_error(
     reason: str, sql: str, relations: Mapping[str, Sequence[str]], names: Callable[[], Collection[str]] = tuple
 ) -> str:
     """Return a message of a few lines that explains DuckDB's `reason` why `sql` failed.
@@ -50,14 +50,14 @@ def explained(
     reason = reason.strip()
     if reason.startswith("Permission Error"):
         text = "a query reads the lake's tables and nothing else: " + reason.removeprefix("Permission Error: ")
-    elif is_too_large(reason):
-        text = _too_large(reason)
+    elif is_out_of_memory(reason):
+        text = _explain_out_of_memory(reason)
     else:
-        text = "the query failed: " + _failed(reason, sql, relations, names)
-    return "\n".join(escaped(line.expandtabs(2)) for line in text.splitlines())
+        text = "the query failed: " + _explain_failure(reason, sql, relations, names)
+    return "\n".join(escape_text(line.expandtabs(2)) for line in text.splitlines())
 
 
-def _too_large(reason: str) -> str:
+def _explain_out_of_memory(reason: str) -> str:
     first = reason.splitlines()[0].removeprefix("Out of Memory Error: ")
     if "max_temp_directory_size" in reason or "offload" in first:
         resource = "more temporary disk space than allowed"
@@ -69,54 +69,61 @@ def _too_large(reason: str) -> str:
     )
 
 
-def _failed(reason: str, sql: str, relations: Mapping[str, Sequence[str]], names: Callable[[], Collection[str]]) -> str:
-    position = _place(reason)
-    if match := _TABLE.search(reason):
-        return f"there is no table {match[1]}{_near(match[1], relations)}{position}\ntables: {_list(sorted(relations))}"
-    if match := _QUALIFIED.search(reason):
-        return _no_column(match[2], _columns(sql, relations), position, names)
-    if match := _COLUMN.search(reason):
-        return _no_column(match[1], _columns(sql, relations), position, names)
-    if match := _GONE.search(reason):
+def _explain_failure(
+    reason: str, sql: str, relations: Mapping[str, Sequence[str]], names: Callable[[], Collection[str]]
+) -> str:
+    position = _extract_position(reason)
+    if match := _UNKNOWN_TABLE.search(reason):
+        return (
+            f"there is no table {match[1]}{_suggest_name(match[1], relations)}{position}\ntables: "
+            f"{_format_names(sorted(relations))}"
+        )
+    if match := _UNKNOWN_QUALIFIED_COLUMN.search(reason):
+        return _explain_unknown_column(match[2], _find_relevant_columns(sql, relations), position, names)
+    if match := _UNKNOWN_COLUMN.search(reason):
+        return _explain_unknown_column(match[1], _find_relevant_columns(sql, relations), position, names)
+    if match := _MISSING_FILE.search(reason):
         hint = "take a newer snapshot, or see `edgewater lake doctor`"
         return f"the file {match[1]} is not there any more; {hint}"
-    if match := _FUNCTION.search(reason):
+    if match := _UNKNOWN_FUNCTION.search(reason):
         # DuckDB often suggests installing an extension, which is not possible here.
         suggestion = re.search(r"^Did you mean \"(.+?)\"", reason, re.MULTILINE)
         return (
             f"there is no function {match[1]}" + (f"; did you mean {suggestion[1]}?" if suggestion else "") + position
         )
-    return _KIND.sub("", reason, count=1)
+    return _ERROR_PREFIX.sub("", reason, count=1)
 
 
-def _no_column(name: str, columns: Sequence[str], position: str, names: Callable[[], Collection[str]]) -> str:
-    listed = f"\ncolumns: {_list(columns)}" if columns else ""
+def _explain_unknown_column(
+    name: str, columns: Sequence[str], position: str, names: Callable[[], Collection[str]]
+) -> str:
+    listed = f"\ncolumns: {_format_names(columns)}" if columns else ""
     # SQL reads double-quoted text as an identifier, which is the usual cause of an implausible column name.
-    hint = "; text is written in single quotes" if re.search(r"\W", name) else _near(name, columns)
+    hint = "; text is written in single quotes" if re.search(r"\W", name) else _suggest_name(name, columns)
     reading = next((candidate for candidate in names() if candidate.lower() == name.lower()), None)
     if reading is not None:
-        hint = f", but readings of that name: write FROM wide, or WHERE name = {literal(reading)}"
+        hint = f", but readings of that name: write FROM wide, or WHERE name = {quote_literal(reading)}"
     return f"there is no column {name}{hint}{position}{listed}"
 
 
-def _place(reason: str) -> str:
+def _extract_position(reason: str) -> str:
     """Return the line of SQL and the carets below it, if `reason` has them."""
     start = reason.find("\nLINE ")
     return "\n" + reason[start:].rstrip() if start >= 0 else ""
 
 
-def _near(name: str, candidates: Iterable[str]) -> str:
+def _suggest_name(name: str, candidates: Iterable[str]) -> str:
     by_lower = {candidate.lower(): candidate for candidate in candidates}
     matches = difflib.get_close_matches(name.lower(), by_lower, n=1)
     return f"; did you mean {by_lower[matches[0]]}?" if matches else ""
 
 
-def _columns(sql: str, relations: Mapping[str, Sequence[str]]) -> list[str]:
+def _find_relevant_columns(sql: str, relations: Mapping[str, Sequence[str]]) -> list[str]:
     """Return the columns of the relations that the SQL mentions."""
     words = {word.lower() for word in re.findall(r"\w+", sql)}
     return list(dict.fromkeys(column for name in relations if name in words for column in relations[name]))
 
 
-def _list(names: Sequence[str]) -> str:
+def _format_names(names: Sequence[str]) -> str:
     text = ", ".join(names[:NAMES_MAX])
     return text if len(names) <= NAMES_MAX else f"{text} and {len(names) - NAMES_MAX} more"

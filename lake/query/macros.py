@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-__all__ = ["MACROS", "uses_windows"]
+__all__ = ["MACROS", "uses_macros"]
 
 MACROS = (
     """CREATE MACRO hop(rows, every, length) AS TABLE
@@ -23,9 +23,9 @@ MACROS = (
     SELECT device, sum(sum) / sum(count) AS mean FROM query_table(minutes) WHERE name = reading
         AND minute >= now() - ago::INTERVAL - length::INTERVAL AND minute < now() - ago::INTERVAL GROUP BY device""",
 )
-_WINDOWS = re.compile(r"\b(hop|session|approx_percentile|mean_of)\s*\(", re.IGNORECASE)
+_MACRO_CALL = re.compile(r"\b(hop|session|approx_percentile|mean_of)\s*\(", re.IGNORECASE)
 
 
-def uses_windows(texts: Sequence[str]) -> bool:
+def uses_macros(texts: Sequence[str]) -> bool:
     """Return True if any of the queries calls one of the `MACROS`."""
-    return any(_WINDOWS.search(text) for text in texts)
+    return any(_MACRO_CALL.search(text) for text in texts)

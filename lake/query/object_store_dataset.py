@@ -16,10 +16,10 @@ import pyarrow.fs
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.records import Column
 
-__all__ = ["dataset_of"]
+__all__ = ["open_dataset"]
 
 
-def dataset_of(
+def open_dataset(
     locations: Iterable[str], columns: Iterable[Column], filesystem: pyarrow.fs.FileSystem
 ) -> pyarrow.dataset.Dataset:
     """Return a dataset over the files at the URLs `locations`. A column that a file lacks is null in its rows."""

@@ -20,12 +20,20 @@ from typing import Any, BinaryIO, TextIO
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
-from edgewater.errors import RejectError, quoted
-from edgewater.text.tables import escaped
+from edgewater.errors import RejectError, quote_value
+from edgewater.text.tables import escape_text
 
-__all__ = ["FORMULA_CHARACTERS", "ROWS_A_CHUNK", "cells", "is_number", "write_csv", "write_json", "write_parquet"]
+__all__ = [
+    "FORMULA_CHARACTERS",
+    "ROWS_PER_CHUNK",
+    "format_cells",
+    "is_number",
+    "write_csv",
+    "write_json",
+    "write_parquet",
+]
 
-ROWS_A_CHUNK = 10_000
+ROWS_PER_CHUNK = 10_000
 FORMULA_CHARACTERS = "=+-@\t\r\n＝＋－＠"  # noqa: RUF001 - spreadsheets also accept the full-width signs
 """OWASP's list: https://owasp.org/www-community/attacks/CSV_Injection"""
 _PLAIN_NUMBER = r"^[+-][0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?$"
@@ -52,10 +60,10 @@ def write_csv(
     import pyarrow.csv as pa_csv  # imported late, since most results are printed as a table
 
     header = True
-    for batch in _chunks(schema, batches, at_least_one=True):
-        table = _texts(batch, for_csv=True)
+    for batch in _split_into_chunks(schema, batches, at_least_one=True):
+        table = _stringify_columns(batch, for_csv=True)
         if spreadsheet:
-            table = _harmless(table)
+            table = _escape_formulas(table)
         buffer = io.BytesIO()
         pa_csv.write_csv(table, buffer, pa_csv.WriteOptions(include_header=header))
         output.write(buffer.getvalue().decode())
@@ -64,10 +72,10 @@ def write_csv(
 
 def write_json(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO) -> None:
     """Write one JSON object per line. Bytes are hex, and non-finite floats are "NaN", "Infinity" and "-Infinity"."""
-    for chunk in _chunks(schema, batches):
+    for chunk in _split_into_chunks(schema, batches):
         output.writelines(
             json.dumps(dict(zip(schema.names, row, strict=True)), default=str, allow_nan=False) + "\n"
-            for row in _rows(chunk)
+            for row in _iter_json_rows(chunk)
         )
 
 
@@ -79,14 +87,14 @@ def write_parquet(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: 
     import pyarrow.parquet as pq  # as above
 
     try:
-        with pq.ParquetWriter(pa.PythonFile(_Counted(output), "w"), schema, compression="zstd") as writer:
+        with pq.ParquetWriter(pa.PythonFile(_CountingWriter(output), "w"), schema, compression="zstd") as writer:
             for batch in batches:
                 writer.write_batch(batch)
     except pa.ArrowNotImplementedError as error:
         raise RejectError(f"Parquet cannot store a column of the result ({error}); cast it to VARCHAR") from error
 
 
-class _Counted(io.RawIOBase):
+class _CountingWriter(io.RawIOBase):
     """Wraps a pipe and counts the bytes written, because the Parquet writer needs `tell()` for the footer."""
 
     def __init__(self, output: BinaryIO) -> None:
@@ -108,21 +116,21 @@ class _Counted(io.RawIOBase):
         self._output.flush()
 
 
-def cells(table: pa.Table) -> Iterator[list[str]]:
+def format_cells(table: pa.Table) -> Iterator[list[str]]:
     """Yield each row of `table` as strings for a terminal."""
     for index, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
-            texts = [None if interval is None else interval_text(*interval) for interval in table[index].to_pylist()]
+            texts = [None if interval is None else format_interval(*interval) for interval in table[index].to_pylist()]
             table = table.set_column(index, field.name, pa.array(texts, pa.string()))
-    for row in _rows(table):
-        yield [_cell(value) for value in row]
+    for row in _iter_json_rows(table):
+        yield [_format_cell(value) for value in row]
 
 
-def interval_text(months: int, days: int, nanoseconds: int) -> str:
+def format_interval(months: int, days: int, nanoseconds: int) -> str:
     """Format an interval in its two largest units: `11 d 16 h`, `7 min 46 s`, `0.25 s`."""
     seconds = days * 86_400 + nanoseconds / 1e9
     if months * seconds < 0:
-        return f"{interval_text(months, 0, 0)} {interval_text(0, days, nanoseconds)}"
+        return f"{format_interval(months, 0, 0)} {format_interval(0, days, nanoseconds)}"
     sign, months, seconds = "-" if months < 0 or seconds < 0 else "", abs(months), abs(seconds)
     if not months and seconds < 60:
         return f"{sign}{seconds:.3g} s"
@@ -141,57 +149,59 @@ def interval_text(months: int, days: int, nanoseconds: int) -> str:
     return sign + " ".join(f"{counts[unit]} {unit}" for unit in largest_units if counts[unit])
 
 
-def _chunks(schema: pa.Schema, batches: Iterable[pa.RecordBatch], at_least_one: bool = False) -> Iterator[pa.Table]:
+def _split_into_chunks(
+    schema: pa.Schema, batches: Iterable[pa.RecordBatch], at_least_one: bool = False
+) -> Iterator[pa.Table]:
     has_rows = False
     for batch in batches:
-        for start in range(0, batch.num_rows, ROWS_A_CHUNK):
+        for start in range(0, batch.num_rows, ROWS_PER_CHUNK):
             has_rows = True
-            yield pa.Table.from_batches([batch.slice(start, ROWS_A_CHUNK)], schema)
+            yield pa.Table.from_batches([batch.slice(start, ROWS_PER_CHUNK)], schema)
     if at_least_one and not has_rows:
         yield schema.empty_table()
 
 
-def _rows(table: pa.Table) -> Iterator[tuple[Any, ...]]:
+def _iter_json_rows(table: pa.Table) -> Iterator[tuple[Any, ...]]:
     """Yield each row as a tuple of JSON-compatible values."""
-    for batch in _texts(table, for_csv=False).to_batches(max_chunksize=ROWS_A_CHUNK):
+    for batch in _stringify_columns(table, for_csv=False).to_batches(max_chunksize=ROWS_PER_CHUNK):
         columns = [
-            [_json_value(value) for value in _values(column, name)]
+            [_to_json_value(value) for value in _to_python_values(column, name)]
             for name, column in zip(table.column_names, batch.columns, strict=True)
         ]
         yield from zip(*columns, strict=True)
 
 
-def _values(column: Any, name: str) -> list[Any]:
+def _to_python_values(column: Any, name: str) -> list[Any]:
     try:
         return list(column.to_pylist())
     except (ValueError, OverflowError) as error:
         raise RejectError(
-            f"column {quoted(name)} has nested times that cannot be represented ({error}); "
+            f"column {quote_value(name)} has nested times that cannot be represented ({error}); "
             "cast them to VARCHAR in the query"
         ) from error
 
 
-def _texts(table: pa.Table, *, for_csv: bool) -> pa.Table:
+def _stringify_columns(table: pa.Table, *, for_csv: bool) -> pa.Table:
     """Convert to text the columns whose values Python's types or, with `for_csv`, CSV cannot always represent."""
     columns = []
     for field, column in zip(table.schema, table.columns, strict=True):
         if pa.types.is_dictionary(field.type):
             column = column.cast(field.type.value_type)  # noqa: PLW2901
         if pa.types.is_timestamp(field.type):
-            column = _times(column)  # noqa: PLW2901
+            column = _format_timestamps(column)  # noqa: PLW2901
         elif pa.types.is_date(field.type):
             column = column.cast(pa.string())  # noqa: PLW2901
         elif pa.types.is_binary(field.type) or pa.types.is_large_binary(field.type):
             column = pa.chunked_array([[v if v is None else v.hex() for v in column.to_pylist()]], pa.string())  # noqa: PLW2901
-        elif for_csv and _has_no_csv(field.type):
+        elif for_csv and _needs_json_in_csv(field.type):
             column = pa.chunked_array(  # noqa: PLW2901
-                [[v if v is None else _json_text(v) for v in _values(column, field.name)]], pa.string()
+                [[v if v is None else _to_json_text(v) for v in _to_python_values(column, field.name)]], pa.string()
             )
         columns.append(column)
     return pa.table(columns, names=table.column_names) if columns else table
 
 
-def _times(column: pa.ChunkedArray) -> pa.ChunkedArray:
+def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
     kind = column.type
     zone = "Z" if kind.tz else ""
     if len(column) <= _FEW_ROWS and kind.unit == "us":
@@ -208,15 +218,15 @@ def _times(column: pa.ChunkedArray) -> pa.ChunkedArray:
     return pc.binary_join_element_wise(naive.cast(pa.string()), zone, "")
 
 
-def _has_no_csv(type: pa.DataType) -> bool:
+def _needs_json_in_csv(type: pa.DataType) -> bool:
     return bool(pa.types.is_nested(type) or isinstance(type, pa.BaseExtensionType) or pa.types.is_interval(type))
 
 
-def _json_text(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(_json_value(value), default=str)
+def _to_json_text(value: Any) -> str:
+    return value if isinstance(value, str) else json.dumps(_to_json_value(value), default=str)
 
 
-def _harmless(table: pa.Table) -> pa.Table:
+def _escape_formulas(table: pa.Table) -> pa.Table:
     """Prefix `'` to every string and column name that a spreadsheet would interpret as a formula."""
     columns = []
     for column in table.columns:
@@ -230,23 +240,23 @@ def _harmless(table: pa.Table) -> pa.Table:
     return pa.table(columns, names=names) if columns else table
 
 
-def _json_value(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     if isinstance(value, float) and not math.isfinite(value):
         return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, list | tuple):
-        return [_json_value(item) for item in value]
+        return [_to_json_value(item) for item in value]
     if isinstance(value, dict):
-        return {str(key): _json_value(item) for key, item in value.items()}
+        return {str(key): _to_json_value(item) for key, item in value.items()}
     return value
 
 
-def _cell(value: Any) -> str:
+def _format_cell(value: Any) -> str:
     if value is None:
         return ""
     if isinstance(value, float):
         return f"{value:.{_DIGITS}g}"
     if isinstance(value, str):
-        return escaped(value)
-    return escaped(json.dumps(value, default=str) if isinstance(value, list | dict | bool) else str(value))
+        return escape_text(value)
+    return escape_text(json.dumps(value, default=str) if isinstance(value, list | dict | bool) else str(value))

@@ -17,70 +17,79 @@ from threading import Lock
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
-from lake.query.engine import Limits, run_own
-from lake.query.raw_rows import stored_as
+from lake.query.engine import QueryLimits, run_internal_query
+from lake.query.raw_rows import raw_rows_source
 from lake.query.relations import Relation
 
-__all__ = ["KEPT_BYTES", "by_file"]
+__all__ = ["CACHE_BYTES_MAX", "query_per_file"]
 
-KEPT_BYTES = 64_000_000
-_FILE_BYTES = 2000
+CACHE_BYTES_MAX = 64_000_000
+_OVERHEAD_BYTES_PER_FILE = 2000
 """The memory that a cache entry needs for each file, besides its rows."""
-_FILE = "edgewater file"
+_FILE_COLUMN = "edgewater file"
 
-_kept: OrderedDict[tuple[object, ...], tuple[int, Mapping[str, pa.Table]]] = OrderedDict()
+_cache: OrderedDict[tuple[object, ...], tuple[int, Mapping[str, pa.Table]]] = OrderedDict()
 """Maps (table, SQL, parameters) to the entry's size and its results by file location."""
 _lock = Lock()
 
 
-def by_file(
-    relation: Relation, live: Collection[str], columns: str, where: str, parameters: Sequence[object], limits: Limits
+def query_per_file(
+    relation: Relation,
+    live: Collection[str],
+    columns: str,
+    where: str,
+    parameters: Sequence[object],
+    limits: QueryLimits,
 ) -> pa.Table:
     """Run `SELECT columns WHERE where GROUP BY ALL` on each file of `relation`, and concatenate the results.
 
     `live` are all current files of the table; cached results of other files are dropped. `columns` and `where` must be
     constant SQL.
     """
-    sql = f"{columns} FROM {stored_as(relation)} WHERE {where} GROUP BY ALL"
+    sql = f"{columns} FROM {raw_rows_source(relation)} WHERE {where} GROUP BY ALL"
     files = relation.files
     if relation.filesystem is not None or not files:
-        return run_own(relation, f"SELECT {sql}", parameters, limits).arrow()
+        return run_internal_query(relation, f"SELECT {sql}", parameters, limits).arrow()
     uncommitted_results = []
     if relation.rows is not None:
-        uncommitted_results = [run_own(replace(relation, files=None), f"SELECT {sql}", parameters, limits).arrow()]
+        uncommitted_results = [
+            run_internal_query(replace(relation, files=None), f"SELECT {sql}", parameters, limits).arrow()
+        ]
         relation = replace(relation, rows=None)
     cache_key = (relation.name, columns, where, *parameters)
     with _lock:
-        cached = _kept[cache_key][1] if cache_key in _kept else {}
+        cached = _cache[cache_key][1] if cache_key in _cache else {}
         if cached:
-            _kept.move_to_end(cache_key)
+            _cache.move_to_end(cache_key)
     uncached_files = [file for file in files if file not in cached]
     if uncached_files:
-        sql = f'SELECT "{_FILE}", {sql} ORDER BY "{_FILE}"'
-        result = run_own(replace(relation, files=uncached_files, file_column=_FILE), sql, parameters, limits).arrow()
-        cached = {file: rows for file, rows in cached.items() if file in live} | _parts(
+        sql = f'SELECT "{_FILE_COLUMN}", {sql} ORDER BY "{_FILE_COLUMN}"'
+        result = run_internal_query(
+            replace(relation, files=uncached_files, file_column=_FILE_COLUMN), sql, parameters, limits
+        ).arrow()
+        cached = {file: rows for file, rows in cached.items() if file in live} | _split_by_file(
             result.combine_chunks(), uncached_files
         )
-        _keep(cache_key, cached)
+        _add_to_cache(cache_key, cached)
     return pa.concat_tables([*uncommitted_results, *(cached[file] for file in files)])
 
 
-def _parts(result: pa.Table, files: Iterable[str]) -> dict[str, pa.Table]:
+def _split_by_file(result: pa.Table, files: Iterable[str]) -> dict[str, pa.Table]:
     """Split a result that is sorted by file into one table per file. A file without rows gets an empty table."""
-    rows = result.drop_columns([_FILE])
+    rows = result.drop_columns([_FILE_COLUMN])
     start = 0
     parts = dict.fromkeys(files, rows.slice(0, 0))
-    for file, count in zip(*pc.value_counts(result[_FILE]).flatten(), strict=True):
+    for file, count in zip(*pc.value_counts(result[_FILE_COLUMN]).flatten(), strict=True):
         parts[file.as_py()] = rows.slice(start, count.as_py())
         start += count.as_py()
     return parts
 
 
-def _keep(cache_key: tuple[object, ...], results: Mapping[str, pa.Table]) -> None:
-    size = sum(rows.nbytes + _FILE_BYTES for rows in results.values())
+def _add_to_cache(cache_key: tuple[object, ...], results: Mapping[str, pa.Table]) -> None:
+    size = sum(rows.nbytes + _OVERHEAD_BYTES_PER_FILE for rows in results.values())
     with _lock:
-        _kept.pop(cache_key, None)
-        if size * 2 < KEPT_BYTES:
-            _kept[cache_key] = size, results
-        while sum(size for size, _ in _kept.values()) > KEPT_BYTES:
-            _kept.popitem(last=False)
+        _cache.pop(cache_key, None)
+        if size * 2 < CACHE_BYTES_MAX:
+            _cache[cache_key] = size, results
+        while sum(size for size, _ in _cache.values()) > CACHE_BYTES_MAX:
+            _cache.popitem(last=False)

@@ -8,18 +8,18 @@ import pyarrow as pa
 
 from lake.query.engine import Relation
 from lake.tables.aggregate import is_mergeable
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["portions", "stored_as"]
+__all__ = ["raw_rows_source", "rechunk_batches"]
 
 
-def stored_as(relation: Relation) -> str:
+def raw_rows_source(relation: Relation) -> str:
     """Return a FROM clause item that gives the stored, unmerged rows under the table's own name."""
     raw = f"{relation.name}_partials" if is_mergeable(relation.columns) else relation.name
-    return f"{identifier(raw)} AS {identifier(relation.name)}"
+    return f"{quote_identifier(raw)} AS {quote_identifier(relation.name)}"
 
 
-def portions(
+def rechunk_batches(
     batches: Iterable[pa.RecordBatch], schema: pa.Schema, rows: int, size: int | None = None
 ) -> Iterator[pa.Table]:
     """Regroup `batches` into tables, keeping the order of the rows.

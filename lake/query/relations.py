@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from lake.tables.aggregate import fold_sql, is_mergeable
-from lake.tables.sql_quoting import identifier, literal
+from lake.tables.aggregate import build_merge_sql, is_mergeable
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = ["Relation", "dataset_name", "pattern", "rows_name", "views_of"]
+__all__ = ["Relation", "build_view_definitions", "dataset_name", "escape_glob", "rows_name"]
 
 _TYPES = {
     "boolean": "BOOLEAN",
@@ -30,7 +30,7 @@ _TYPES = {
     "date": "DATE",
     "timestamp": "TIMESTAMPTZ",
 }
-_PLAIN = str.maketrans({character: f"[{character}]" for character in "*?["})
+_GLOB_ESCAPES = str.maketrans({character: f"[{character}]" for character in "*?["})
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,39 +60,42 @@ class Relation:
     names: Callable[[], Collection[str]] | None = field(default=None, compare=False)
 
 
-def views_of(relation: Relation) -> dict[str, str]:
+def build_view_definitions(relation: Relation) -> dict[str, str]:
     """Return the SELECT of each view by name: the table itself and, if it is mergeable, its partial rows."""
     if relation.select is not None:
         return {relation.name: relation.select}
-    rows = _rows_sql(relation)
+    rows = _build_rows_sql(relation)
     if not is_mergeable(relation.columns):
         return {relation.name: rows}
     partials = f"{relation.name}_partials"
     # Skip the merge for an unreadable view: binding it takes DuckDB as long as all other views together.
     is_read = relation.files is not None or relation.rows is not None
-    return {partials: rows, relation.name: fold_sql(relation.columns, identifier(partials)) if is_read else rows}
+    return {
+        partials: rows,
+        relation.name: build_merge_sql(relation.columns, quote_identifier(partials)) if is_read else rows,
+    }
 
 
-def _rows_sql(relation: Relation) -> str:
-    columns = ", ".join(identifier(column.name) for column in relation.columns)
-    typed = ", ".join(f"NULL::{_TYPES[column.type]} AS {identifier(column.name)}" for column in relation.columns)
+def _build_rows_sql(relation: Relation) -> str:
+    columns = ", ".join(quote_identifier(column.name) for column in relation.columns)
+    typed = ", ".join(f"NULL::{_TYPES[column.type]} AS {quote_identifier(column.name)}" for column in relation.columns)
     if relation.rows is not None:
-        rows = f"SELECT {columns} FROM {identifier(rows_name(relation))}"  # noqa: S608 - names are quoted
-        return f"{_rows_sql(replace(relation, rows=None))} UNION ALL {rows}" if relation.files else rows
+        rows = f"SELECT {columns} FROM {quote_identifier(rows_name(relation))}"  # noqa: S608 - names are quoted
+        return f"{_build_rows_sql(replace(relation, rows=None))} UNION ALL {rows}" if relation.files else rows
     if relation.files is None:
         message = f"table {relation.name} has to be named plainly in the query"
-        return f"SELECT {typed} WHERE error({literal(message)})::BOOLEAN"
+        return f"SELECT {typed} WHERE error({quote_literal(message)})::BOOLEAN"
     if not relation.files:
         return f"SELECT {typed} WHERE false"
     if relation.filesystem is not None:
-        return f"SELECT {columns} FROM {identifier(dataset_name(relation))}"  # noqa: S608 - names are quoted
+        return f"SELECT {columns} FROM {quote_identifier(dataset_name(relation))}"  # noqa: S608 - names are quoted
     # Without hive_partitioning = false, a folder such as site=a in the lake's path would become a column. Without
     # can_have_nan, DuckDB assumes that Parquet's bounds cover all values, although they omit NaN.
     options = "hive_partitioning = false, can_have_nan = true" + (", union_by_name = true" if relation.evolved else "")
     if relation.file_column is not None:
-        options += f", filename = {literal(relation.file_column)}"
-        columns += f", {identifier(relation.file_column)}"
-    files = f"read_parquet([{', '.join(literal(pattern(file)) for file in relation.files)}], {options})"
+        options += f", filename = {quote_literal(relation.file_column)}"
+        columns += f", {quote_identifier(relation.file_column)}"
+    files = f"read_parquet([{', '.join(quote_literal(escape_glob(file)) for file in relation.files)}], {options})"
     if relation.evolved:
         return f"SELECT {columns} FROM (SELECT {typed} WHERE false UNION ALL BY NAME SELECT * FROM {files})"  # noqa: S608
     rows = f"SELECT {columns} FROM {files}"  # noqa: S608 - names and file names are quoted
@@ -113,6 +116,6 @@ def rows_name(relation: Relation) -> str:
     return f"{relation.name} in memory"
 
 
-def pattern(file: str) -> str:
+def escape_glob(file: str) -> str:
     """Return a glob pattern that matches only `file`."""
-    return file.translate(_PLAIN)
+    return file.translate(_GLOB_ESCAPES)

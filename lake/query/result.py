@@ -14,8 +14,8 @@ import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
-from edgewater.text.tables import escaped, table_lines
-from lake.query.output_formats import cells, is_number, write_csv, write_json
+from edgewater.text.tables import escape_text, format_table
+from lake.query.output_formats import format_cells, is_number, write_csv, write_json
 
 __all__ = ["Result"]
 
@@ -42,7 +42,7 @@ class Result:
         return int(self._table.num_rows)
 
     def __repr__(self) -> str:
-        return f"<Result of {len(self):,} rows: {', '.join(map(escaped, self.columns))}>"
+        return f"<Result of {len(self):,} rows: {', '.join(map(escape_text, self.columns))}>"
 
     def __str__(self) -> str:
         return self.render(_ROWS_PRINTED, hint=".df(), .pl(), .arrow() give all")
@@ -77,12 +77,12 @@ class Result:
 
     def df(self) -> Any:
         """Return the result as a `pandas.DataFrame`. Raise ModuleNotFoundError if pandas is not installed."""
-        _needed("pandas")
+        _import_optional("pandas")
         return self._table.to_pandas()
 
     def pl(self) -> Any:
         """Return the result as a `polars.DataFrame`. Raise ModuleNotFoundError if Polars is not installed."""
-        return _needed("polars").from_arrow(self._table)
+        return _import_optional("polars").from_arrow(self._table)
 
     pandas = df
     polars = pl
@@ -136,12 +136,12 @@ class Result:
             return "(no columns)"
         visible = self._table.slice(0, rows_max)
         numeric = [is_number(field.type) for field in visible.schema]
-        rows = [list(map(escaped, self.columns)), *cells(visible)]
+        rows = [list(map(escape_text, self.columns)), *format_cells(visible)]
         uncut = [
             right or pa.types.is_temporal(field.type) or field.name in whole
             for field, right in zip(visible.schema, numeric, strict=True)
         ]
-        text = table_lines(
+        text = format_table(
             rows, numeric, width=width, whole=uncut, cell_width_max=cell_characters_max, ellipsis=ellipsis
         )
         lines = list(text.lines)
@@ -150,14 +150,14 @@ class Result:
         if len(self) > rows_max or total:
             lines.append(f"({visible.num_rows:,} of {total or f'{len(self):,}'} rows; {hint}, LIMIT and WHERE choose)")
         if text.columns_left_out:
-            names = ", ".join(map(escaped, self.columns[-text.columns_left_out :]))
+            names = ", ".join(map(escape_text, self.columns[-text.columns_left_out :]))
             lines.append(f"(no room for {names}; {hint})")
         elif text.cells_cut:
             lines.append(f"({ellipsis} is cut; {hint})")
         return "\n".join(lines)
 
 
-def _needed(package: str) -> Any:
+def _import_optional(package: str) -> Any:
     try:
         return import_module(package)
     except ModuleNotFoundError as error:

@@ -18,11 +18,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
-from edgewater.text.tables import cut, escaped, padded, width_of
-from lake.query.output_formats import cells, is_number
-from lake.query.terminal_plots import bar_lines, chart_lines
+from edgewater.text.tables import display_width, escape_text, pad_to_width, truncate_to_width
+from lake.query.output_formats import format_cells, is_number
+from lake.query.terminal_plots import render_bar_chart, render_column_chart
 
-__all__ = ["BARS_MAX", "CHARTS_MAX", "charts"]
+__all__ = ["BARS_MAX", "CHARTS_MAX", "render_charts"]
 
 CHARTS_MAX = 12
 BARS_MAX = 50
@@ -39,7 +39,7 @@ class _Series:
     values: pa.Array
 
 
-def charts(table: pa.Table, *, width: int, ascii_only: bool = False) -> list[str]:
+def render_charts(table: pa.Table, *, width: int, ascii_only: bool = False) -> list[str]:
     """Return lines of at most `width` characters that draw `table`. Raise RejectError if it has nothing to draw."""
     width = min(_WIDTH_MAX, max(_WIDTH_MIN, width))
     table = table.combine_chunks()
@@ -58,9 +58,9 @@ def charts(table: pa.Table, *, width: int, ascii_only: bool = False) -> list[str
         )
     if table.num_rows == 0:
         return ["(no rows)"]
-    if x_column is None and len(value_columns) == 1 and label_columns and _one_row_each(table, label_columns):
-        return _bars(table, label_columns, value_columns[0], width, ascii_only)
-    return _series_lines(table, x_column, label_columns, value_columns, width, ascii_only)
+    if x_column is None and len(value_columns) == 1 and label_columns and _has_unique_labels(table, label_columns):
+        return _render_bars(table, label_columns, value_columns[0], width, ascii_only)
+    return _render_all_series(table, x_column, label_columns, value_columns, width, ascii_only)
 
 
 def _is_text(type: pa.DataType) -> bool:
@@ -72,44 +72,46 @@ def _is_time(type: pa.DataType) -> bool:
     return bool(pa.types.is_timestamp(type) or pa.types.is_date(type))
 
 
-def _one_row_each(table: pa.Table, names: list[str]) -> bool:
+def _has_unique_labels(table: pa.Table, names: list[str]) -> bool:
     return bool(table.group_by(names).aggregate([]).num_rows == table.num_rows)
 
 
-def _bars(table: pa.Table, names: list[str], value_column: str, width: int, ascii_only: bool) -> list[str]:
+def _render_bars(table: pa.Table, names: list[str], value_column: str, width: int, ascii_only: bool) -> list[str]:
     column = table[value_column].cast(pa.float64())
     finite = table.filter(pc.fill_null(pc.is_finite(column), False))
     rows = finite.slice(0, BARS_MAX)
     dots = "~" if ascii_only else "…"
-    labels = [cut(" ".join(row), _LABEL_MAX, dots) for row in cells(rows.select(names))]
-    widest = max(map(width_of, labels), default=0)
-    lines = [f"{escaped(value_column)} by {', '.join(map(escaped, names))}"]
-    lines += bar_lines(
-        [padded(label, widest) for label in labels],
+    labels = [truncate_to_width(" ".join(row), _LABEL_MAX, dots) for row in format_cells(rows.select(names))]
+    widest = max(map(display_width, labels), default=0)
+    lines = [f"{escape_text(value_column)} by {', '.join(map(escape_text, names))}"]
+    lines += render_bar_chart(
+        [pad_to_width(label, widest) for label in labels],
         rows[value_column].cast(pa.float64()).to_pylist(),
         width=width,
         ascii_only=ascii_only,
     )
-    return lines + _left_out(len(rows), len(table), "bars", "ORDER BY and LIMIT choose")
+    return lines + _format_omission_note(len(rows), len(table), "bars", "ORDER BY and LIMIT choose")
 
 
-def _series_lines(
+def _render_all_series(
     table: pa.Table, x_column: str | None, names: list[str], numbers: list[str], width: int, ascii_only: bool
 ) -> list[str]:
     groups = table.group_by(names, use_threads=False).aggregate([]).num_rows if names else 1
     total = groups * len(numbers)
     lines: list[str] = []
-    for series in _series(table, x_column, names, numbers):
-        lines += [*([""] if lines else []), cut(series.title, width, "~" if ascii_only else "…")]
-        lines += _drawn(series, width, ascii_only)
-    return lines + _left_out(min(total, CHARTS_MAX), total, "charts", "WHERE chooses")
+    for series in _split_into_series(table, x_column, names, numbers):
+        lines += [*([""] if lines else []), truncate_to_width(series.title, width, "~" if ascii_only else "…")]
+        lines += _render_series(series, width, ascii_only)
+    return lines + _format_omission_note(min(total, CHARTS_MAX), total, "charts", "WHERE chooses")
 
 
-def _left_out(drawn_count: int, total: int, noun: str, advice: str) -> list[str]:
+def _format_omission_note(drawn_count: int, total: int, noun: str, advice: str) -> list[str]:
     return [f"({drawn_count:,} of {total:,} {noun}; {advice})"] if drawn_count < total else []
 
 
-def _series(table: pa.Table, x_column: str | None, names: list[str], numbers: list[str]) -> Iterator[_Series]:
+def _split_into_series(
+    table: pa.Table, x_column: str | None, names: list[str], numbers: list[str]
+) -> Iterator[_Series]:
     """Yield at most `CHARTS_MAX` series, sorted by name."""
     if x_column is not None:
         table = table.filter(pc.is_valid(table[x_column])).sort_by(x_column)
@@ -130,13 +132,13 @@ def _series(table: pa.Table, x_column: str | None, names: list[str], numbers: li
             parts = [str(value) for value in group.values()]
             # For `SELECT ts, name, value`, the name alone is the title.
             parts += [] if parts and numbers == ["value"] else [number]
-            title = " ".join(map(escaped, parts))
+            title = " ".join(map(escape_text, parts))
             yield _Series(
                 title, None if x_column is None else rows[x_column], rows[number].cast(pa.float64(), safe=False)
             )
 
 
-def _drawn(series: _Series, width: int, ascii_only: bool) -> list[str]:
+def _render_series(series: _Series, width: int, ascii_only: bool) -> list[str]:
     """Return the lines of one chart, followed by the labels of its x axis."""
     is_finite = pc.fill_null(pc.is_finite(series.values), False)
     values = series.values.filter(is_finite).to_pylist()
@@ -145,26 +147,26 @@ def _drawn(series: _Series, width: int, ascii_only: bool) -> list[str]:
     y_labels = [f"{value:.6g}" for value in (min(values), max(values))]
     plot_width = max(1, width - max(map(len, y_labels)) - 2)
     if series.x_values is None:
-        return chart_lines(values, width=plot_width, ascii_only=ascii_only)
+        return render_column_chart(values, width=plot_width, ascii_only=ascii_only)
     x_values = series.x_values
     y_values = pc.if_else(is_finite, series.values, None).to_pylist()
-    positions = _positions(x_values)
-    resampled = _placed(positions, y_values, plot_width)
-    lines = chart_lines(resampled, width=plot_width, ascii_only=ascii_only)
-    if (excess := max(map(width_of, lines)) - width) > 0:
+    positions = _to_x_positions(x_values)
+    resampled = _resample(positions, y_values, plot_width)
+    lines = render_column_chart(resampled, width=plot_width, ascii_only=ascii_only)
+    if (excess := max(map(display_width, lines)) - width) > 0:
         # The averages have longer labels than the original extremes, which leaves less width for the plot.
-        resampled = _placed(positions, y_values, max(1, plot_width - excess))
-        lines = chart_lines(resampled, width=plot_width, ascii_only=ascii_only)
+        resampled = _resample(positions, y_values, max(1, plot_width - excess))
+        lines = render_column_chart(resampled, width=plot_width, ascii_only=ascii_only)
     margin = lines[0].index("|")
-    left, right = _ends(x_values)
+    left, right = _format_axis_labels(x_values)
     # The chart's bottom line spans its full width.
-    drawn_width = max(map(width_of, lines)) - margin - 1
-    space = max(1, drawn_width - width_of(left) - width_of(right))
+    drawn_width = max(map(display_width, lines)) - margin - 1
+    space = max(1, drawn_width - display_width(left) - display_width(right))
     axis = left if left == right else f"{left}{' ' * space}{right}"
     return [line[:width] for line in [*lines, f"{' ' * margin} {axis}"]]
 
 
-def _positions(x_values: Any) -> list[float]:
+def _to_x_positions(x_values: Any) -> list[float]:
     """Convert the x values to floats. Times become microseconds or days."""
     if pa.types.is_timestamp(x_values.type) or pa.types.is_date64(x_values.type):
         x_values = x_values.cast(pa.int64())
@@ -174,7 +176,7 @@ def _positions(x_values: Any) -> list[float]:
     return positions
 
 
-def _placed(positions: list[float], values: list[float | None], width_max: int) -> list[float | None]:
+def _resample(positions: list[float], values: list[float | None], width_max: int) -> list[float | None]:
     """Distribute `values` over at most `width_max` buckets by position. Return each bucket's mean, or None if it is
     empty.
     """
@@ -196,11 +198,11 @@ def _mean(values: list[float]) -> float | None:
     return sum(value / len(values) for value in values) if values else None
 
 
-def _ends(x_values: Any) -> tuple[str, str]:
+def _format_axis_labels(x_values: Any) -> tuple[str, str]:
     """Return labels for the first and the last x value."""
     if not pa.types.is_timestamp(x_values.type):
         first, last = x_values[0].as_py(), x_values[-1].as_py()
-        return _number(first), _number(last)
+        return _format_number(first), _format_number(last)
     naive = x_values.cast(pa.timestamp("us"))
     left, right = (str(value.cast(pa.string()).as_py()) for value in (naive[0], naive[-1]))
     if naive[-1].value - naive[0].value >= _FRACTIONS_BELOW_US:
@@ -208,5 +210,5 @@ def _ends(x_values: Any) -> tuple[str, str]:
     return left, right
 
 
-def _number(value: Any) -> str:
+def _format_number(value: Any) -> str:
     return f"{value:.6g}" if isinstance(value, float) else str(value)

@@ -25,8 +25,8 @@ from typing import Any
 
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError, quoted
-from lake.query.syntax_tree import nodes_of
+from edgewater.errors import LimitError, RejectError, quote_value
+from lake.query.syntax_tree import walk_syntax_tree
 from lake.tables.schema import JOB_TABLES
 
 __all__ = [
@@ -35,20 +35,20 @@ __all__ = [
     "TEXT_MAX",
     "SavedQuery",
     "check_query",
-    "doubts_of",
-    "missing_of",
-    "read_by",
-    "saved_in",
-    "tree_of",
-    "wanted_by",
+    "find_missing_tables",
+    "find_referenced_tables",
+    "find_required_queries",
+    "lint_query",
+    "load_saved_queries",
+    "parse_query",
 ]
 
 TEXT_MAX = 100_000
-_TREES_KEPT = 256
+_CACHED_TREES_MAX = 256
 SCHEMA = pa.schema([(name, pa.string()) for name in ("name", "query", "job", "reads")])
 """The schema of `job_tables`. `reads` is a comma-separated list of table names."""
 
-_EACH_TIME = {
+_NONDETERMINISTIC_FUNCTIONS = {
     "now",
     "random",
     "uuid",
@@ -69,7 +69,7 @@ _EACH_TIME = {
     "nextval",
     "currval",
 }
-_CLOCKS = {"current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
+_CLOCK_KEYWORDS = {"current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
 """Functions that are called without parentheses, unless a column has the same name."""
 
 
@@ -83,7 +83,7 @@ class SavedQuery:
     reads: tuple[str, ...] = ()
 
 
-def wanted_by(sql: str, saved: Mapping[str, SavedQuery]) -> list[SavedQuery]:
+def find_required_queries(sql: str, saved: Mapping[str, SavedQuery]) -> list[SavedQuery]:
     """Return the saved queries that `sql` may read, each after its own dependencies."""
     required: list[SavedQuery] = []
     seen: set[str] = set()
@@ -106,22 +106,23 @@ def check_query(table: str, query: str) -> None:
     """Raise RejectError if `query` is too long, is not one SELECT, or is not deterministic."""
     if len(query) > TEXT_MAX:
         raise LimitError(f"characters of the query of {table}", len(query), TEXT_MAX, "make several tables of it")
-    for node in nodes_of(tree_of(table, query)):
+    for node in walk_syntax_tree(parse_query(table, query)):
         names = {node.get("function_name")}
         if node.get("type") == "COLUMN_REF":
-            names |= _CLOCKS & {str(node["column_names"][-1]).lower()}
-        if nondeterministic := _EACH_TIME & names:
+            names |= _CLOCK_KEYWORDS & {str(node["column_names"][-1]).lower()}
+        if nondeterministic := _NONDETERMINISTIC_FUNCTIONS & names:
             name = nondeterministic.pop()
             raise RejectError(
-                f"{table}: {name}{'' if name in _CLOCKS else '()'} is not deterministic; use ts, or received_at "
+                f"{table}: {name}{'' if name in _CLOCK_KEYWORDS else '()'} is not deterministic; use ts, "
+                "or received_at "
                 "for when the row came"
             )
 
 
-def doubts_of(table: str, query: str) -> list[str]:
+def lint_query(table: str, query: str) -> list[str]:
     """Return a warning, with a fix, for each construct in `query` that is probably a mistake."""
     warnings = []
-    for node in nodes_of(tree_of(table, query)):
+    for node in walk_syntax_tree(parse_query(table, query)):
         name = node.get("function_name")
         if node.get("class") == "WINDOW":
             if node["orders"] and not node["partitions"]:
@@ -133,12 +134,12 @@ def doubts_of(table: str, query: str) -> list[str]:
     return warnings
 
 
-def read_by(table: str, query: str) -> list[str]:
+def find_referenced_tables(table: str, query: str) -> list[str]:
     """Return the tables that `query` names, in order. Raise RejectError if it is not one SELECT."""
-    tree = tree_of(table, query)
+    tree = parse_query(table, query)
     cte_names: set[str] = set()
     names: list[str] = []
-    for node in nodes_of(tree):
+    for node in walk_syntax_tree(tree):
         cte_names |= {str(entry["key"]).lower() for entry in (node.get("cte_map") or {}).get("map", [])}
         if node.get("type") == "BASE_TABLE":
             names.append(node["table_name"])
@@ -148,20 +149,20 @@ def read_by(table: str, query: str) -> list[str]:
     return [name for name in dict.fromkeys(map(str.lower, names)) if name not in cte_names]
 
 
-@lru_cache(_TREES_KEPT)
-def tree_of(table: str, query: str) -> Any:
+@lru_cache(_CACHED_TREES_MAX)
+def parse_query(table: str, query: str) -> Any:
     """Return DuckDB's syntax tree of `query`. Raise RejectError if it is not one SELECT."""
-    from lake.query.engine import syntax_tree
+    from lake.query.engine import parse_sql_to_json
 
-    tree = json.loads(syntax_tree(query))
+    tree = json.loads(parse_sql_to_json(query))
     if tree["error"]:
         raise RejectError(f"{table}: {tree['error_message']}; a table is one SELECT")
     if len(tree["statements"]) != 1:
-        raise RejectError(f"{table}: {len(tree['statements'])} statements; a table is one SELECT: {quoted(query)}")
+        raise RejectError(f"{table}: {len(tree['statements'])} statements; a table is one SELECT: {quote_value(query)}")
     return tree
 
 
-def saved_in(rows: pa.Table) -> dict[str, SavedQuery]:
+def load_saved_queries(rows: pa.Table) -> dict[str, SavedQuery]:
     """Return the queries in the `rows` of `job_tables`, sorted by name."""
     queries = {}
     for row in rows.to_pylist():
@@ -170,12 +171,12 @@ def saved_in(rows: pa.Table) -> dict[str, SavedQuery]:
     return dict(sorted(queries.items()))
 
 
-def missing_of(queries: Sequence[SavedQuery], tables: Collection[str]) -> dict[str, list[str]]:
+def find_missing_tables(queries: Sequence[SavedQuery], tables: Collection[str]) -> dict[str, list[str]]:
     """Return each query's dependencies that are neither in `tables` nor an earlier, readable query."""
     available = set(tables)
     missing: dict[str, list[str]] = {}
     for query in queries:
-        absent = [name for name in read_by(query.name, query.query) if name not in available]
+        absent = [name for name in find_referenced_tables(query.name, query.query) if name not in available]
         if absent:
             missing[query.name] = absent
         else:

@@ -20,7 +20,7 @@ __all__ = ["delete_leftovers", "is_unused", "spill_folder"]
 
 _PREFIX = "edgewater-query-"
 _LOCK = "lock"
-_UNLOCKED_KEPT_S = 86_400.0
+_UNLOCKED_MAX_AGE_S = 86_400.0
 
 
 @contextmanager
@@ -61,16 +61,16 @@ def delete_leftovers() -> int:
     for folder in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         with suppress(OSError):
             stat = folder.lstat()
-            if stat.st_uid == os.getuid() and _is_left(folder, stat.st_mtime):
+            if stat.st_uid == os.getuid() and _is_abandoned(folder, stat.st_mtime):
                 shutil.rmtree(folder)
                 deleted += 1
     return deleted
 
 
-def _is_left(folder: Path, written_s: float) -> bool:
+def _is_abandoned(folder: Path, written_s: float) -> bool:
     try:
         with (folder / _LOCK).open("rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             return True
     except FileNotFoundError:
-        return time.time() - written_s > _UNLOCKED_KEPT_S
+        return time.time() - written_s > _UNLOCKED_MAX_AGE_S

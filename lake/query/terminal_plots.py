@@ -9,23 +9,23 @@ import itertools
 import math
 from collections.abc import Sequence
 
-from edgewater.text.tables import width_of
+from edgewater.text.tables import display_width
 
-__all__ = ["bar_lines", "chart_lines"]
+__all__ = ["render_bar_chart", "render_column_chart"]
 
 _EIGHTHS = " ▁▂▃▄▅▆▇█"
 _ASCII = " ...::::#"
 _PARTS = " ▏▎▍▌▋▊▉█"
 
 
-def _buckets(values: Sequence[float], width: int) -> list[float]:
+def _average_into_buckets(values: Sequence[float], width: int) -> list[float]:
     if len(values) <= width:
         return list(values)
     edges = [round(i * len(values) / width) for i in range(width + 1)]
     return [sum(values[a:b]) / (b - a) for a, b in itertools.pairwise(edges)]
 
 
-def chart_lines(
+def render_column_chart(
     values: Sequence[float | None],
     *,
     width: int = 60,
@@ -41,7 +41,7 @@ def chart_lines(
     finite = [value for value in values if value is not None and math.isfinite(value)]
     if not finite:
         return ["(no values)"]
-    bars: Sequence[float | None] = values if None in values else _buckets(finite, width)
+    bars: Sequence[float | None] = values if None in values else _average_into_buckets(finite, width)
     drawn = [value for value in bars if value is not None]
     low, high = min(drawn), max(drawn)
     # Halve the values, because the difference between two extreme floats could overflow.
@@ -58,11 +58,13 @@ def chart_lines(
     return lines
 
 
-def bar_lines(labels: Sequence[str], values: Sequence[float], *, width: int, ascii_only: bool = False) -> list[str]:
+def render_bar_chart(
+    labels: Sequence[str], values: Sequence[float], *, width: int, ascii_only: bool = False
+) -> list[str]:
     """Draw a horizontal bar from zero for each value. All `values` must be finite, and all `labels` equally wide."""
     highest = max((abs(value) for value in values), default=0.0) or 1.0
     numbers = [f"{value:.6g}" for value in values]
-    bar_width = max(1, width - max(map(width_of, labels), default=0) - max(map(len, numbers), default=0) - 3)
+    bar_width = max(1, width - max(map(display_width, labels), default=0) - max(map(len, numbers), default=0) - 3)
     lines = []
     for label, value, number in zip(labels, values, numbers, strict=True):
         eighths = round(abs(value) / highest * bar_width * 8)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from edgewater import limits
 from edgewater.errors import LimitError
-from lake.tables.sql_quoting import identifier, literal
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = ["NAMES_MAX", "WideColumn", "wide_columns", "wide_sql"]
 
@@ -63,7 +63,7 @@ def wide_sql(columns: Sequence[WideColumn]) -> str:
         rows += f" UNION ALL SELECT device, ts, {_PLACE}, name, NULL, value FROM readings_text"  # noqa: S608
     selected = "".join(
         f", arg_max({'text' if column.is_text else 'value'}, place) "
-        f"FILTER (name = {_constant(column.reading)}) AS {identifier(column.name)}"
+        f"FILTER (name = {_constant(column.reading)}) AS {quote_identifier(column.name)}"
         for column in columns
     )
     return f"SELECT device, ts{selected} FROM ({rows}) GROUP BY device, ts"  # noqa: S608 - names are quoted
@@ -71,4 +71,4 @@ def wide_sql(columns: Sequence[WideColumn]) -> str:
 
 def _constant(name: str) -> str:
     # A device may send any name, and SQL ends at a NUL character.
-    return literal(name).replace("\0", "' || chr(0) || '")
+    return quote_literal(name).replace("\0", "' || chr(0) || '")

@@ -38,7 +38,7 @@ from edgewater.limits import MIB
 from edgewater.system.backoff import Backoff
 from edgewater.system.crash_points import crash_point
 from lake.stores import paths
-from lake.stores.object_store_errors import reason, stop
+from lake.stores.object_store_errors import summarize_store_error, to_permanent_error
 from lake.stores.object_store_url import (
     ATTEMPTS_MAX,
     BACKOFF_MAX_S,
@@ -95,7 +95,7 @@ class ObjectStorage:
                 },
             )
         except exceptions.BaseError as error:
-            raise StopError(f"{address} cannot be used: {reason(error)}") from None
+            raise StopError(f"{address} cannot be used: {summarize_store_error(error)}") from None
 
     def make_folders(self) -> None:
         """Check that this store can hold a lake. An object store has no folders to create.
@@ -130,7 +130,7 @@ class ObjectStorage:
                 return False if self._exists(path) else None
             return True
 
-        created = self._repeated(put, f"writing {path}")
+        created = self._retry_until_result(put, f"writing {path}")
         if created:
             crash_point(f"{point}.after_link")
             crash_point(f"{point}.after_sync")
@@ -145,13 +145,13 @@ class ObjectStorage:
                     raise LimitError(f"size of {path} in bytes", size, OBJECT_BYTES_MAX, "this is not a lake's file")
                 return bytes(response.bytes())
             except FileNotFoundError as error:
-                self._stop_if_hopeless(error)
+                self._raise_if_permanent(error)
                 return None
 
-        return self._tried(get, f"reading {path}")
+        return self._retry(get, f"reading {path}")
 
     def list(self, folder: str) -> list[str]:
-        listing = self._tried(lambda: obstore.list_with_delimiter(self._store, folder), f"listing {folder}")
+        listing = self._retry(lambda: obstore.list_with_delimiter(self._store, folder), f"listing {folder}")
         names = [
             path.rstrip("/").rpartition("/")[2]
             for path in (*listing["common_prefixes"], *(entry["path"] for entry in listing["objects"]))
@@ -165,9 +165,9 @@ class ObjectStorage:
             try:
                 obstore.delete(self._store, path)
             except FileNotFoundError as error:
-                self._stop_if_hopeless(error)
+                self._raise_if_permanent(error)
 
-        self._tried(delete, f"deleting {path}", _DELETE_RETRY_S)
+        self._retry(delete, f"deleting {path}", _DELETE_RETRY_S)
 
     def sync(self, folder: str) -> None:
         """Do nothing, because acknowledged writes are durable."""
@@ -175,7 +175,7 @@ class ObjectStorage:
     def sync_files(self, file_paths: Iterable[str]) -> None:
         """Do nothing, because acknowledged writes are durable."""
 
-    def alone(self, folder: str) -> AbstractContextManager[None]:
+    def lock_exclusively(self, folder: str) -> AbstractContextManager[None]:
         """Raise StopError. This lock is only needed to repair files torn by a power loss, which an object store never
         has.
         """
@@ -184,7 +184,7 @@ class ObjectStorage:
             "else write or delete there? Restore it from a copy"
         )
 
-    def turn(self, folder: str) -> AbstractContextManager[None]:  # noqa: ARG002 - required by Storage
+    def queue_for_write(self, folder: str) -> AbstractContextManager[None]:  # noqa: ARG002 - required by Storage
         """Do not queue: a collision costs two requests, and so would a lock."""
         return nullcontext()
 
@@ -206,19 +206,19 @@ class ObjectStorage:
                 max_concurrency=PARTS_AT_ONCE,
             )
 
-        self._tried(put, f"writing {path}")
+        self._retry(put, f"writing {path}")
 
     def size(self, path: str) -> int | None:
         def head() -> int | None:
             try:
                 return int(obstore.head(self._store, path)["size"])
             except FileNotFoundError as error:
-                self._stop_if_hopeless(error)
+                self._raise_if_permanent(error)
                 return None
 
-        return self._tried(head, f"looking for {path}")
+        return self._retry(head, f"looking for {path}")
 
-    def leftovers(self) -> tuple[str, ...]:
+    def list_leftovers(self) -> tuple[str, ...]:
         """Return nothing: objects appear atomically, and the bucket removes incomplete uploads itself."""
         return ()
 
@@ -230,7 +230,7 @@ class ObjectStorage:
             obstore.put(self._store, path, b"what time is it?", use_multipart=False)
             return time.time() - obstore.head(self._store, path)["last_modified"].timestamp()
 
-        return self._tried(measure, f"writing {path}")
+        return self._retry(measure, f"writing {path}")
 
     def location(self, path: str) -> str:
         return f"{self._address}/{path}".rstrip("/")
@@ -275,13 +275,15 @@ class ObjectStorage:
             return False
         return True
 
-    def _tried(self, operation: Callable[[], T], description: str, retry_s: float | None = None) -> T:
+    def _retry(self, operation: Callable[[], T], description: str, retry_s: float | None = None) -> T:
         """Call the idempotent `operation` until it succeeds. Raise RetryError on timeout, or StopError on a permanent
         error.
         """
-        return self._repeated(lambda: (operation(),), description, retry_s)[0]
+        return self._retry_until_result(lambda: (operation(),), description, retry_s)[0]
 
-    def _repeated(self, operation: Callable[[], T | None], description: str, retry_s: float | None = None) -> T:
+    def _retry_until_result(
+        self, operation: Callable[[], T | None], description: str, retry_s: float | None = None
+    ) -> T:
         """Call `operation` until it returns something other than None.
 
         Raise RetryError or StopError like `_retry()`.
@@ -297,8 +299,8 @@ class ObjectStorage:
                 if result is not None:
                     return result
             except _ERRORS as error:
-                self._stop_if_hopeless(error)
-                last_error = reason(error)
+                self._raise_if_permanent(error)
+                last_error = summarize_store_error(error)
             delay_s = backoff.next_s()
             if time.monotonic() + delay_s > deadline_s:
                 raise RetryError(
@@ -306,8 +308,8 @@ class ObjectStorage:
                 )
             time.sleep(delay_s)
 
-    def _stop_if_hopeless(self, error: Exception) -> None:
-        permanent_error = stop(self._address, error)
+    def _raise_if_permanent(self, error: Exception) -> None:
+        permanent_error = to_permanent_error(self._address, error)
         if permanent_error is not None:
             raise permanent_error from None
 

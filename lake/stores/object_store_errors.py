@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import re
 
-from edgewater.errors import StopError, redacted
+from edgewater.errors import StopError, redact_url
 from lake.stores.object_store_url import StoreAddress
 
-__all__ = ["REASON_CHARACTERS_MAX", "reason", "stop"]
+__all__ = ["REASON_CHARACTERS_MAX", "summarize_store_error", "to_permanent_error"]
 
 REASON_CHARACTERS_MAX = 400
 
@@ -23,7 +23,7 @@ _CODE = re.compile(r"<Code>([^<]{1,80})</Code>")
 _MESSAGE = re.compile(r"<Message>([^<]{1,200})")
 _DEBUG = re.compile(r"\s*Debug source:.*", re.DOTALL)
 
-_KEYS = (
+_BAD_CREDENTIALS = (
     "InvalidAccessKeyId",
     "SignatureDoesNotMatch",
     "ExpiredToken",
@@ -35,14 +35,14 @@ _KEYS = (
     "UnrecognizedClient",
 )
 _DENIED = ("AccessDenied", "ACCESS_DENIED", "AllAccessDisabled", "AccountProblem", "403 Forbidden")
-_REGION = ("PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraint", "configured region")
-_CLOCK = ("RequestTimeTooSkewed",)
-_BUCKET = ("NoSuchBucket", "NO_SUCH_BUCKET", "InvalidBucketName")
-_NO_KEYS = ("169.254.169.254", "169.254.170.2", "fd00:ec2::254")
+_WRONG_REGION = ("PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraint", "configured region")
+_CLOCK_SKEW = ("RequestTimeTooSkewed",)
+_MISSING_BUCKET = ("NoSuchBucket", "NO_SUCH_BUCKET", "InvalidBucketName")
+_METADATA_ADDRESSES = ("169.254.169.254", "169.254.170.2", "fd00:ec2::254")
 """The addresses at which the libraries request the machine's role when they have no credentials."""
 
 
-def reason(error: object) -> str:
+def summarize_store_error(error: object) -> str:
     """Return an error as one line, without debug output and with only the code and message of the store's XML."""
 
     def shorten(match: re.Match[str]) -> str:
@@ -50,26 +50,26 @@ def reason(error: object) -> str:
         return ": ".join(part[1] for part in (code, message) if part) or "an error without a code"
 
     text = " ".join(_DOCUMENT.sub(shorten, _DEBUG.sub("", str(error))).split())
-    text = redacted(text) if "://" in text else text
+    text = redact_url(text) if "://" in text else text
     return text if len(text) <= REASON_CHARACTERS_MAX else f"{text[: REASON_CHARACTERS_MAX - 3]}..."
 
 
-def stop(address: StoreAddress, error: object) -> StopError | None:
+def to_permanent_error(address: StoreAddress, error: object) -> StopError | None:
     """Return a StopError that tells the user how to fix `error`, or None if the operation can be retried."""
     text = _DEBUG.sub("", str(error))
 
     def mentions(*words: str) -> bool:
         return any(word in text for word in words)
 
-    if mentions(*_NO_KEYS):
+    if mentions(*_METADATA_ADDRESSES):
         advice = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give this machine a role"
-    elif mentions(*_BUCKET):
+    elif mentions(*_MISSING_BUCKET):
         advice = f"there is no bucket {address.bucket} there; create it, or correct the URL or AWS_ENDPOINT_URL"
-    elif mentions(*_KEYS):
+    elif mentions(*_BAD_CREDENTIALS):
         advice = "the keys are wrong or too old; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN"
-    elif mentions(*_CLOCK):
+    elif mentions(*_CLOCK_SKEW):
         advice = "this machine's clock is wrong; set it"
-    elif mentions(*_REGION):
+    elif mentions(*_WRONG_REGION):
         advice = f"the bucket is not in {address.region}; set AWS_REGION to its region"
     elif mentions("NotImplemented", "501 Not Implemented"):
         advice = "it does not have what a lake needs (conditional puts); use another store"
@@ -80,4 +80,4 @@ def stop(address: StoreAddress, error: object) -> StopError | None:
         )
     else:
         return None
-    return StopError(f"{address} at {address.server} cannot be used: {advice} ({reason(error)})")
+    return StopError(f"{address} at {address.server} cannot be used: {advice} ({summarize_store_error(error)})")

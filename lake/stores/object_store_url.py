@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
-from edgewater.errors import StopError, quoted
+from edgewater.errors import StopError, quote_value
 
 __all__ = [
     "ATTEMPTS_MAX",
@@ -39,7 +39,7 @@ RETRY_S = 30
 BACKOFF_MAX_S = 2.0
 ATTEMPTS_MAX = 10
 
-_REGION = "us-east-1"
+_DEFAULT_REGION = "us-east-1"
 """The default region of S3 clients. Stores other than Amazon's accept it too."""
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 # Forbid empty segments, `.` and `..`, and characters that S3 advises against or that URLs must escape.
@@ -58,27 +58,28 @@ class StoreAddress:
     bucket: str
     prefix: str
     endpoint: str | None = None
-    region: str = _REGION
+    region: str = _DEFAULT_REGION
     access_key_id: str | None = field(default=None, repr=False)
     secret_access_key: str | None = field(default=None, repr=False)
     session_token: str | None = field(default=None, repr=False)
 
     @classmethod
-    def of(cls, url: str, environment: Mapping[str, str]) -> StoreAddress:
+    def parse(cls, url: str, environment: Mapping[str, str]) -> StoreAddress:
         """Parse `s3://bucket/prefix` and the variables in `environment`. Raise StopError if any is invalid."""
         scheme, _, location = url.partition("://")
         if scheme != "s3":
-            raise StopError(f"{quoted(url)} is not a valid lake location; give a directory, or s3://bucket/prefix")
+            raise StopError(f"{quote_value(url)} is not a valid lake location; give a directory, or s3://bucket/prefix")
         bucket, _, prefix = location.partition("/")
         prefix = prefix.rstrip("/")
         if not _BUCKET.fullmatch(bucket):
             raise StopError(
-                f"{quoted(url)} has no valid bucket name (3 to 63 of a-z, 0-9, - and .) after s3://; "
+                f"{quote_value(url)} has no valid bucket name (3 to 63 of a-z, 0-9, - and .) after s3://; "
                 "keys and the endpoint are not part of it, they are variables: AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL"
             )
         if not _PREFIX.fullmatch(prefix) or len(prefix) > PREFIX_BYTES_MAX:
             raise StopError(
-                f"{quoted(url)} needs a prefix for the lake, as in s3://{bucket}/lake: parts of letters, digits, ., _, "
+                f"{quote_value(url)} needs a prefix for the lake, as in s3://{bucket}/lake: "
+                "parts of letters, digits, ., _, "
                 f"= and - with single / between them, at most {PREFIX_BYTES_MAX} bytes"
             )
 
@@ -93,8 +94,8 @@ class StoreAddress:
         return cls(
             bucket,
             prefix,
-            _checked(variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")),
-            variable("AWS_REGION", "AWS_DEFAULT_REGION") or _REGION,
+            _validate_endpoint(variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")),
+            variable("AWS_REGION", "AWS_DEFAULT_REGION") or _DEFAULT_REGION,
             key,
             secret,
             variable("AWS_SESSION_TOKEN") if key else None,
@@ -125,7 +126,7 @@ class StoreAddress:
         return {f"aws_{name}": value for name, value in named.items() if value}
 
 
-def _checked(endpoint: str | None) -> str | None:
+def _validate_endpoint(endpoint: str | None) -> str | None:
     if endpoint is None:
         return None
     parts = urlsplit(endpoint)
@@ -136,7 +137,7 @@ def _checked(endpoint: str | None) -> str | None:
     is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.path in ("", "/") and not parts.query
     if not is_valid or port == -1 or parts.username is not None or parts.password is not None:
         raise StopError(
-            f"AWS_ENDPOINT_URL is {quoted(endpoint)}; give it as https://host:port, or http:// without TLS, "
+            f"AWS_ENDPOINT_URL is {quote_value(endpoint)}; give it as https://host:port, or http:// without TLS, "
             "without keys and path"
         )
     return endpoint.rstrip("/")

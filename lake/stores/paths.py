@@ -22,7 +22,7 @@ import re
 import secrets
 from collections.abc import Iterable
 
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 
 __all__ = [
@@ -38,9 +38,9 @@ __all__ = [
     "data_path",
     "new_id",
     "new_staging",
-    "numbers_in",
+    "parse_record_numbers",
+    "parse_staging_id",
     "staging_base",
-    "staging_of",
     "state_path",
     "table_folder",
     "transaction_path",
@@ -76,7 +76,7 @@ def staging_base(staging: str) -> int | None:
     return int(match[1], 16) if match else None
 
 
-def staging_of(path: str) -> str | None:
+def parse_staging_id(path: str) -> str | None:
     """Return the staging id of a data or state file, or None for any other path."""
     match = _STAGED.fullmatch(path)
     return match[1] if match else None
@@ -90,7 +90,7 @@ def checkpoint_path(number: int) -> str:
     return f"{CHECKPOINTS}/{number:020d}.json"
 
 
-def numbers_in(names: list[str]) -> list[int]:
+def parse_record_numbers(names: list[str]) -> list[int]:
     """Return the sorted numbers of the records or checkpoints among the file `names`."""
     return sorted(int(match[1]) for name in names if (match := _NUMBERED.fullmatch(name)))
 
@@ -104,7 +104,7 @@ def data_path(table: str, staging: str, index: int) -> str:
     return f"{TABLES}/{table}/{staging}-{index}.parquet"
 
 
-def newest_first(names: Iterable[str]) -> list[str]:
+def sort_data_files(names: Iterable[str]) -> list[str]:
     """Sort data file names with the newest transaction first, and each transaction's files in the order written."""
 
     def sort_key(name: str) -> tuple[int, str, int]:
@@ -122,7 +122,7 @@ def check_table_name(table: str) -> str:
     """Return `table`, or raise RejectError if it is not a valid table name."""
     if not _TABLE.fullmatch(table) or table.endswith(PARTIALS_SUFFIX):
         raise RejectError(
-            f"table name {quoted(table)} is not allowed; use at most 63 of a-z, 0-9 and _, begin with a letter, "
+            f"table name {quote_value(table)} is not allowed; use at most 63 of a-z, 0-9 and _, begin with a letter, "
             f"do not end with {PARTIALS_SUFFIX}"
         )
     return table

@@ -25,7 +25,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Protocol
 
-from edgewater.errors import LimitError, RetryError, StopError, quoted
+from edgewater.errors import LimitError, RetryError, StopError, quote_value
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
 from lake.stores import paths
@@ -33,7 +33,7 @@ from lake.stores import paths
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = ["LEFTOVER_S", "OBJECT_BYTES_MAX", "DirectoryStorage", "Storage", "retry_of"]
+__all__ = ["LEFTOVER_S", "OBJECT_BYTES_MAX", "DirectoryStorage", "Storage", "to_retry_error"]
 
 OBJECT_BYTES_MAX = 1024 * MIB
 LEFTOVER_S = 3600.0
@@ -44,9 +44,9 @@ _DELTA_TEMPORARY = re.compile(r".*#\d+|.*\.tmp")
 `_commit_<id>.json.tmp`.
 """
 
-_TURN_S = 0.25
-_TURN_PAUSE_S = (0.0005, 0.002)
-_NO_TURNS_S = 5.0
+_QUEUE_TIMEOUT_S = 0.25
+_QUEUE_POLL_RANGE_S = (0.0005, 0.002)
+_QUEUE_BYPASS_S = 5.0
 
 
 class Storage(Protocol):
@@ -79,14 +79,14 @@ class Storage(Protocol):
         """Make the names in `folder` durable."""
         ...
 
-    def alone(self, folder: str) -> AbstractContextManager[None]:
+    def lock_exclusively(self, folder: str) -> AbstractContextManager[None]:
         """Lock the existing `folder` against other processes. The lock is released if its holder is killed.
 
         Raise RetryError if another process holds it.
         """
         ...
 
-    def turn(self, folder: str) -> AbstractContextManager[None]:
+    def queue_for_write(self, folder: str) -> AbstractContextManager[None]:
         """Return a context in which to create a file in `folder`, so that concurrent writers queue instead of
         colliding.
 
@@ -106,7 +106,7 @@ class Storage(Protocol):
         """Return the size of `path` in bytes, or None if it does not exist."""
         ...
 
-    def leftovers(self) -> tuple[str, ...]:
+    def list_leftovers(self) -> tuple[str, ...]:
         """Return the temporary files, ours or deltalake's, that killed processes left at least `LEFTOVER_S` ago.
 
         They can be deleted.
@@ -133,7 +133,7 @@ class Storage(Protocol):
         ...
 
 
-def _locked(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -149,7 +149,7 @@ def _sync_path(path: str | Path) -> None:
         os.close(descriptor)
 
 
-_READ_AS_OTHERS = re.compile(r"\\|%[0-9A-Fa-f]{2}")
+_MISREAD_BY_DELTALAKE = re.compile(r"\\|%[0-9A-Fa-f]{2}")
 
 
 class DirectoryStorage:
@@ -158,11 +158,11 @@ class DirectoryStorage:
     def __init__(self, root: str | Path) -> None:
         self._root = Path(os.path.abspath(root))
         self._prefix = f"{self._root}/"
-        self._no_turns_until_s = 0.0
+        self._bypass_queue_until_s = 0.0
 
     def make_folders(self) -> None:
         """Create the root and the fixed folders, durably."""
-        if _READ_AS_OTHERS.search(self._prefix):
+        if _MISREAD_BY_DELTALAKE.search(self._prefix):
             raise StopError(
                 f"cannot make a lake in {self._root}: deltalake misreads a backslash, or % before two hex digits; "
                 "choose a folder without them"
@@ -173,13 +173,15 @@ class DirectoryStorage:
         except OSError as error:
             raise StopError(f"cannot make a lake in {self._root}: {error}") from error
 
-    def _at(self, path: str) -> str:
+    def _resolve(self, path: str) -> str:
         """Return the absolute form of `path`. Raise StopError if it points outside the lake.
 
         Paths come from records that other processes wrote, and the files that they name are read and deleted.
         """
         if "/../" in f"/{path}/":
-            raise StopError(f"the lake in {self._root} names {quoted(path)}, outside of itself; see who writes to it")
+            raise StopError(
+                f"the lake in {self._root} names {quote_value(path)}, outside of itself; see who writes to it"
+            )
         return self._prefix + path
 
     def _make_folder(self, folder: Path) -> None:
@@ -193,7 +195,7 @@ class DirectoryStorage:
 
     def create(self, path: str, content: bytes, point: str) -> bool:
         # Avoid pathlib for speed, because each transaction calls this several times.
-        target = self._at(path)
+        target = self._resolve(path)
         staged = f"{self._prefix}{paths.STAGING}/{paths.new_id()}"
         try:
             self._write_synced(staged, content)
@@ -209,7 +211,7 @@ class DirectoryStorage:
             crash_point(f"{point}.after_sync")
             return True
         except OSError as error:
-            raise retry_of(error, f"writing {path}") from error
+            raise to_retry_error(error, f"writing {path}") from error
         finally:
             # A file that cannot be deleted now is only a leftover, and does not affect the outcome.
             with suppress(OSError):
@@ -225,7 +227,7 @@ class DirectoryStorage:
     def read(self, path: str) -> bytes | None:
         try:
             # Every process reads every log record, so avoid pathlib, buffering and a context manager for speed.
-            with open(self._at(path), "rb", buffering=0) as file:
+            with open(self._resolve(path), "rb", buffering=0) as file:
                 size = os.fstat(file.fileno()).st_size
                 if size > OBJECT_BYTES_MAX:
                     raise LimitError(f"size of {path} in bytes", size, OBJECT_BYTES_MAX, "this is not a lake's file")
@@ -235,25 +237,25 @@ class DirectoryStorage:
         except PermissionError:
             raise
         except OSError as error:
-            raise retry_of(error, f"reading {path}") from error
+            raise to_retry_error(error, f"reading {path}") from error
 
     def list(self, folder: str) -> list[str]:
         try:
-            with _disk(f"listing {folder}"):
+            with _translate_disk_errors(f"listing {folder}"):
                 return os.listdir(self._prefix + folder)
         except (FileNotFoundError, NotADirectoryError):
             return []
 
     def delete(self, path: str) -> None:
-        with suppress(FileNotFoundError), _disk(f"deleting {path}"):
-            os.unlink(self._at(path))
+        with suppress(FileNotFoundError), _translate_disk_errors(f"deleting {path}"):
+            os.unlink(self._resolve(path))
 
     def sync(self, folder: str) -> None:
-        with _disk(f"syncing {folder}"):
+        with _translate_disk_errors(f"syncing {folder}"):
             _sync_path(self._prefix + folder)
 
     @contextmanager
-    def alone(self, folder: str) -> Iterator[None]:
+    def lock_exclusively(self, folder: str) -> Iterator[None]:
         descriptor = -1
         try:
             descriptor = os.open(self._root / folder, os.O_RDONLY)
@@ -262,25 +264,25 @@ class DirectoryStorage:
         except BlockingIOError as error:
             raise RetryError(f"another process is repairing {folder}; try again when it has finished") from error
         except OSError as error:
-            raise retry_of(error, f"locking {folder}") from error
+            raise to_retry_error(error, f"locking {folder}") from error
         finally:
             if descriptor >= 0:
                 os.close(descriptor)
 
     @contextmanager
-    def turn(self, folder: str) -> Iterator[None]:
+    def queue_for_write(self, folder: str) -> Iterator[None]:
         try:
             descriptor = os.open(self._prefix + folder, os.O_RDONLY)
         except OSError as error:
-            raise retry_of(error, f"opening {folder}") from error
+            raise to_retry_error(error, f"opening {folder}") from error
         try:
             now_s = time.monotonic()
-            until_s = now_s + _TURN_S
+            until_s = now_s + _QUEUE_TIMEOUT_S
             # If the lock's holder is paused, wait for it once and then bypass the queue for a while.
-            while now_s >= self._no_turns_until_s and not _locked(descriptor):
-                time.sleep(random.uniform(*_TURN_PAUSE_S))
+            while now_s >= self._bypass_queue_until_s and not _try_lock(descriptor):
+                time.sleep(random.uniform(*_QUEUE_POLL_RANGE_S))
                 if time.monotonic() > until_s:
-                    self._no_turns_until_s = time.monotonic() + _NO_TURNS_S
+                    self._bypass_queue_until_s = time.monotonic() + _QUEUE_BYPASS_S
                     break
             yield
         finally:
@@ -289,7 +291,7 @@ class DirectoryStorage:
             os.close(descriptor)
 
     def open_output(self, path: str) -> BinaryIO:
-        target = self._at(path)
+        target = self._resolve(path)
         try:
             try:
                 return open(target, "xb")
@@ -297,26 +299,26 @@ class DirectoryStorage:
                 self._make_folder(Path(target).parent)
                 return open(target, "xb")
         except OSError as error:
-            raise retry_of(error, f"writing {path}") from error
+            raise to_retry_error(error, f"writing {path}") from error
 
     def sync_files(self, file_paths: Iterable[str]) -> None:
         folders: set[str] = set()
         try:
             for path in file_paths:
-                _sync_path(self._at(path))
-                folders.add(os.path.dirname(self._at(path)))
+                _sync_path(self._resolve(path))
+                folders.add(os.path.dirname(self._resolve(path)))
             for folder in sorted(folders):
                 _sync_path(folder)
         except OSError as error:
-            raise retry_of(error, "syncing data files") from error
+            raise to_retry_error(error, "syncing data files") from error
 
     def size(self, path: str) -> int | None:
         try:
-            return Path(self._at(path)).stat().st_size
+            return Path(self._resolve(path)).stat().st_size
         except (FileNotFoundError, NotADirectoryError):
             return None
 
-    def leftovers(self) -> tuple[str, ...]:
+    def list_leftovers(self) -> tuple[str, ...]:
         file_paths = [f"{paths.STAGING}/{name}" for name in self.list(paths.STAGING)]
         for table in self.list(paths.TABLES):
             log = f"{paths.table_folder(table)}/_delta_log"
@@ -325,24 +327,24 @@ class DirectoryStorage:
 
     def _age_s(self, path: str) -> float:
         try:
-            return time.time() - Path(self._at(path)).stat().st_mtime
+            return time.time() - Path(self._resolve(path)).stat().st_mtime
         except FileNotFoundError:
             return 0.0
 
     def clock_ahead_s(self) -> float:
         path = f"{paths.STAGING}/{paths.new_id()}"
         try:
-            with open(self._at(path), "xb") as file:
+            with open(self._resolve(path), "xb") as file:
                 file.write(b"what time is it?")
             return self._age_s(path)
         except OSError as error:
-            raise retry_of(error, f"writing {path}") from error
+            raise to_retry_error(error, f"writing {path}") from error
         finally:
             with suppress(OSError):
-                os.unlink(self._at(path))
+                os.unlink(self._resolve(path))
 
     def location(self, path: str) -> str:
-        return str(Path(self._at(path)))
+        return str(Path(self._resolve(path)))
 
     def options(self) -> None:
         """Return None, because local files need no options."""
@@ -352,17 +354,17 @@ class DirectoryStorage:
 
 
 @contextmanager
-def _disk(action: str) -> Iterator[None]:
+def _translate_disk_errors(action: str) -> Iterator[None]:
     """Turn disk failures into RetryError. Missing files and denied permissions are left to the caller."""
     try:
         yield
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         raise
     except OSError as error:
-        raise retry_of(error, action) from error
+        raise to_retry_error(error, action) from error
 
 
-def retry_of(error: OSError, action: str) -> RetryError:
+def to_retry_error(error: OSError, action: str) -> RetryError:
     """Return the RetryError for a disk error during `action`."""
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         # Omit the file's name, which differs at each attempt: callers log a problem again whenever its text changes.

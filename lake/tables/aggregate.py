@@ -27,18 +27,18 @@ from collections.abc import Iterable
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
-from edgewater.errors import RejectError, quoted
+from edgewater.errors import RejectError, quote_value
 from lake.tables.schema import READINGS_1M
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["fold_sql", "is_mergeable", "partials_from"]
+__all__ = ["build_merge_sql", "is_mergeable", "partials_from"]
 
 _MINUTE_US = 60_000_000
 _INT64_MIN = -(1 << 63)
 _KEYS = ["minute", "device", "name"]
 _ORDER = ["ts", "epoch", "seq", "row"]
-_FOLD = re.compile(r"(key|sum|min|max|mean|m2|first|last)(?:\(([a-z0-9_]+(?:, [a-z0-9_]+)*)\))?")
+_MERGE_RULE = re.compile(r"(key|sum|min|max|mean|m2|first|last)(?:\(([a-z0-9_]+(?:, [a-z0-9_]+)*)\))?")
 
 
 def partials_from(readings: pa.Table) -> pa.Table:
@@ -61,7 +61,7 @@ def partials_from(readings: pa.Table) -> pa.Table:
     groups = (
         pa.table(
             {
-                "minute": _minute(rows["ts"]),
+                "minute": _floor_to_minute(rows["ts"]),
                 "device": rows["device"],
                 "name": rows["name"],
                 "value": pc.if_else(nan, pa.scalar(None, pa.float64()), value),
@@ -85,13 +85,15 @@ def partials_from(readings: pa.Table) -> pa.Table:
         "nan_count": groups["nan_sum"],
         **{name: groups[f"value_{name}"] for name in ("sum", "min", "max", "mean")},
         "m2": pc.multiply(groups["value_variance"], groups["value_count"].cast(pa.float64())),
-        **_ends(rows, order.take(groups["rank_min"]), "first"),
-        **_ends(rows, order.take(groups["rank_max"]), "last"),
+        **_take_boundary_columns(rows, order.take(groups["rank_min"]), "first"),
+        **_take_boundary_columns(rows, order.take(groups["rank_max"]), "last"),
     }
-    return pa.table({field.name: _plain(columns[field.name], field) for field in READINGS_1M}, schema=READINGS_1M)
+    return pa.table(
+        {field.name: _cast_to_field(columns[field.name], field) for field in READINGS_1M}, schema=READINGS_1M
+    )
 
 
-def _minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
+def _floor_to_minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
     """Round timestamps down to the minute. Integer arithmetic is ten times faster than `floor_temporal`."""
     microseconds = ts.cast(pa.int64())
     # Integer division truncates towards zero. Times before 1970 must round down instead, without overflowing 64 bits.
@@ -101,13 +103,13 @@ def _minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
     return pc.multiply(pc.divide(shifted, _MINUTE_US), _MINUTE_US).cast(ts.type)
 
 
-def _ends(rows: pa.Table, indices: pa.Array, end: str) -> dict[str, pa.ChunkedArray]:
+def _take_boundary_columns(rows: pa.Table, indices: pa.Array, end: str) -> dict[str, pa.ChunkedArray]:
     """Return the readings at `indices` as the columns for each group's `end`, which is "first" or "last"."""
     selected = rows.select([*_ORDER, "value"]).take(indices)
     return {**{f"{end}_{name}": selected[name] for name in _ORDER}, end: selected["value"]}
 
 
-def _plain(column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
+def _cast_to_field(column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
     return column if column.type == field.type else column.cast(field.type)
 
 
@@ -116,27 +118,28 @@ def is_mergeable(columns: Iterable[Column]) -> bool:
     return any(column.fold for column in columns)
 
 
-def fold_sql(columns: Iterable[Column], source: str) -> str:
+def build_merge_sql(columns: Iterable[Column], source: str) -> str:
     """Return a SELECT that merges the partial rows of `source` into one row per group.
 
     Raise RejectError for an unknown merge rule.
     """
     columns = list(columns)
     keys = [column.name for column in columns if column.fold == "key"]
-    selected = ", ".join(f"{_expression(column)} AS {identifier(column.name)}" for column in columns)
-    grouped = f" GROUP BY {', '.join(map(identifier, keys))}" if keys else ""
+    selected = ", ".join(f"{_build_merge_expression(column)} AS {quote_identifier(column.name)}" for column in columns)
+    grouped = f" GROUP BY {', '.join(map(quote_identifier, keys))}" if keys else ""
     return f"SELECT {selected} FROM {source}{grouped}"  # noqa: S608 - names are quoted
 
 
-def _expression(column: Column) -> str:
-    match = _FOLD.fullmatch(column.fold or "")
+def _build_merge_expression(column: Column) -> str:
+    match = _MERGE_RULE.fullmatch(column.fold or "")
     if match is None:
         raise RejectError(
-            f"column {quoted(column.name)} folds by {quoted(column.fold)}, which this Edgewater does not know; "
+            f"column {quote_value(column.name)} folds by {quote_value(column.fold)}, "
+            "which this Edgewater does not know; "
             "upgrade it, or read the table's _partials"
         )
-    rule, name = match[1], identifier(column.name)
-    arguments = [identifier(argument) for argument in (match[2] or "").split(", ") if argument]
+    rule, name = match[1], quote_identifier(column.name)
+    arguments = [quote_identifier(argument) for argument in (match[2] or "").split(", ") if argument]
     if rule == "key":
         return name
     if rule == "sum":

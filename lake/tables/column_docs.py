@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-__all__ = ["meaning"]
+__all__ = ["describe_column"]
 
-_PROVENANCE = {
+_PROVENANCE_DESCRIPTIONS = {
     "device": "the device that measured it",
     "epoch": "the producer session (one opening of the device's spool) that accepted it",
     "seq": "number of its batch in the epoch: 1, 2, 3 ...",
@@ -15,7 +15,7 @@ _PROVENANCE = {
     "trace": "trace id and span id, where there is one",
     "unset_clock": "null, or the device's clock was not set and ts is its uncorrected time",
 }
-_TABLES = {
+_DESCRIPTIONS_BY_TABLE = {
     "readings": {
         "ts": "when it was measured, by the device's clock",
         "name": "what was measured",
@@ -70,12 +70,12 @@ _TABLES = {
 }
 
 
-def meaning(table: str, column: str, landed: bool = False) -> str:
+def describe_column(table: str, column: str, landed: bool = False) -> str:
     """Return the description of a column, or an empty string for a column that a job defines.
 
     `landed` means that the table stores a stream as devices sent it, and so has the provenance columns.
     """
-    descriptions = _TABLES.get(table, {})
+    descriptions = _DESCRIPTIONS_BY_TABLE.get(table, {})
     if column in descriptions:
         return descriptions[column]
     if table == "readings_1m" and column.startswith(("first_", "last_")):
@@ -83,4 +83,4 @@ def meaning(table: str, column: str, landed: bool = False) -> str:
         return f"{part} of the {end} value, part of its sort key"
     if landed and column == "ts":
         return "when it happened, by the device's clock"
-    return _PROVENANCE.get(column, "") if landed else ""
+    return _PROVENANCE_DESCRIPTIONS.get(column, "") if landed else ""

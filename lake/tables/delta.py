@@ -39,24 +39,24 @@ from deltalake.transaction import AddAction, RemoveAction
 
 from edgewater.errors import RejectError, RetryError, StopError
 from edgewater.system.crash_points import crash_point
-from lake.stores.object_store_errors import reason
-from lake.stores.paths import IDENTITY, TABLES, numbers_in
+from lake.stores.object_store_errors import summarize_store_error
+from lake.stores.paths import IDENTITY, TABLES, parse_record_numbers
 from lake.stores.storage import Storage
 from lake.tables import data_skipping
 from lake.tables.delta_checkpoint import make_checkpoint
-from lake.tables.delta_commit_file import version_content
-from lake.tables.delta_log_cleanup import checkpoints_in, expired, written_ns
+from lake.tables.delta_commit_file import encode_delta_commit
+from lake.tables.delta_log_cleanup import find_expired_log_files, parse_checkpoint_versions, read_modification_times
 from lake.tables.schema import arrow_schema
-from lake.transaction_log.log_state import merged_schema
-from lake.transaction_log.records import Change, Column, File, RemovedFile
+from lake.transaction_log.log_state import merge_schemas
+from lake.transaction_log.records import Column, File, RemovedFile, TableChange
 
 __all__ = [
     "COMMITS_BETWEEN_CHECKPOINTS",
     "COMMITS_BETWEEN_CHECKPOINTS_REMOTE",
     "DeltaLog",
-    "files_at",
     "has_skipping_columns",
     "net_changes",
+    "read_file_list",
 ]
 
 COMMITS_BETWEEN_CHECKPOINTS = 50
@@ -65,12 +65,12 @@ COMMITS_BETWEEN_CHECKPOINTS_REMOTE = 10
 RETRIES_MAX = 20
 
 _LOG_KEPT_BEYOND_SNAPSHOTS_S = 600
-_CLEANED_MAX = 4
+_DELETIONS_PER_COMMIT_MAX = 4
 """Deletions are limited because the publisher waits for them, and thousands of files may expire after a busy hour."""
 _NO_HOOKS = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
 
 
-def net_changes(changes: Sequence[Change]) -> tuple[list[File], list[RemovedFile]]:
+def net_changes(changes: Sequence[TableChange]) -> tuple[list[File], list[RemovedFile]]:
     """Return the net additions and removals of `changes`. A file that is added and later removed is in neither."""
     adds: dict[str, File] = {}
     removes: dict[str, RemovedFile] = {}
@@ -83,7 +83,7 @@ def net_changes(changes: Sequence[Change]) -> tuple[list[File], list[RemovedFile
 
 
 @dataclass(frozen=True, slots=True)
-class _Known:
+class _CachedVersion:
     """A Delta version with the lake's transaction number in it, its columns, and its columns for data skipping."""
 
     version: int
@@ -92,7 +92,7 @@ class _Known:
     skipping: tuple[str, ...]
 
 
-def _moved(changes: Sequence[Change]) -> set[str]:
+def _find_moved_paths(changes: Sequence[TableChange]) -> set[str]:
     """Return the paths whose rows only move between files. Readers that stream the table must not see them as new."""
     moving = [change for change in changes if not change.data_change]
     added = {file.path for change in moving for file in change.adds}
@@ -117,26 +117,26 @@ class DeltaLog:
             "delta.enableExpiredLogCleanup": "false",
         }
         self._table: DeltaTable | None = None
-        self._known: _Known | None = None
+        self._cached_version: _CachedVersion | None = None
         self._published = -1
         self._synced = -1
         self._checkpointed = 0
 
-    def commit(self, schema: tuple[Column, ...], changes: dict[int, Change], through: int, at_ms: int) -> int:
+    def commit(self, schema: tuple[Column, ...], changes: dict[int, TableChange], through: int, at_ms: int) -> int:
         """Commit the `changes` (by transaction number) that the table lacks, and return the table's version.
 
         `through` is the last transaction of the round, which is the same for all tables, and `at_ms` is its time. Raise
         RetryError on a temporary failure.
         """
-        cached = self._known if self.follows(schema) else None
-        self._known = None
-        if cached is not None and self._continue(cached, changes, through, at_ms):
+        cached = self._cached_version if self.can_commit_directly(schema) else None
+        self._cached_version = None
+        if cached is not None and self._commit_directly(cached, changes, through, at_ms):
             return cached.version + 1
         for _ in range(RETRIES_MAX):
             try:
-                table = self._opened(schema, changes)
+                table = self._open_or_create(schema, changes)
                 skipping = self._update_skipping(table, schema, self._missing(table, changes))
-                widened = self._with_columns(table, schema, self._missing(table, changes))
+                widened = self._evolve_columns(table, schema, self._missing(table, changes))
                 # Check again, because adding columns may have revealed another process's commit.
                 missing = self._missing(table, changes)
                 if widened or any(change.adds or change.removes for change in missing):
@@ -146,33 +146,37 @@ class DeltaLog:
                     table.update_incremental()
                 version = int(table.version())
                 self._sync(version)
-                if self._is_plain(table):
-                    self._known = _Known(version, table.transaction_version(self._application) or 0, schema, skipping)
+                if self._has_no_extra_features(table):
+                    self._cached_version = _CachedVersion(
+                        version, table.transaction_version(self._application) or 0, schema, skipping
+                    )
             except CommitFailedError:
                 self._table = None  # Another process applied the changes or altered the table, so reload it.
             except (DeltaError, OSError) as error:
                 self._table = None
-                raise RetryError(f"Delta log of {self._folder}: {reason(error)}") from error
+                raise RetryError(f"Delta log of {self._folder}: {summarize_store_error(error)}") from error
             else:
                 return version
         raise RetryError(f"Delta log of {self._folder}: too many concurrent commits ({RETRIES_MAX} tries)")
 
-    def _missing(self, table: DeltaTable, changes: dict[int, Change]) -> list[Change]:
+    def _missing(self, table: DeltaTable, changes: dict[int, TableChange]) -> list[TableChange]:
         """Return the `changes` that the table lacks, according to the handle `table`."""
         present = table.transaction_version(self._application) or 0
         return [change for number, change in sorted(changes.items()) if number > present]
 
-    def follows(self, schema: tuple[Column, ...]) -> bool:
+    def can_commit_directly(self, schema: tuple[Column, ...]) -> bool:
         """Return True if `commit()` can bypass deltalake, which takes a few milliseconds unless another process
         interferes.
 
         The cached version must be the one in the latest snapshot. Other processes publish their versions before they
         delete old log files, so this ensures that a free file name is the next version and not one that was deleted.
         """
-        cached = self._known
+        cached = self._cached_version
         return cached is not None and cached.version == self._published and cached.schema == schema
 
-    def _continue(self, cached: _Known, changes: dict[int, Change], through: int, at_ms: int) -> bool:
+    def _commit_directly(
+        self, cached: _CachedVersion, changes: dict[int, TableChange], through: int, at_ms: int
+    ) -> bool:
         """Durably write the version after `cached` without deltalake.
 
         Return False if deltalake has to be used instead.
@@ -186,19 +190,19 @@ class DeltaLog:
         crash_point("lake.apply.before_commit")
         created = self._storage.create(
             self._log_path(cached.version + 1),
-            version_content(
-                adds, removes, _moved(missing), application=self._application, through=through, at_ms=at_ms
+            encode_delta_commit(
+                adds, removes, _find_moved_paths(missing), application=self._application, through=through, at_ms=at_ms
             ),
             "lake.version",
         )
         crash_point("lake.apply.after_commit")
         self._table = None  # The handle would have to catch up with every version written directly.
         if created:
-            self._known = _Known(cached.version + 1, through, cached.schema, cached.skipping)
+            self._cached_version = _CachedVersion(cached.version + 1, through, cached.schema, cached.skipping)
             self._synced = cached.version + 1
         return created
 
-    def _is_plain(self, table: DeltaTable) -> bool:
+    def _has_no_extra_features(self, table: DeltaTable) -> bool:
         """Return True if no Delta feature is enabled, so that a version needs only its file actions."""
         protocol = table.protocol()
         is_base_protocol = (protocol.min_reader_version, protocol.min_writer_version) == (1, 2)
@@ -218,35 +222,35 @@ class DeltaLog:
         if self._synced >= 0 or self._table is not None:
             self._synced = max(self._synced, version)  # Other processes' files may have been deleted by now.
             return
-        if self._broken(version):
-            with self._storage.alone(f"{self._folder}/_delta_log"):
+        if self._find_broken_versions(version):
+            with self._storage.lock_exclusively(f"{self._folder}/_delta_log"):
                 # Check again under the lock: another process may have repaired the log, and others may have committed
                 # since.
-                for number in self._broken(version):
+                for number in self._find_broken_versions(version):
                     self._storage.delete(self._log_path(number))
         self._synced = version
 
-    def _broken(self, version: int) -> list[int]:
+    def _find_broken_versions(self, version: int) -> list[int]:
         """Return the versions after `version` from the first missing or truncated one on, newest first.
 
         Raise RetryError if the file is missing because of cleanup, which means that `version` is outdated.
         """
         log = f"{self._folder}/_delta_log"
-        last = max(numbers_in(self._storage.list(log)), default=version)
+        last = max(parse_record_numbers(self._storage.list(log)), default=version)
         for number in range(version + 1, last + 1):
             content = self._storage.read(self._log_path(number))
             # List the checkpoints after reading, because a checkpoint exists before the files that it replaces are
             # deleted. Its name is enough, since only published versions get a checkpoint.
-            if content is None and number <= max(checkpoints_in(self._storage.list(log)), default=-1):
+            if content is None and number <= max(parse_checkpoint_versions(self._storage.list(log)), default=-1):
                 raise RetryError(f"other processes advanced {self._folder} while this one was paused; try again")
-            if content is None or not _is_whole(content):
+            if content is None or not _is_complete_log_file(content):
                 return list(range(last, number - 1, -1))
         return []
 
     def _log_path(self, version: int) -> str:
         return f"{self._folder}/_delta_log/{version:020d}.json"
 
-    def _opened(self, schema: tuple[Column, ...], changes: dict[int, Change]) -> DeltaTable:
+    def _open_or_create(self, schema: tuple[Column, ...], changes: dict[int, TableChange]) -> DeltaTable:
         """Return the table at its latest version. If it does not exist, create it with `schema` for the files of
         `changes`.
         """
@@ -270,7 +274,9 @@ class DeltaLog:
         return table
 
     @staticmethod
-    def _update_skipping(table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[Change]) -> tuple[str, ...]:
+    def _update_skipping(
+        table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[TableChange]
+    ) -> tuple[str, ...]:
         """Limit the columns by which readers skip files to those that are safe after `missing` too, and return them.
 
         This is a commit of its own, which does no harm if nothing follows it."""
@@ -286,7 +292,7 @@ class DeltaLog:
             table.update_incremental()
         return columns
 
-    def _with_columns(self, table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[Change]) -> bool:
+    def _evolve_columns(self, table: DeltaTable, schema: tuple[Column, ...], missing: Sequence[TableChange]) -> bool:
         """Add the columns of `schema` that the table lacks. Return True if types must be widened instead.
 
         Widening is left to the commit of `missing`, which must remove every file. Adding columns is a separate Delta
@@ -315,7 +321,7 @@ class DeltaLog:
     def _commit(
         self,
         table: DeltaTable,
-        changes: list[Change],
+        changes: list[TableChange],
         through: int,
         at_ms: int,
         widened: tuple[Column, ...] | None,
@@ -324,7 +330,7 @@ class DeltaLog:
         file.
         """
         adds, removes = net_changes(changes)
-        moved = _moved(changes)
+        moved = _find_moved_paths(changes)
         actions: list[AddAction | RemoveAction] = [
             *(
                 AddAction(file.path, file.size, {}, at_ms, file.path not in moved, json.dumps(file.stats))
@@ -372,11 +378,11 @@ class DeltaLog:
             self._storage.sync_files([f"{log}/{self._synced:020d}.checkpoint.parquet", f"{log}/_last_checkpoint"])
             self._checkpointed = self._synced
             crash_point("lake.delta_checkpoint.before_clean")
-            old = expired(written_ns(self._storage, log), self._synced, self._log_kept_s)
-            for name in old[: _CLEANED_MAX * interval]:
+            old = find_expired_log_files(read_modification_times(self._storage, log), self._synced, self._log_kept_s)
+            for name in old[: _DELETIONS_PER_COMMIT_MAX * interval]:
                 self._storage.delete(f"{log}/{name}")
         except (DeltaError, OSError) as error:
-            raise RetryError(f"Delta checkpoint of {self._folder}: {reason(error)}") from error
+            raise RetryError(f"Delta checkpoint of {self._folder}: {summarize_store_error(error)}") from error
         finally:
             self._table = None
         return True
@@ -400,10 +406,10 @@ def _widens(narrower: Any, wider: Any) -> bool:
     """Return True if the Delta type `narrower` may be widened to `wider`."""
     names = str(getattr(narrower, "type", "")), str(getattr(wider, "type", ""))
     old, new = (Column("", name) for name in names)
-    return merged_schema((old,), (new,)) == (new,)
+    return merge_schemas((old,), (new,)) == (new,)
 
 
-def _is_whole(content: bytes) -> bool:
+def _is_complete_log_file(content: bytes) -> bool:
     """Return True if a Delta log file is not truncated: it has lines of JSON, and no newline after the last."""
     try:
         lines = [json.loads(line) for line in content.splitlines()]
@@ -412,7 +418,7 @@ def _is_whole(content: bytes) -> bool:
     return bool(lines) and not content.endswith(b"\n")
 
 
-def files_at(storage: Storage, folder: str, version: int) -> pa.Table:
+def read_file_list(storage: Storage, folder: str, version: int) -> pa.Table:
     """Return a row for each file in a table's version, with the table's properties in the schema's metadata.
 
     The columns include `path` (within the table), and `min.<column>` and `max.<column>` where they are known.
@@ -427,7 +433,8 @@ def files_at(storage: Storage, folder: str, version: int) -> pa.Table:
     except (DeltaError, OSError) as error:
         storage.size(IDENTITY)  # If the store is unreachable, this raises the right error.
         raise RejectError(
-            f"version {version} of {folder} cannot be read any more ({reason(error)}); take a newer snapshot"
+            f"version {version} of {folder} cannot be read any more ({summarize_store_error(error)}); "
+            "take a newer snapshot"
         ) from error
     return pa.table(actions).replace_schema_metadata(table.metadata().configuration)
 

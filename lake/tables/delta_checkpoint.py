@@ -13,9 +13,9 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from lake.stores.paths import numbers_in
+from lake.stores.paths import parse_record_numbers
 from lake.stores.storage import Storage
-from lake.tables.delta_log_cleanup import checkpoints_in
+from lake.tables.delta_log_cleanup import parse_checkpoint_versions
 
 __all__ = ["make_checkpoint"]
 
@@ -30,8 +30,8 @@ def make_checkpoint(storage: Storage, folder: str, version: int, write: Callable
     log = f"{folder}/_delta_log"
     name = f"{version:020d}.checkpoint.parquet"
     names = storage.list(log)
-    base = max((number for number in checkpoints_in(names) if number < version), default=-1)
-    needed = [f"{number:020d}.json" for number in numbers_in(names) if base < number <= version]
+    base = max((number for number in parse_checkpoint_versions(names) if number < version), default=-1)
+    needed = [f"{number:020d}.json" for number in parse_record_numbers(names) if base < number <= version]
     if base >= 0:
         needed.append(f"{base:020d}.checkpoint.parquet")
     with tempfile.TemporaryDirectory(prefix="edgewater-checkpoint-") as temporary:

@@ -14,10 +14,10 @@ import msgspec
 
 from lake.transaction_log.records import File, RemovedFile
 
-__all__ = ["version_content"]
+__all__ = ["encode_delta_commit"]
 
 
-def version_content(
+def encode_delta_commit(
     adds: Iterable[File],
     removes: Iterable[RemovedFile],
     moved: set[str],

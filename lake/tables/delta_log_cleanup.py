@@ -14,16 +14,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
-from lake.stores.paths import numbers_in
+from lake.stores.paths import parse_record_numbers
 from lake.stores.storage import Storage
 
-__all__ = ["checkpoints_in", "expired", "written_ns"]
+__all__ = ["find_expired_log_files", "parse_checkpoint_versions", "read_modification_times"]
 
 _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.parquet")
-_OF_VERSION = re.compile(r"(\d{20})\..+")
+_VERSIONED_FILE = re.compile(r"(\d{20})\..+")
 
 
-def written_ns(storage: Storage, folder: str) -> dict[str, int]:
+def read_modification_times(storage: Storage, folder: str) -> dict[str, int]:
     """Return the modification time in nanoseconds of each file in `folder`, by the storage's clock.
 
     Raise OSError if the storage does not respond.
@@ -35,7 +35,7 @@ def written_ns(storage: Storage, folder: str) -> dict[str, int]:
     return {file.base_name: file.mtime_ns for file in filesystem.get_file_info(selector) if file.mtime_ns is not None}
 
 
-def expired(written: Mapping[str, int], checkpoint: int, kept_s: int) -> list[str]:
+def find_expired_log_files(written: Mapping[str, int], checkpoint: int, kept_s: int) -> list[str]:
     """Return the log files that can be deleted, oldest first.
 
     Every version that was current within `kept_s` before the newest `checkpoint` was written stays readable.
@@ -45,11 +45,13 @@ def expired(written: Mapping[str, int], checkpoint: int, kept_s: int) -> list[st
         return []  # Another process has advanced and deleted it.
     # The version before the first recent one was current until that one was written.
     recent = [name for name, written_at in written.items() if written_at > now - kept_s * 1_000_000_000]
-    first = min(numbers_in(recent), default=checkpoint + 1)
-    oldest_needed = max((number for number in checkpoints_in(written) if number < first), default=0)
-    return sorted(name for name in written if (match := _OF_VERSION.fullmatch(name)) and int(match[1]) < oldest_needed)
+    first = min(parse_record_numbers(recent), default=checkpoint + 1)
+    oldest_needed = max((number for number in parse_checkpoint_versions(written) if number < first), default=0)
+    return sorted(
+        name for name in written if (match := _VERSIONED_FILE.fullmatch(name)) and int(match[1]) < oldest_needed
+    )
 
 
-def checkpoints_in(names: Iterable[str]) -> list[int]:
+def parse_checkpoint_versions(names: Iterable[str]) -> list[int]:
     """Return the versions that have a checkpoint among `names`. Multi-part checkpoints of other writers are ignored."""
     return [int(match[1]) for name in names if (match := _CHECKPOINT.fullmatch(name))]

@@ -26,8 +26,8 @@ import pyarrow as pa
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.limits import MIB
 from lake.stores import paths
-from lake.stores.storage import Storage, retry_of
-from lake.tables.schema import FOLD
+from lake.stores.storage import Storage, to_retry_error
+from lake.tables.schema import MERGE_RULE_KEY
 from lake.transaction_log.records import File
 
 if TYPE_CHECKING:
@@ -61,11 +61,11 @@ def _is_time(kind: pa.DataType) -> bool:
     return bool(pa.types.is_timestamp(kind) or pa.types.is_date(kind))
 
 
-def _counts(kind: pa.DataType) -> bool:
+def _suits_delta_encoding(kind: pa.DataType) -> bool:
     return bool(pa.types.is_integer(kind)) or _is_time(kind)
 
 
-def _repeats(column: pa.ChunkedArray) -> bool:
+def _suits_dictionary(column: pa.ChunkedArray) -> bool:
     """Return True if dictionary encoding pays: nearly always for strings, and for floats if a sample repeats."""
     if pa.types.is_boolean(column.type):
         return False
@@ -84,14 +84,14 @@ def write_file(storage: Storage, rows: pa.Table, table: str, staging: str, index
         return write_parts(storage, rows.schema, [rows], table, staging, index, is_whole=True)
     # Buffer the file, because Parquet makes many small writes and each would go through Python.
     buffer = pa.BufferOutputStream()
-    statistics = _write(buffer, rows.schema, [rows], is_whole=True)
+    statistics = _write_parquet(buffer, rows.schema, [rows], is_whole=True)
     content = buffer.getvalue()
     path = paths.data_path(table, staging, index)
     try:
         with storage.open_output(path) as output:
             output.write(content)
     except OSError as error:
-        raise retry_of(error, f"writing {path}") from error
+        raise to_retry_error(error, f"writing {path}") from error
     return File(path.rpartition("/")[2], content.size, statistics)
 
 
@@ -113,14 +113,14 @@ def write_parts(
     path = paths.data_path(table, staging, index)
     try:
         with storage.open_output(path) as output:
-            statistics = _write(output, schema, parts, is_whole=is_whole)
+            statistics = _write_parquet(output, schema, parts, is_whole=is_whole)
             size = output.tell()
     except OSError as error:
-        raise retry_of(error, f"writing {path}") from error
+        raise to_retry_error(error, f"writing {path}") from error
     return File(path.rpartition("/")[2], size, statistics)
 
 
-def _write(
+def _write_parquet(
     output: BinaryIO | pa.BufferOutputStream, schema: pa.Schema, parts: Iterable[pa.Table], *, is_whole: bool
 ) -> dict[str, Any]:
     """Write the Parquet file to `output`, and return its Delta statistics."""
@@ -129,9 +129,9 @@ def _write(
     collected: list[Any] = []
     parts = iter(parts)
     first = next(parts, schema.empty_table())
-    is_mergeable = any(FOLD in (field.metadata or {}) for field in schema)
+    is_mergeable = any(MERGE_RULE_KEY in (field.metadata or {}) for field in schema)
     group_rows = min(PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS) if is_mergeable else ROW_GROUP_ROWS
-    collector = _Seen(schema)
+    collector = _StatisticsCollector(schema)
     collector.add(first)
     with pq.ParquetWriter(
         output,
@@ -141,7 +141,7 @@ def _write(
         store_schema=False,
         metadata_collector=collected,
         write_statistics=collector.bounded(is_whole=is_whole),
-        **_encodings(first),
+        **_choose_encodings(first),
     ) as writer:
         _write_part(writer, first, group_rows)
         for part in parts:
@@ -158,14 +158,14 @@ def _write_part(writer: pq.ParquetWriter, part: pa.Table, group_rows: int) -> No
     writer.write_table(part, row_group_size=max(1, math.ceil(part.num_rows / groups)))
 
 
-def _encodings(rows: pa.Table) -> dict[str, Any]:
+def _choose_encodings(rows: pa.Table) -> dict[str, Any]:
     types = {field.name: _value_type(field.type) for field in rows.schema}
-    delta = {name: "DELTA_BINARY_PACKED" for name, kind in types.items() if _counts(kind)}
-    dictionaries = [name for name in types if name not in delta and _repeats(rows.column(name))]
+    delta = {name: "DELTA_BINARY_PACKED" for name, kind in types.items() if _suits_delta_encoding(kind)}
+    dictionaries = [name for name in types if name not in delta and _suits_dictionary(rows.column(name))]
     return {"use_dictionary": dictionaries, "column_encoding": delta}
 
 
-class _Seen:
+class _StatisticsCollector:
     """Collects the statistics that Parquet's row groups lack: row and null counts, and the bounds of floats."""
 
     def __init__(self, schema: pa.Schema) -> None:
@@ -202,7 +202,9 @@ class _Seen:
                 low, high = self._floats[index].bounds()
             else:
                 groups = (metadata.row_group(group) for group in range(metadata.num_row_groups))
-                low, high = _bounds([group.column(index).statistics for group in groups], _value_type(field.type))
+                low, high = _combine_row_group_bounds(
+                    [group.column(index).statistics for group in groups], _value_type(field.type)
+                )
             if _is_time(_value_type(field.type)) and None in (low, high) and self._nulls[index] < self._rows:
                 # If the other columns had bounds, this one file would disable skipping by time for the whole table.
                 return {"numRecords": self._rows, "nullCount": nulls}
@@ -238,7 +240,7 @@ class _FloatBounds:
         return (self._low, self._high) if self.is_ordered and self._low <= self._high else (None, None)
 
 
-def _bounds(groups: list[Any], kind: pa.DataType) -> tuple[Any, Any]:
+def _combine_row_group_bounds(groups: list[Any], kind: pa.DataType) -> tuple[Any, Any]:
     """Return the minimum and maximum over the row groups' statistics, with None for an unknown bound."""
     ranged = [group for group in groups if group is not None and group.has_min_max]
     # A group without bounds has either only nulls, or a string over 4096 bytes. In the second case it may hold any
@@ -246,15 +248,18 @@ def _bounds(groups: list[Any], kind: pa.DataType) -> tuple[Any, Any]:
     unbounded = any(group is None or (group.num_values and not group.has_min_max) for group in groups)
     if not ranged or unbounded:
         return None, None
-    low, high = min(_raw(group.min_raw) for group in ranged), max(_raw(group.max_raw) for group in ranged)
-    return _statistic(low, kind), _statistic(high, kind)
+    low, high = (
+        min(_to_comparable(group.min_raw) for group in ranged),
+        max(_to_comparable(group.max_raw) for group in ranged),
+    )
+    return _encode_bound(low, kind), _encode_bound(high, kind)
 
 
-def _raw(value: Any) -> Any:
+def _to_comparable(value: Any) -> Any:
     return value.encode() if isinstance(value, str) else value
 
 
-def _statistic(value: Any, type: pa.DataType) -> Any:
+def _encode_bound(value: Any, type: pa.DataType) -> Any:
     """Return a bound as a JSON value, or None if it should be omitted."""
     if pa.types.is_timestamp(type):
         if not _YEAR_1_US <= value <= _YEAR_9999_US:

@@ -18,35 +18,35 @@ from functools import lru_cache
 
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import COLUMN_NAME_CHARACTERS_MAX
-from lake.tables.type_promotion import common_type, exactly
+from lake.tables.type_promotion import cast_exactly, common_type
 from lake.transaction_log.records import Column
-from lake.transaction_log.schema_rules import COLUMNS_MAX, grown, widens
+from lake.transaction_log.schema_rules import COLUMNS_MAX, evolve_schema, widens
 
 __all__ = [
+    "BUILTIN_TABLES",
     "CLOCK_CORRECTIONS",
     "COLUMNS_MAX",
     "DEAD_LETTERS",
-    "FOLD",
     "JOB_MEMORY",
     "JOB_TABLES",
-    "KNOWN_TABLES",
+    "MERGE_RULE_KEY",
     "READINGS",
     "READINGS_1M",
     "READINGS_TEXT",
     "SKIPPED",
+    "add_builtin_columns",
     "arrow_schema",
-    "columns_of",
-    "columns_with",
-    "defined_columns",
-    "fitted",
-    "known_columns",
-    "wider_types",
+    "columns_from_schema",
+    "conform_rows",
+    "extend_columns",
+    "find_wider_types",
+    "get_builtin_columns",
 ]
 
-FOLD = b"edgewater.fold"
-_SCHEMAS_KEPT = 256
+MERGE_RULE_KEY = b"edgewater.fold"
+_CACHED_SCHEMAS_MAX = 256
 
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 _TYPES: dict[str, pa.DataType] = {
@@ -62,8 +62,8 @@ _TYPES: dict[str, pa.DataType] = {
     "date": pa.date32(),
     "timestamp": _TIMESTAMP,
 }
-_NAMES = {arrow: name for name, arrow in _TYPES.items()}
-_SAME = {
+_TYPE_NAMES = {arrow: name for name, arrow in _TYPES.items()}
+_EQUIVALENT_TYPES = {
     pa.large_string(): "string",
     pa.string_view(): "string",
     pa.large_binary(): "binary",
@@ -87,36 +87,36 @@ READINGS_TEXT = pa.schema([("ts", _TIMESTAMP), ("name", pa.string()), ("value", 
 """Readings that are text, and the digits of integers that float64 cannot hold."""
 
 
-def _folded(name: str, type: pa.DataType, fold: str) -> pa.Field:
-    return pa.field(name, type, metadata={FOLD: fold.encode()})
+def _merged_field(name: str, type: pa.DataType, fold: str) -> pa.Field:
+    return pa.field(name, type, metadata={MERGE_RULE_KEY: fold.encode()})
 
 
-def _ends(end: str) -> list[pa.Field]:
+def _boundary_fields(end: str) -> list[pa.Field]:
     """Return the fields for a group's first or last reading: its value, and its sort key (ts, epoch, seq, row)."""
     fold = f"{end}({end}_ts, {end}_epoch, {end}_seq, {end}_row)"
     return [
-        _folded(f"{end}_ts", _TIMESTAMP, fold),
-        _folded(f"{end}_epoch", pa.int64(), fold),
-        _folded(f"{end}_seq", pa.int64(), fold),
-        _folded(f"{end}_row", pa.int32(), fold),
-        _folded(end, pa.float64(), fold),
+        _merged_field(f"{end}_ts", _TIMESTAMP, fold),
+        _merged_field(f"{end}_epoch", pa.int64(), fold),
+        _merged_field(f"{end}_seq", pa.int64(), fold),
+        _merged_field(f"{end}_row", pa.int32(), fold),
+        _merged_field(end, pa.float64(), fold),
     ]
 
 
 READINGS_1M = pa.schema(
     [
-        _folded("minute", _TIMESTAMP, "key"),
-        _folded("device", pa.string(), "key"),
-        _folded("name", pa.string(), "key"),
-        _folded("count", pa.int64(), "sum"),
-        _folded("nan_count", pa.int64(), "sum"),
-        _folded("sum", pa.float64(), "sum"),
-        _folded("min", pa.float64(), "min"),
-        _folded("max", pa.float64(), "max"),
-        _folded("mean", pa.float64(), "mean(count)"),
-        _folded("m2", pa.float64(), "m2(count, mean)"),
-        *_ends("first"),
-        *_ends("last"),
+        _merged_field("minute", _TIMESTAMP, "key"),
+        _merged_field("device", pa.string(), "key"),
+        _merged_field("name", pa.string(), "key"),
+        _merged_field("count", pa.int64(), "sum"),
+        _merged_field("nan_count", pa.int64(), "sum"),
+        _merged_field("sum", pa.float64(), "sum"),
+        _merged_field("min", pa.float64(), "min"),
+        _merged_field("max", pa.float64(), "max"),
+        _merged_field("mean", pa.float64(), "mean(count)"),
+        _merged_field("m2", pa.float64(), "m2(count, mean)"),
+        *_boundary_fields("first"),
+        *_boundary_fields("last"),
     ]
 )
 """Partial aggregates of `readings` per device, name and minute.
@@ -168,7 +168,7 @@ JOB_TABLES = "job_tables"
 JOB_MEMORY = "job_memory"
 """The name of the table in which jobs store the state of their stateful steps."""
 
-KNOWN_TABLES: dict[str, pa.Schema] = {
+BUILTIN_TABLES: dict[str, pa.Schema] = {
     "readings": READINGS,
     "readings_text": READINGS_TEXT,
     "readings_1m": READINGS_1M,
@@ -184,26 +184,28 @@ def arrow_schema(columns: Iterable[Column]) -> pa.Schema:
     return _arrow_schema(tuple(columns))
 
 
-@lru_cache(maxsize=_SCHEMAS_KEPT)
+@lru_cache(maxsize=_CACHED_SCHEMAS_MAX)
 def _arrow_schema(columns: tuple[Column, ...]) -> pa.Schema:
     return pa.schema(
-        pa.field(column.name, _TYPES[column.type], metadata={FOLD: column.fold.encode()} if column.fold else None)
+        pa.field(
+            column.name, _TYPES[column.type], metadata={MERGE_RULE_KEY: column.fold.encode()} if column.fold else None
+        )
         for column in columns
     )
 
 
-def _type_name(field: pa.Field, table: str) -> str:
+def _get_delta_type(field: pa.Field, table: str) -> str:
     arrow = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
-    name = _NAMES.get(arrow) or _SAME.get(arrow)
+    name = _TYPE_NAMES.get(arrow) or _EQUIVALENT_TYPES.get(arrow)
     if name is None:
         raise RejectError(
-            f"column {quoted(field.name)} of table {table} has type {arrow}, which a lake does not store; "
-            f"use one of {', '.join(str(supported) for supported in _NAMES)}"
+            f"column {quote_value(field.name)} of table {table} has type {arrow}, which a lake does not store; "
+            f"use one of {', '.join(str(supported) for supported in _TYPE_NAMES)}"
         )
     return name
 
 
-def columns_of(schema: pa.Schema, table: str) -> tuple[Column, ...]:
+def columns_from_schema(schema: pa.Schema, table: str) -> tuple[Column, ...]:
     """Return the columns of a table created from `schema`. A dictionary column has the type of its values.
 
     Raise RejectError for an invalid name or type, or if there are no columns or too many.
@@ -216,25 +218,29 @@ def columns_of(schema: pa.Schema, table: str) -> tuple[Column, ...]:
     for field, lower in zip(schema, names, strict=True):
         if not 0 < len(field.name) <= COLUMN_NAME_CHARACTERS_MAX or names.count(lower) > 1:
             raise RejectError(
-                f"column name {quoted(field.name)} of table {table} is empty, too long or there twice "
+                f"column name {quote_value(field.name)} of table {table} is empty, too long or there twice "
                 "(upper and lower case do not differ); rename it"
             )
     if not names:
         raise RejectError(f"table {table} would have no columns; give at least one")
     return tuple(
-        Column(field.name, _type_name(field, table), ((field.metadata or {}).get(FOLD) or b"").decode() or None)
+        Column(
+            field.name,
+            _get_delta_type(field, table),
+            ((field.metadata or {}).get(MERGE_RULE_KEY) or b"").decode() or None,
+        )
         for field in schema
     )
 
 
-def columns_with(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> tuple[Column, ...]:
+def extend_columns(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> tuple[Column, ...]:
     """Return `columns`, widened and extended at the end so that `table` can store rows of `schema`.
 
     Raise RejectError if that is not possible.
     """
     if schema.equals(arrow_schema(columns)):
         return columns
-    wider = wider_types(columns, schema, table)
+    wider = find_wider_types(columns, schema, table)
     if wider:
         columns = tuple(Column(c.name, wider.get(c.name, c.type), c.fold) for c in columns)
     by_name = {column.name: column for column in columns}
@@ -245,55 +251,56 @@ def columns_with(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> 
     for field in new:
         if field.name.lower() in lower:
             raise RejectError(
-                f"table {table} has no column {quoted(field.name)} but {quoted(lower[field.name.lower()])}, and upper "
+                f"table {table} has no column {quote_value(field.name)} but "
+                f"{quote_value(lower[field.name.lower()])}, and upper "
                 "and lower case do not differ; rename it"
             )
     if len(columns) + len(new) > COLUMNS_MAX:
         raise LimitError(
             f"columns of table {table}", len(columns) + len(new), COLUMNS_MAX, "store fewer columns, or several tables"
         )
-    return columns + columns_of(pa.schema(new), table)
+    return columns + columns_from_schema(pa.schema(new), table)
 
 
-def wider_types(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> dict[str, str]:
+def find_wider_types(columns: tuple[Column, ...], schema: pa.Schema, table: str) -> dict[str, str]:
     """Return the new type by name for each of `columns` that must be widened to store rows of `schema`.
 
     Raise RejectError for an unsupported type.
     """
     if schema.equals(arrow_schema(columns)):
         return {}
-    fixed = KNOWN_TABLES[table].names if table in KNOWN_TABLES else ()
+    fixed = BUILTIN_TABLES[table].names if table in BUILTIN_TABLES else ()
     wider = {}
     for column in columns:
         index = schema.get_field_index(column.name)
         if index < 0 or column.fold or column.name in fixed:
             continue
         arrow = _TYPES[column.type]
-        common = common_type(arrow, _TYPES[_type_name(schema.field(index), table)])
+        common = common_type(arrow, _TYPES[_get_delta_type(schema.field(index), table)])
         if common is not None and common != arrow:
-            wider[column.name] = _NAMES[common]
+            wider[column.name] = _TYPE_NAMES[common]
     return wider
 
 
-def defined_columns(table: str) -> tuple[Column, ...]:
+def get_builtin_columns(table: str) -> tuple[Column, ...]:
     """Return the columns that the built-in `table` is defined to have."""
-    return _defined(KNOWN_TABLES[table], table)
+    return _cached_builtin_columns(BUILTIN_TABLES[table], table)
 
 
-@lru_cache(_SCHEMAS_KEPT)
-def _defined(schema: pa.Schema, table: str) -> tuple[Column, ...]:
-    return columns_of(schema, table)
+@lru_cache(_CACHED_SCHEMAS_MAX)
+def _cached_builtin_columns(schema: pa.Schema, table: str) -> tuple[Column, ...]:
+    return columns_from_schema(schema, table)
 
 
-def known_columns(columns: tuple[Column, ...], table: str) -> tuple[Column, ...]:
+def add_builtin_columns(columns: tuple[Column, ...], table: str) -> tuple[Column, ...]:
     """Return `columns`, plus any that were added to the definition of `table` since, if it is a built-in table."""
-    if table not in KNOWN_TABLES:
+    if table not in BUILTIN_TABLES:
         return columns
-    evolved = grown(columns, defined_columns(table))
+    evolved = evolve_schema(columns, get_builtin_columns(table))
     return columns if evolved is None or widens(columns, evolved) else evolved
 
 
-def fitted(rows: pa.Table, columns: tuple[Column, ...], table: str) -> pa.Table:
+def conform_rows(rows: pa.Table, columns: tuple[Column, ...], table: str) -> pa.Table:
     """Return `rows` with exactly `columns`, in that order. Absent columns are null, and no value changes.
 
     Raise RejectError, naming the column, if the table lacks it or its values cannot be widened exactly to the table's
@@ -304,37 +311,44 @@ def fitted(rows: pa.Table, columns: tuple[Column, ...], table: str) -> pa.Table:
     by_name = {column.name: column for column in columns}
     for field in rows.schema:
         if rows.schema.get_field_index(field.name) < 0:
-            raise RejectError(f"column {quoted(field.name)} is there twice in the rows for table {table}; rename one")
+            raise RejectError(
+                f"column {quote_value(field.name)} is there twice in the rows for table {table}; rename one"
+            )
         if field.name not in by_name:
-            raise RejectError(f"table {table} has no column {quoted(field.name)}; its columns are {', '.join(by_name)}")
+            raise RejectError(
+                f"table {table} has no column {quote_value(field.name)}; its columns are {', '.join(by_name)}"
+            )
     fields, arrays = [], []
     for column in columns:
         index = rows.schema.get_field_index(column.name)
-        array = _as_column(rows, index, column, table) if index >= 0 else pa.nulls(rows.num_rows, _TYPES[column.type])
+        array = (
+            _convert_column(rows, index, column, table) if index >= 0 else pa.nulls(rows.num_rows, _TYPES[column.type])
+        )
         target_type = array.type if pa.types.is_dictionary(array.type) else _TYPES[column.type]
         if pa.types.is_dictionary(target_type) and target_type.value_type != _TYPES[column.type]:
             target_type = pa.dictionary(target_type.index_type, _TYPES[column.type])
         fields.append(
-            pa.field(column.name, target_type, metadata={FOLD: column.fold.encode()} if column.fold else None)
+            pa.field(column.name, target_type, metadata={MERGE_RULE_KEY: column.fold.encode()} if column.fold else None)
         )
         arrays.append(array if array.type == target_type else array.cast(target_type))
     return pa.Table.from_arrays(arrays, schema=pa.schema(fields))
 
 
-def _as_column(rows: pa.Table, index: int, column: Column, table: str) -> pa.ChunkedArray:
+def _convert_column(rows: pa.Table, index: int, column: Column, table: str) -> pa.ChunkedArray:
     """Return column `index` of `rows`, widened to the type of `column`. Raise RejectError if that is not possible."""
     field = rows.schema.field(index)
     array = rows.column(index)
     target_type = _TYPES[column.type]
-    actual_type = _type_name(field, table)
+    actual_type = _get_delta_type(field, table)
     if actual_type == column.type:
         return array
     mismatch = (
-        f"column {quoted(field.name)} of table {table} is {column.type} ({target_type}), the rows have {actual_type}"
+        f"column {quote_value(field.name)} of table {table} is {column.type} ({target_type}), "
+        f"the rows have {actual_type}"
     )
     if common_type(_TYPES[actual_type], target_type) != target_type:
         raise RejectError(f"{mismatch} ({field.type}); convert it before appending")
-    widened = exactly(array, target_type)
+    widened = cast_exactly(array, target_type)
     if widened is None:
         raise RejectError(f"{mismatch} ({field.type}) with values that have no exact {column.type}; send them as text")
     return widened

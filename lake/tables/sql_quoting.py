@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-__all__ = ["identifier", "literal"]
+__all__ = ["quote_identifier", "quote_literal"]
 
 
-def identifier(name: str) -> str:
+def quote_identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def literal(text: str) -> str:
+def quote_literal(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"

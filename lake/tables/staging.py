@@ -17,13 +17,13 @@ from dataclasses import dataclass
 
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError, StopError, quoted
+from edgewater.errors import LimitError, RejectError, StopError, quote_value
 from edgewater.system.crash_points import crash_point
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.aggregate import fold_sql, is_mergeable
+from lake.tables.aggregate import build_merge_sql, is_mergeable
 from lake.tables.parquet_writer import write_file
-from lake.tables.schema import KNOWN_TABLES, columns_of, columns_with, fitted, known_columns
+from lake.tables.schema import BUILTIN_TABLES, add_builtin_columns, columns_from_schema, conform_rows, extend_columns
 from lake.transaction_log import records
 from lake.transaction_log.records import (
     FILES_MAX,
@@ -31,23 +31,32 @@ from lake.transaction_log.records import (
     INLINE_STATE_BYTES_MAX,
     LINKS_MAX,
     Blob,
-    Change,
     Column,
     Decision,
     File,
+    JobState,
     RemovedFile,
-    State,
+    TableChange,
 )
 
-__all__ = ["Link", "Prepared", "Removal", "checked", "is_new_schema", "read_blob", "stage", "staged_paths"]
+__all__ = [
+    "PositionUpdate",
+    "PreparedTransaction",
+    "Removal",
+    "is_new_schema",
+    "read_blob",
+    "stage",
+    "staged_paths",
+    "validate_rows",
+]
 
 _WRITERS = 4
-_SMALL_ROWS = 16_384
+_PARALLEL_ROWS_MIN = 16_384
 """Below this many rows in all tables together, starting threads costs more than it saves."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Link:
+class PositionUpdate:
     """Advances the consumer position of `job` in `partition` as part of a transaction.
 
     Attributes:
@@ -81,7 +90,7 @@ class Removal:
 
 
 @dataclass(slots=True)
-class Prepared:
+class PreparedTransaction:
     """A transaction whose files are staged and durable. Committing it can be attempted more than once."""
 
     decision: Decision
@@ -98,22 +107,22 @@ class Prepared:
         return False
 
 
-def _columns(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> tuple[Column, ...]:
+def _compute_columns(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> tuple[Column, ...]:
     """Return the columns that `table` will have after `rows` are appended. New columns come last."""
     present = schemas.get(table)
     if present is None:
-        present = columns_of(KNOWN_TABLES.get(table, rows.schema), paths.check_table_name(table))
-    columns = columns_with(known_columns(present, table), rows.schema, table)
+        present = columns_from_schema(BUILTIN_TABLES.get(table, rows.schema), paths.check_table_name(table))
+    columns = extend_columns(add_builtin_columns(present, table), rows.schema, table)
     if is_mergeable(columns) and columns != schemas.get(table):
-        fold_sql(columns, table)  # Rejects merge rules that could be written but never read.
+        build_merge_sql(columns, table)  # Rejects merge rules that could be written but never read.
     return columns
 
 
-def checked(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> pa.Table:
+def validate_rows(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> pa.Table:
     """Return `rows` as `table` would store them, given the existing `schemas`. Raise RejectError if they do not
     conform.
     """
-    return fitted(rows, _columns(table, rows, schemas), table)
+    return conform_rows(rows, _compute_columns(table, rows, schemas), table)
 
 
 def stage(
@@ -121,10 +130,10 @@ def stage(
     staging: str,
     schemas: Mapping[str, tuple[Column, ...]],
     appends: Mapping[str, pa.Table],
-    links: Sequence[Link],
+    links: Sequence[PositionUpdate],
     removals: Mapping[str, Removal],
-    states: Mapping[tuple[str, int], State] | None = None,
-) -> Prepared:
+    states: Mapping[tuple[str, int], JobState] | None = None,
+) -> PreparedTransaction:
     """Write and sync a transaction's files under the id `staging`.
 
     These are the rows in `appends` (by table name), the rows that `removals` keep, and the job states in `links`.
@@ -140,10 +149,10 @@ def stage(
     removed = sum(len(removal.files) for removal in removals.values())
     if removed > FILES_MAX:
         raise LimitError("files removed by a transaction", removed, FILES_MAX, "remove less at once")
-    tables = {name: checked(name, rows, schemas) for name, rows in appends.items()}
+    tables = {name: validate_rows(name, rows, schemas) for name, rows in appends.items()}
     nonempty = [(name, rows) for name, rows in tables.items() if rows.num_rows]
     file_paths = [paths.data_path(name, staging, index) for index, (name, _) in enumerate(nonempty)]
-    file_paths += [paths.state_path(staging, index) for index, link in enumerate(links) if _is_large(link)]
+    file_paths += [paths.state_path(staging, index) for index, link in enumerate(links) if _needs_state_file(link)]
 
     def write(item: tuple[int, tuple[str, pa.Table]]) -> File:
         index, (name, rows) = item
@@ -153,10 +162,10 @@ def stage(
 
     try:
         crash_point("lake.prepare.before_write")
-        files = dict(zip((name for name, _ in nonempty), _written(write, nonempty), strict=True))
+        files = dict(zip((name for name, _ in nonempty), _write_tables(write, nonempty), strict=True))
         crash_point("lake.prepare.after_write")
-        remainder_files = _rests_written(storage, staging, len(nonempty), removals, file_paths)
-        blobs = [_written_state(storage, staging, index, link) for index, link in enumerate(links)]
+        remainder_files = _write_remaining_rows(storage, staging, len(nonempty), removals, file_paths)
+        blobs = [_write_state(storage, staging, index, link) for index, link in enumerate(links)]
     except BaseException:
         # Only this call knows the staging id, so it can never be committed.
         for path in file_paths:
@@ -164,33 +173,36 @@ def stage(
         raise
     crash_point("lake.prepare.after_sync")
     changes = {
-        name: Change(
-            schema=_new_schema(name, appends[name], schemas) if name in appends else None,
+        name: TableChange(
+            schema=_get_schema_change(name, appends[name], schemas) if name in appends else None,
             adds=(*((files[name],) if name in files else ()), *remainder_files.get(name, ())),
             removes=removals[name].files if name in removals else (),
         )
         for name in (*appends, *(name for name in removals if name not in appends))
     }
-    return Prepared(
+    return PreparedTransaction(
         Decision(
             staging,
             {name: change for name, change in changes.items() if change.schema or change.adds or change.removes},
-            tuple(_record(link, _state(link, blob, states or {})) for link, blob in zip(links, blobs, strict=True)),
+            tuple(
+                _to_stored_update(link, _build_state(link, blob, states or {}))
+                for link, blob in zip(links, blobs, strict=True)
+            ),
         )
     )
 
 
-def _written(
+def _write_tables(
     write: Callable[[tuple[int, tuple[str, pa.Table]]], File], tables: Sequence[tuple[str, pa.Table]]
 ) -> list[File]:
     """Call `write` for each numbered table, in parallel if that pays, and return the files in order."""
-    if len(tables) < 2 or sum(rows.num_rows for _, rows in tables) < _SMALL_ROWS:
+    if len(tables) < 2 or sum(rows.num_rows for _, rows in tables) < _PARALLEL_ROWS_MIN:
         return [write(item) for item in enumerate(tables)]
     with ThreadPoolExecutor(_WRITERS, "lake-prepare") as executor:
         return list(executor.map(write, enumerate(tables)))
 
 
-def _rests_written(
+def _write_remaining_rows(
     storage: Storage, staging: str, first: int, removals: Mapping[str, Removal], file_paths: list[str]
 ) -> dict[str, list[File]]:
     """Write the rows that `removals` keep, in files numbered from `first`.
@@ -209,9 +221,11 @@ def _rests_written(
     return written
 
 
-def _new_schema(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]) -> tuple[Column, ...] | None:
+def _get_schema_change(
+    table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column, ...]]
+) -> tuple[Column, ...] | None:
     """Return the columns that the commit must give `table`, or None if it has them already."""
-    columns = _columns(table, rows, schemas)
+    columns = _compute_columns(table, rows, schemas)
     return None if columns == schemas.get(table) else columns
 
 
@@ -220,24 +234,24 @@ def is_new_schema(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Column
 
     Raise RejectError if they cannot fit.
     """
-    return _new_schema(table, rows, schemas) is not None
+    return _get_schema_change(table, rows, schemas) is not None
 
 
-def _is_large(link: Link) -> bool:
+def _needs_state_file(link: PositionUpdate) -> bool:
     return len(link.state) > (INLINE_CHANGE_BYTES_MAX if link.is_change else INLINE_STATE_BYTES_MAX)
 
 
-def _state(link: Link, blob: Blob | None, states: Mapping[tuple[str, int], State]) -> State:
+def _build_state(link: PositionUpdate, blob: Blob | None, states: Mapping[tuple[str, int], JobState]) -> JobState:
     if not link.is_change:
-        return State(base=blob)
+        return JobState(base=blob)
     before = states[link.job, link.partition]
-    return State(before.base, (*(delta for delta in before.deltas if delta.path), *([] if blob is None else [blob])))
+    return JobState(before.base, (*(delta for delta in before.deltas if delta.path), *([] if blob is None else [blob])))
 
 
-def _written_state(storage: Storage, staging: str, index: int, link: Link) -> Blob | None:
+def _write_state(storage: Storage, staging: str, index: int, link: PositionUpdate) -> Blob | None:
     if not link.state:
         return None
-    if not _is_large(link):
+    if not _needs_state_file(link):
         return Blob(inline=link.state, size=len(link.state))
     path = paths.state_path(staging, index)
     with storage.open_output(path) as output:
@@ -253,7 +267,9 @@ def staged_paths(decision: Decision) -> list[str]:
     ]
     blobs = [blob for link in decision.links for blob in (link.state.base, *link.state.deltas) if blob is not None]
     # The base and earlier deltas of a state belong to other commits.
-    return file_paths + [blob.path for blob in blobs if blob.path and paths.staging_of(blob.path) == decision.staging]
+    return file_paths + [
+        blob.path for blob in blobs if blob.path and paths.parse_staging_id(blob.path) == decision.staging
+    ]
 
 
 def read_blob(storage: Storage, blob: Blob | None) -> bytes:
@@ -264,13 +280,15 @@ def read_blob(storage: Storage, blob: Blob | None) -> bytes:
         return blob.inline
     content = storage.read(blob.path) if blob.path else None
     if content is None or len(content) != blob.size or f"{zlib.crc32(content):08x}" != blob.crc32:
-        raise StopError(f"state file {quoted(blob.path)} is missing or damaged; restore it from a copy of the lake")
+        raise StopError(
+            f"state file {quote_value(blob.path)} is missing or damaged; restore it from a copy of the lake"
+        )
     return content
 
 
-def _record(link: Link, state: State) -> records.Link:
+def _to_stored_update(link: PositionUpdate, state: JobState) -> records.StoredPositionUpdate:
     if link.offset < 0 or link.partition < 0 or link.origin_transaction < 0:
-        raise RejectError(f"a link has negative numbers: {quoted(link)}")
-    return records.Link(
+        raise RejectError(f"a link has negative numbers: {quote_value(link)}")
+    return records.StoredPositionUpdate(
         link.job, link.partition, link.origin_transaction, link.offset, link.topic_id, state, link.last_record_crc
     )

@@ -12,10 +12,10 @@ import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
 
-__all__ = ["common_type", "exactly"]
+__all__ = ["cast_exactly", "common_type"]
 
-_WHOLE = (pa.int8(), pa.int16(), pa.int32(), pa.int64())
-_FRACTIONAL = (pa.float32(), pa.float64())
+_INTEGER_TYPES = (pa.int8(), pa.int16(), pa.int32(), pa.int64())
+_FLOAT_TYPES = (pa.float32(), pa.float64())
 _EXACT_BELOW = float(1 << 63)
 
 
@@ -23,14 +23,14 @@ def common_type(first: pa.DataType, second: pa.DataType) -> pa.DataType | None:
     """Return the narrowest type to which both types can be widened, or None if there is none."""
     if first == second:
         return first
-    for kinds in (_WHOLE, _FRACTIONAL):
+    for kinds in (_INTEGER_TYPES, _FLOAT_TYPES):
         if first in kinds and second in kinds:
             return kinds[max(kinds.index(first), kinds.index(second))]
-    numbers = _WHOLE + _FRACTIONAL
+    numbers = _INTEGER_TYPES + _FLOAT_TYPES
     return pa.float64() if first in numbers and second in numbers else None
 
 
-def exactly(column: pa.ChunkedArray, wider: pa.DataType) -> pa.ChunkedArray | None:
+def cast_exactly(column: pa.ChunkedArray, wider: pa.DataType) -> pa.ChunkedArray | None:
     """Cast `column` to the type `wider`, or return None if that would change a value."""
     if pa.types.is_dictionary(column.type):
         column = column.cast(column.type.value_type)

@@ -19,24 +19,24 @@ from typing import Protocol
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.clock import Clock
 
-__all__ = ["IDLE_S", "NEAR", "REMOTE", "Pauses", "Watching"]
+__all__ = ["IDLE_S", "NEAR", "REMOTE", "BackgroundPublisher", "PollIntervals"]
 
 IDLE_S = 2.0
-_CLOSE_S = 2.0
+_JOIN_TIMEOUT_S = 2.0
 
 _log = logging.getLogger("edgewater.lake")
 
 
 @dataclass(frozen=True, slots=True)
-class Pauses:
+class PollIntervals:
     """The range of delays between two polls, in seconds. The shortest is used after something was published."""
 
     shortest_s: float
     longest_s: float
 
 
-NEAR = Pauses(0.002, 0.05)
-REMOTE = Pauses(0.2, 1.0)
+NEAR = PollIntervals(0.002, 0.05)
+REMOTE = PollIntervals(0.2, 1.0)
 
 
 class Applier(Protocol):
@@ -44,27 +44,27 @@ class Applier(Protocol):
 
     def apply(self) -> int: ...
 
-    def holds(self) -> bool: ...
+    def holds_lease(self) -> bool: ...
 
-    def rest(self) -> bool: ...
+    def release_if_idle(self) -> bool: ...
 
 
-class Watching:
+class BackgroundPublisher:
     """The publishing thread of one handle. `start()` may be called whenever the lease is held."""
 
-    def __init__(self, applier: Applier, clock: Clock, pauses: Pauses) -> None:
+    def __init__(self, applier: Applier, clock: Clock, pauses: PollIntervals) -> None:
         self._applier = applier
         self._clock = clock
-        self._pauses = pauses
+        self._intervals = pauses
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
-        self._over = threading.Event()
+        self._stop_requested = threading.Event()
 
     def start(self) -> None:
         """Start the thread unless it is running. It runs until the lease is lost or released."""
         with self._lock:
             if self._thread is None:
-                self._over.clear()
+                self._stop_requested.clear()
                 self._thread = threading.Thread(target=self._run, name="lake-watch", daemon=True)
                 self._thread.start()
                 # The interpreter may crash if it exits while a thread is inside Arrow or deltalake.
@@ -74,50 +74,50 @@ class Watching:
         """Stop the thread. The handle keeps the lease."""
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
-            self._over.set()
-            thread.join(_CLOSE_S)
+            self._stop_requested.set()
+            thread.join(_JOIN_TIMEOUT_S)
 
     def _run(self) -> None:
         try:
-            self._watch()
+            self._poll()
         except EdgewaterError as error:
             # The next process that applies commits gets the same error.
             _log.error("this process has stopped publishing other processes' commits: %s", error)
         finally:
-            self._ended()
+            self._clean_up()
 
-    def _watch(self) -> None:
-        delay_s = self._pauses.shortest_s
+    def _poll(self) -> None:
+        delay_s = self._intervals.shortest_s
         published = 0
         last_progress_s = self._clock.monotonic_s()
         last_error = ""
-        while not self._is_over():
+        while not self._should_stop():
             try:
                 number = self._applier.apply()
                 if number != published:
-                    delay_s = self._pauses.shortest_s
+                    delay_s = self._intervals.shortest_s
                     published = number
                     last_progress_s = self._clock.monotonic_s()
-                elif self._clock.monotonic_s() - last_progress_s > IDLE_S and self._applier.rest():
+                elif self._clock.monotonic_s() - last_progress_s > IDLE_S and self._applier.release_if_idle():
                     continue
             except RetryError as error:
                 # Log each error once: there are many attempts per second, and the disk may be full already.
                 if str(error) != last_error:
                     last_error = str(error)
                     _log.info("committed, but not applied yet: %s", last_error)
-                delay_s = self._pauses.longest_s
-            self._over.wait(delay_s)
-            delay_s = min(delay_s * 1.5, self._pauses.longest_s)
+                delay_s = self._intervals.longest_s
+            self._stop_requested.wait(delay_s)
+            delay_s = min(delay_s * 1.5, self._intervals.longest_s)
 
-    def _is_over(self) -> bool:
+    def _should_stop(self) -> bool:
         """Return True if the thread should exit. From then on, `start()` creates a new thread."""
         with self._lock:
-            if self._over.is_set() or not self._applier.holds():
+            if self._stop_requested.is_set() or not self._applier.holds_lease():
                 self._thread = None
                 return True
             return False
 
-    def _ended(self) -> None:
+    def _clean_up(self) -> None:
         with self._lock:
             if self._thread is threading.current_thread():
                 self._thread = None

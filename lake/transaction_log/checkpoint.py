@@ -13,42 +13,59 @@ from __future__ import annotations
 
 import msgspec
 
-from lake.transaction_log.log_state import ChainState, LeaseState, LogState, Parameters, Published, TableState
-from lake.transaction_log.records import CHECKPOINT_FORMAT, VERSION, Column, Lease, Outbox, Record, State, seal, unseal
+from lake.transaction_log.log_state import (
+    LakeParameters,
+    LeaseState,
+    LogState,
+    PositionState,
+    PublishedSnapshot,
+    TableState,
+)
+from lake.transaction_log.records import (
+    CHECKPOINT_FORMAT,
+    VERSION,
+    Column,
+    JobState,
+    Lease,
+    Outbox,
+    Record,
+    decode_checksummed,
+    encode_checksummed,
+)
 
-__all__ = ["RECORDS_BETWEEN_MIN", "decode_checkpoint", "due", "encode_checkpoint"]
+__all__ = ["RECORDS_BETWEEN_MIN", "decode_checkpoint", "encode_checkpoint", "is_checkpoint_due"]
 
 RECORDS_BETWEEN_MIN = 100
-_ENTRIES_A_RECORD = 64
+_ENTRIES_PER_RECORD = 64
 
 
-class _Chain(msgspec.Struct, frozen=True, omit_defaults=True):
+class _StoredPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     job: str
     partition: int
     transaction: int
     staging: str
     offset: int
     topic_id: str
-    state: State
+    state: JobState
     last_record_crc: int | None = None
     outbox: Outbox | None = None
 
 
-class _Lease(msgspec.Struct, frozen=True):
+class _StoredLease(msgspec.Struct, frozen=True):
     number: int
     lease: Lease
     sign_number: int
     sign_us: int
 
 
-class _Table(msgspec.Struct, frozen=True):
+class _StoredTable(msgspec.Struct, frozen=True):
     schema: tuple[Column, ...]
     created: int
     schema_number: int
     files: dict[str, int]
 
 
-class _Published(msgspec.Struct, frozen=True):
+class _StoredSnapshot(msgspec.Struct, frozen=True):
     number: int
     through: int
     versions: dict[str, int]
@@ -60,33 +77,33 @@ class _Checkpoint(msgspec.Struct, frozen=True):
     version: int
     number: int
     clock_us: int
-    lease: _Lease | None
-    chains: list[_Chain]
-    tables: dict[str, _Table]
+    lease: _StoredLease | None
+    chains: list[_StoredPosition]
+    tables: dict[str, _StoredTable]
     decided: dict[str, int]
     aborted: dict[str, int]
     removed: dict[str, dict[str, int]]
     pending: list[Record]
-    publications: list[_Published]
+    publications: list[_StoredSnapshot]
     forgotten_through: int
 
 
-def due(log_state: LogState, checkpoint: int) -> bool:
+def is_checkpoint_due(log_state: LogState, checkpoint: int) -> bool:
     """Return True if enough records have been added since the checkpoint with the number `checkpoint`."""
-    return log_state.number - checkpoint >= max(RECORDS_BETWEEN_MIN, log_state.entries // _ENTRIES_A_RECORD)
+    return log_state.number - checkpoint >= max(RECORDS_BETWEEN_MIN, log_state.entries // _ENTRIES_PER_RECORD)
 
 
 def encode_checkpoint(log_state: LogState) -> bytes:
     lease = log_state.lease
-    return seal(
+    return encode_checksummed(
         _Checkpoint(
             format=CHECKPOINT_FORMAT,
             version=VERSION,
             number=log_state.number,
             clock_us=log_state.clock_us,
-            lease=_Lease(lease.number, lease.lease, lease.sign_number, lease.sign_us) if lease else None,
+            lease=_StoredLease(lease.number, lease.lease, lease.sign_number, lease.sign_us) if lease else None,
             chains=[
-                _Chain(
+                _StoredPosition(
                     job=job,
                     partition=partition,
                     transaction=chain.transaction,
@@ -100,22 +117,22 @@ def encode_checkpoint(log_state: LogState) -> bytes:
                 for (job, partition), chain in log_state.chains.items()
             ],
             tables={
-                name: _Table(table.schema, table.created, table.schema_number, table.files)
+                name: _StoredTable(table.schema, table.created, table.schema_number, table.files)
                 for name, table in log_state.tables.items()
             },
             decided=log_state.decided,
             aborted=log_state.aborted,
             removed=log_state.removed,
             pending=list(log_state.pending.values()),
-            publications=[_Published(p.number, p.through, p.versions, p.at_us) for p in log_state.publications],
+            publications=[_StoredSnapshot(p.number, p.through, p.versions, p.at_us) for p in log_state.publications],
             forgotten_through=log_state.forgotten_through,
         )
     )
 
 
-def decode_checkpoint(content: bytes, number: int, parameters: Parameters) -> LogState:
+def decode_checkpoint(content: bytes, number: int, parameters: LakeParameters) -> LogState:
     """Return the state in a checkpoint. Raise StopError if it is damaged or in an unknown format."""
-    stored = unseal(content, CHECKPOINT_FORMAT, _Checkpoint, f"checkpoint {number}")
+    stored = decode_checksummed(content, CHECKPOINT_FORMAT, _Checkpoint, f"checkpoint {number}")
     log_state = LogState(parameters)
     log_state.number = stored.number
     log_state.clock_us = stored.clock_us
@@ -124,7 +141,7 @@ def decode_checkpoint(content: bytes, number: int, parameters: Parameters) -> Lo
             stored.lease.number, stored.lease.lease, stored.lease.sign_number, stored.lease.sign_us
         )
     log_state.chains = {
-        (chain.job, chain.partition): ChainState(
+        (chain.job, chain.partition): PositionState(
             chain.transaction,
             chain.staging,
             chain.offset,
@@ -143,6 +160,6 @@ def decode_checkpoint(content: bytes, number: int, parameters: Parameters) -> Lo
     log_state.aborted = stored.aborted
     log_state.removed = stored.removed
     log_state.pending = {record.number: record for record in stored.pending}
-    log_state.publications = [Published(p.number, p.through, p.versions, p.at_us) for p in stored.publications]
+    log_state.publications = [PublishedSnapshot(p.number, p.through, p.versions, p.at_us) for p in stored.publications]
     log_state.forgotten_through = stored.forgotten_through
     return log_state

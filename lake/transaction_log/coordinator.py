@@ -23,13 +23,19 @@ from typing import Protocol, TypeVar
 
 from edgewater.errors import FencedError
 from edgewater.system.clock import Clock
-from lake.transaction_log.background_publisher import Pauses, Watching
+from lake.transaction_log.background_publisher import BackgroundPublisher, PollIntervals
 from lake.transaction_log.file_liveness import may_be_decided
-from lake.transaction_log.lease import LEASE_DURATION_MS, LeaseWatch, Renewal, own_place, own_process
+from lake.transaction_log.lease import (
+    LEASE_DURATION_MS,
+    LeaseMonitor,
+    Renewal,
+    get_process_identity,
+    get_process_namespace,
+)
 from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LeaseState, LogState
-from lake.transaction_log.records import Abort, Body, Change, Column, Decision, Lease, Publication, Record
-from lake.transaction_log.schema_rules import grows_only
+from lake.transaction_log.records import Abort, Column, Decision, Lease, Publication, Record, RecordBody, TableChange
+from lake.transaction_log.schema_rules import keeps_file_types_consistent
 
 __all__ = ["PENDING_MAX", "AbortedError", "AppliedTable", "Coordinator"]
 
@@ -39,7 +45,7 @@ _QUICK_TABLES = 4
 
 T = TypeVar("T")
 
-_WHY = {
+_ADVICE_BY_REASON = {
     "chain": "another process has advanced this partition; discard the state in memory and reload the position",
     "aborted": "maintenance has aborted the staged files; prepare it again",
     "expired": "too many transactions came between prepare and commit; prepare it again, but if an earlier attempt "
@@ -53,7 +59,9 @@ class AbortedError(FencedError):
     """A commit was rejected. `reason` is one of the reasons listed in `log_state.py`."""
 
     def __init__(self, staging: str, reason: str) -> None:
-        super().__init__(f"transaction {staging} was rejected ({reason}): {_WHY.get(reason, 'prepare it again')}")
+        super().__init__(
+            f"transaction {staging} was rejected ({reason}): {_ADVICE_BY_REASON.get(reason, 'prepare it again')}"
+        )
         self.reason = reason
 
 
@@ -62,22 +70,22 @@ class AppliedTable(Protocol):
 
     def start_from(self, version: int) -> None: ...
 
-    def follows(self, schema: tuple[Column, ...]) -> bool: ...
+    def can_commit_directly(self, schema: tuple[Column, ...]) -> bool: ...
 
-    def commit(self, schema: tuple[Column, ...], changes: dict[int, Change], through: int, at_ms: int) -> int: ...
+    def commit(self, schema: tuple[Column, ...], changes: dict[int, TableChange], through: int, at_ms: int) -> int: ...
 
     def checkpoint_if_due(self) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)
-class _Group:
+class _ApplyRound:
     """The work of one round of applying: each table's changes up to the transaction `through`."""
 
     through: int
     at_ms: int
     published: dict[str, int]
     schemas: dict[str, tuple[Column, ...]]
-    changes: dict[str, dict[int, Change]]
+    changes: dict[str, dict[int, TableChange]]
 
 
 class Coordinator:
@@ -92,20 +100,20 @@ class Coordinator:
         tables: Callable[[str], AppliedTable],
         clock: Clock,
         holder: str,
-        pauses: Pauses | None = None,
+        pauses: PollIntervals | None = None,
     ) -> None:
         """`pauses` sets how often the leader polls for other processes' commits. None disables polling."""
         self._log = log
         self._make_table = tables
         self._tables: dict[str, AppliedTable] = {}
-        self._watch = LeaseWatch(clock)
+        self._lease_monitor = LeaseMonitor(clock)
         self._holder = holder
         self._held = 0
         self._log_lock = threading.RLock()
         self._apply_lock = threading.Lock()
-        self._watching = None if pauses is None else Watching(self, clock, pauses)
+        self._publisher = None if pauses is None else BackgroundPublisher(self, clock, pauses)
 
-    def view(self, read: Callable[[LogState], T]) -> T:
+    def read_state(self, read: Callable[[LogState], T]) -> T:
         """Refresh the transaction log's state, and return the result of calling `read` on it under the lock."""
         with self._log_lock:
             return read(self._log.refresh())
@@ -119,10 +127,10 @@ class Coordinator:
         """Commit `decision` as the next transaction and return its number. Raise AbortedError if it is rejected."""
         reason: str | None = None
 
-        def body(log_state: LogState) -> Body | None:
+        def body(log_state: LogState) -> RecordBody | None:
             nonlocal reason
             reason = log_state.why_aborted(decision, log_state.number + 1) or (
-                None if grows_only(log_state, decision) else "schema"
+                None if keeps_file_types_consistent(log_state, decision) else "schema"
             )
             return None if reason else decision
 
@@ -144,7 +152,7 @@ class Coordinator:
         Its files may be deleted only after this. Raise RetryError if the outcome is unknown; call again.
         """
 
-        def body(log_state: LogState) -> Body | None:
+        def body(log_state: LogState) -> RecordBody | None:
             return Abort(staging) if may_be_decided(log_state, staging) else None
 
         with self._log_lock:
@@ -159,19 +167,19 @@ class Coordinator:
         with self._apply_lock:
             group = self._group()
             if group is not None:
-                with Renewal(self._renew):
+                with Renewal(self._renew_lease):
                     versions = group.published | self._apply_tables(group)
                 if self._publish(group.through, versions):
                     self._upkeep(group)
             with self._log_lock:
                 return self._log.state.published_through
 
-    def _group(self) -> _Group | None:
+    def _group(self) -> _ApplyRound | None:
         """Make all unpublished commits durable and collect them. Return None if there are none, or another process
         leads.
         """
         with self._log_lock:
-            if not self._log.refresh().pending or not self._holds_lease():
+            if not self._log.refresh().pending or not self._acquire_lease_if_free():
                 return None
             self._log.sync()
             log_state = self._log.state
@@ -180,12 +188,12 @@ class Coordinator:
             assert log_state.lease is not None, "held"
             self._held = log_state.lease.number
             through = max(log_state.pending)
-            changes: dict[str, dict[int, Change]] = {}
+            changes: dict[str, dict[int, TableChange]] = {}
             for number, record in log_state.pending.items():
                 assert isinstance(record.body, Decision), "only decisions are pending"
                 for name, change in record.body.changes.items():
                     changes.setdefault(name, {})[number] = change
-            return _Group(
+            return _ApplyRound(
                 through=through,
                 at_ms=log_state.pending[through].at_us // 1000,
                 published=dict(log_state.published.versions) if log_state.published else {},
@@ -197,13 +205,13 @@ class Coordinator:
         """Return True if this process holds the leader lease or could acquire it now."""
         with self._log_lock:
             state = self._log.refresh().lease
-            return self._is_ours(state) or self._watch.free(state)
+            return self._is_ours(state) or self._lease_monitor.is_free(state)
 
-    def leads(self) -> bool:
+    def try_acquire_lease(self) -> bool:
         """Acquire the leader lease if it is free, and return True if this process holds it. May raise RetryError."""
         with self._log_lock:
             self._log.refresh()
-            return self._holds_lease()
+            return self._acquire_lease_if_free()
 
     def time_us(self) -> int:
         """See `TransactionLog.time_us`."""
@@ -211,7 +219,7 @@ class Coordinator:
             self._log.refresh()
             return self._log.time_us()
 
-    def let_time_pass(self) -> None:
+    def advance_log_clock(self) -> None:
         """Advance the transaction log's clock to `time_us()` by renewing our lease. May raise RetryError."""
         with self._apply_lock, self._log_lock:
             state = self._log.refresh().lease
@@ -221,21 +229,21 @@ class Coordinator:
     def _is_ours(self, state: LeaseState | None) -> bool:
         return state is not None and state.lease.holder == self._holder and state.lease.duration_ms > 0
 
-    def _holds_lease(self) -> bool:
+    def _acquire_lease_if_free(self) -> bool:
         """Acquire the lease if it is free, and return True if this process holds it. The caller holds the log lock."""
         state = self._log.state.lease
         if self._is_ours(state):
             return True
-        if not self._watch.free(state):
+        if not self._lease_monitor.is_free(state):
             return False
         replaces = state.number if state else 0
         if self._add_lease(replaces, LEASE_DURATION_MS) is None:
             return False
-        if self._watching is not None:
-            self._watching.start()
+        if self._publisher is not None:
+            self._publisher.start()
         return True
 
-    def _renew(self) -> bool:
+    def _renew_lease(self) -> bool:
         """Renew the lease during a long round of applying. Return False if it has been lost.
 
         The new lease directly replaces the round's own, so no other leader came in between, and the round can publish
@@ -252,15 +260,15 @@ class Coordinator:
 
         Return its number, or None if another process was faster.
         """
-        lease = Lease(replaces, self._holder, duration_ms, own_place(), own_process())
+        lease = Lease(replaces, self._holder, duration_ms, get_process_namespace(), get_process_identity())
 
-        def body(log_state: LogState) -> Body | None:
+        def body(log_state: LogState) -> RecordBody | None:
             return lease if (log_state.lease.number if log_state.lease else 0) == replaces else None
 
         added = self._log.add(body, "lake.lease")
         return added[0] if added is not None and added[1] is None else None
 
-    def _apply_tables(self, group: _Group) -> dict[str, int]:
+    def _apply_tables(self, group: _ApplyRound) -> dict[str, int]:
         """Commit to each table's Delta log and return the new versions.
 
         Tables run in parallel, unless all are quick.
@@ -274,7 +282,9 @@ class Coordinator:
             return self._tables[name].commit(group.schemas[name], group.changes[name], group.through, group.at_ms)
 
         names = list(group.changes)
-        quick = len(names) <= _QUICK_TABLES and all(self._tables[name].follows(group.schemas[name]) for name in names)
+        quick = len(names) <= _QUICK_TABLES and all(
+            self._tables[name].can_commit_directly(group.schemas[name]) for name in names
+        )
         if quick or len(names) < 2:
             return {name: commit(name) for name in names}
         with ThreadPoolExecutor(min(len(names), _APPLY_THREADS), "lake-apply") as executor:
@@ -283,7 +293,7 @@ class Coordinator:
     def _publish(self, through: int, versions: dict[str, int]) -> bool:
         """Publish the snapshot under our lease. Return False if the lease is lost; the new leader then publishes."""
 
-        def body(log_state: LogState) -> Body | None:
+        def body(log_state: LogState) -> RecordBody | None:
             publication = Publication(self._held, through, versions)
             return publication if log_state.lease and log_state.lease.number == self._held else None
 
@@ -291,7 +301,7 @@ class Coordinator:
             added = self._log.add(body, "lake.publish")
         return added is not None and added[1] is None
 
-    def _upkeep(self, group: _Group) -> None:
+    def _upkeep(self, group: _ApplyRound) -> None:
         """Write a checkpoint if one is due, and delete what it replaces. Call this only after publishing."""
         # Write at most one per round: tables that change together become due together, and writers wait for this.
         if any(self._tables[name].checkpoint_if_due() for name in group.changes):
@@ -299,32 +309,32 @@ class Coordinator:
         with self._log_lock:
             self._log.checkpoint_if_due()
 
-    def give_back(self, lease: int) -> None:
+    def release_dead_lease(self, lease: int) -> None:
         """Release the lease in record `lease`, whose holder is dead, if it is still current. May raise RetryError."""
         with self._log_lock:
             self._add_lease(lease, 0)
 
-    def holds(self) -> bool:
+    def holds_lease(self) -> bool:
         """Return True if this process holds the lease according to the records read so far."""
         return self._is_ours(self._log.state.lease)
 
-    def rest(self) -> bool:
+    def release_if_idle(self) -> bool:
         """Release the lease unless commits are pending. Return True if it is no longer held. May raise RetryError."""
         with self._apply_lock, self._log_lock:
             if self._log.refresh().pending:
                 return False
-            self._give_back_own()
-            return not self.holds()
+            self._release_own_lease()
+            return not self.holds_lease()
 
     def release(self) -> None:
         """Release the lease, so that other processes need not wait for it to expire."""
-        if self._watching is not None:
-            self._watching.close()
+        if self._publisher is not None:
+            self._publisher.close()
         with self._apply_lock, self._log_lock:
             self._log.refresh()
-            self._give_back_own()
+            self._release_own_lease()
 
-    def _give_back_own(self) -> None:
+    def _release_own_lease(self) -> None:
         state = self._log.state.lease
         if state is not None and self._is_ours(state):
             self._add_lease(state.number, 0)

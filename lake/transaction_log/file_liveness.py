@@ -25,10 +25,10 @@ from lake.stores import paths
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 
-__all__ = ["Fate", "Fates", "may_be_decided"]
+__all__ = ["FileClassifier", "FileState", "may_be_decided"]
 
 
-class Fate(Enum):
+class FileState(Enum):
     """The state of a file according to the transaction log. The module's docstring explains the values."""
 
     FOREIGN = auto()
@@ -45,32 +45,32 @@ def may_be_decided(log_state: LogState, staging: str) -> bool:
     return not expired and staging not in log_state.decided and staging not in log_state.aborted
 
 
-class Fates:
+class FileClassifier:
     """Classifies files by one state of the transaction log, which must not change while this is in use."""
 
     def __init__(self, log_state: LogState) -> None:
         self._fold = log_state
-        self._named = _named(log_state)
+        self._referenced_paths = _find_referenced_paths(log_state)
 
-    def of(self, path: str) -> Fate:
+    def classify(self, path: str) -> FileState:
         """Return the state of the file at `path`, which is relative to the lake's root."""
-        staging = paths.staging_of(path)
+        staging = paths.parse_staging_id(path)
         if staging is None:
-            return Fate.FOREIGN
-        if path in self._named or self._in_table(path):
-            return Fate.NEEDED
+            return FileState.FOREIGN
+        if path in self._referenced_paths or self._is_in_table(path):
+            return FileState.NEEDED
         if staging in self._fold.aborted:
-            return Fate.GIVEN_UP
-        return Fate.OPEN if may_be_decided(self._fold, staging) else Fate.UNNEEDED
+            return FileState.GIVEN_UP
+        return FileState.OPEN if may_be_decided(self._fold, staging) else FileState.UNNEEDED
 
-    def may_go(self, path: str) -> bool:
-        return self.of(path) in (Fate.GIVEN_UP, Fate.UNNEEDED)
+    def is_deletable(self, path: str) -> bool:
+        return self.classify(path) in (FileState.GIVEN_UP, FileState.UNNEEDED)
 
     def is_orphan(self, path: str) -> bool:
         """Return True if the file can be deleted and belongs to no commit that the log's state remembers."""
-        return self.may_go(path) and paths.staging_of(path) not in self._fold.decided
+        return self.is_deletable(path) and paths.parse_staging_id(path) not in self._fold.decided
 
-    def _in_table(self, path: str) -> bool:
+    def _is_in_table(self, path: str) -> bool:
         folder, _, name = path.rpartition("/")
         table = folder.rpartition("/")[2]
         state = self._fold.tables.get(table)
@@ -79,7 +79,7 @@ class Fates:
         )
 
 
-def _named(log_state: LogState) -> set[str]:
+def _find_referenced_paths(log_state: LogState) -> set[str]:
     """Return the paths of current job states and outboxes, and of the files that unpublished commits remove."""
     referenced: set[str] = set()
     for record in log_state.pending.values():

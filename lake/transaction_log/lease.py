@@ -21,29 +21,37 @@ from edgewater.errors import RetryError
 from edgewater.system.clock import Clock
 from lake.transaction_log.log_state import LeaseState
 
-__all__ = ["LEASE_DURATION_MS", "RENEWALS_MAX", "LeaseWatch", "Renewal", "own_place", "own_process", "process_is_gone"]
+__all__ = [
+    "LEASE_DURATION_MS",
+    "RENEWALS_MAX",
+    "LeaseMonitor",
+    "Renewal",
+    "get_process_identity",
+    "get_process_namespace",
+    "process_is_gone",
+]
 
 LEASE_DURATION_MS = 5_000
 RENEWALS_MAX = 36
-_RENEWED_EVERY_S = LEASE_DURATION_MS / 3000
-_LOOKED_EVERY_S = 0.05
+_RENEWAL_INTERVAL_S = LEASE_DURATION_MS / 3000
+_LIVENESS_CHECK_INTERVAL_S = 0.05
 
 
-def _line(path: str) -> str:
+def _read_text_or_empty(path: str) -> str:
     try:
         return Path(path).read_text(encoding="utf-8").strip()
     except OSError:
         return ""
 
 
-def own_place() -> str:
+def get_process_namespace() -> str:
     """Return the boot id and PID namespace, which are equal for processes that can see each other; empty if unknown."""
-    return _place_of(os.getpid())
+    return _read_process_namespace(os.getpid())
 
 
 @lru_cache(maxsize=1)
-def _place_of(_own: int) -> str:
-    boot = _line("/proc/sys/kernel/random/boot_id")
+def _read_process_namespace(_own: int) -> str:
+    boot = _read_text_or_empty("/proc/sys/kernel/random/boot_id")
     try:
         namespace = os.readlink("/proc/self/ns/pid")
     except OSError:
@@ -51,40 +59,40 @@ def _place_of(_own: int) -> str:
     return f"{boot} {namespace}" if boot else ""
 
 
-def _started(process: int) -> str:
+def _read_start_time(process: int) -> str:
     """Return a process's start time in clock ticks since boot (proc(5), field 22), which exposes a reused PID."""
-    stat = _line(f"/proc/{process}/stat")
+    stat = _read_text_or_empty(f"/proc/{process}/stat")
     fields = stat.rpartition(")")[2].split()
     if len(fields) < 20 or fields[0] in ("Z", "X"):
         return ""
     return fields[19]
 
 
-def own_process() -> str:
+def get_process_identity() -> str:
     """Return `<pid> <start time>` for this process."""
-    return f"{os.getpid()} {_started(os.getpid())}"
+    return f"{os.getpid()} {_read_start_time(os.getpid())}"
 
 
 def process_is_gone(place: str, process: str) -> bool:
     """Return True only if `process` belongs to our own namespace, `place`, and has certainly exited."""
-    if not place or place != own_place():
+    if not place or place != get_process_namespace():
         return False
     identifier, _, started = process.partition(" ")
-    return identifier.isdecimal() and bool(started) and _started(int(identifier)) != started
+    return identifier.isdecimal() and bool(started) and _read_start_time(int(identifier)) != started
 
 
-class LeaseWatch:
+class LeaseMonitor:
     """Detects an expired lease by the local monotonic clock, counting from when the holder's last activity was first
     seen.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._sign: tuple[int, int] | None = None
+        self._last_activity: tuple[int, int] | None = None
         self._seen_s = 0.0
-        self._looked: tuple[int, float] | None = None
+        self._last_liveness_check: tuple[int, float] | None = None
 
-    def free(self, state: LeaseState | None) -> bool:
+    def is_free(self, state: LeaseState | None) -> bool:
         """Return True if the lease may be taken over now."""
         if state is None or state.lease.duration_ms == 0:
             return True
@@ -92,9 +100,9 @@ class LeaseWatch:
             return True
         duration_s = state.lease.duration_ms / 1000
         activity = (state.number, state.sign_number)
-        if activity != self._sign:
-            first = self._sign is None
-            self._sign, self._seen_s = activity, self._clock.monotonic_s()
+        if activity != self._last_activity:
+            first = self._last_activity is None
+            self._last_activity, self._seen_s = activity, self._clock.monotonic_s()
             # Wall clocks are used only on the first check, so that a lake that nobody has used for a while opens
             # immediately.
             return first and self._clock.time_us() - state.sign_us > duration_s * 1e6
@@ -106,9 +114,13 @@ class LeaseWatch:
         The check is rate-limited, because waiting writers call it very often.
         """
         now_s = self._clock.monotonic_s()
-        if self._looked is not None and self._looked[0] == state.number and now_s - self._looked[1] < _LOOKED_EVERY_S:
+        if (
+            self._last_liveness_check is not None
+            and self._last_liveness_check[0] == state.number
+            and now_s - self._last_liveness_check[1] < _LIVENESS_CHECK_INTERVAL_S
+        ):
             return False
-        self._looked = state.number, now_s
+        self._last_liveness_check = state.number, now_s
         return process_is_gone(state.lease.place, state.lease.process)
 
 
@@ -120,7 +132,7 @@ class Renewal:
 
     def __init__(self, renew: Callable[[], bool]) -> None:
         self._renew = renew
-        self._over = threading.Event()
+        self._stop_requested = threading.Event()
         self._thread = threading.Thread(target=self._run, name="lake-lease", daemon=True)
 
     def __enter__(self) -> None:
@@ -129,12 +141,12 @@ class Renewal:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._over.set()
+        self._stop_requested.set()
         self._thread.join()
 
     def _run(self) -> None:
         for _ in range(RENEWALS_MAX):
-            if self._over.wait(_RENEWED_EVERY_S):
+            if self._stop_requested.wait(_RENEWAL_INTERVAL_S):
                 return
             try:
                 if not self._renew():

@@ -28,23 +28,23 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.transaction_log.checkpoint import decode_checkpoint, due, encode_checkpoint
-from lake.transaction_log.log_state import LogState, Parameters
-from lake.transaction_log.records import RECORD_FORMAT, VERSION, Body, Lease, Record, decode_record, encode_record
+from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint, is_checkpoint_due
+from lake.transaction_log.log_state import LakeParameters, LogState
+from lake.transaction_log.records import RECORD_FORMAT, VERSION, Lease, Record, RecordBody, decode_record, encode_record
 
 __all__ = ["CLOCK_AHEAD_S_MAX", "TransactionLog"]
 
 CLOCK_AHEAD_S_MAX = 600.0
 """This is small compared with the hour for which removed files are retained, and large compared with NTP's error."""
 
-TRIES_MAX = 1000
+ATTEMPTS_MAX = 1000
 _READS_MAX = 100
 
 
 class TransactionLog:
     """One process's view of the transaction log. It is not thread-safe; the coordinator calls it under a lock."""
 
-    def __init__(self, storage: Storage, parameters: Parameters, clock: Clock, writer: str) -> None:
+    def __init__(self, storage: Storage, parameters: LakeParameters, clock: Clock, writer: str) -> None:
         self._storage = storage
         self._parameters = parameters
         self._clock = clock
@@ -75,7 +75,7 @@ class TransactionLog:
 
     def _checkpoints(self) -> tuple[int, int]:
         """Return the numbers of the second-newest and the newest checkpoint, with 0 for one that does not exist."""
-        numbers = paths.numbers_in(self._storage.list(paths.CHECKPOINTS))
+        numbers = paths.parse_record_numbers(self._storage.list(paths.CHECKPOINTS))
         return (numbers[-2] if len(numbers) > 1 else 0), (numbers[-1] if numbers else 0)
 
     def _load(self, number: int) -> None:
@@ -90,7 +90,7 @@ class TransactionLog:
 
     def records(self) -> list[tuple[Record, str | None]]:
         """Return the records after the oldest checkpoint, each with the reason if it was rejected."""
-        checkpoints = paths.numbers_in(self._storage.list(paths.CHECKPOINTS))
+        checkpoints = paths.parse_record_numbers(self._storage.list(paths.CHECKPOINTS))
         reader = TransactionLog(self._storage, self._parameters, self._clock, self._writer)
         if checkpoints:
             reader._load(checkpoints[0])
@@ -107,7 +107,7 @@ class TransactionLog:
             self._storage.sync(paths.TRANSACTIONS)
             self._durable_through = number
 
-    def add(self, body: Callable[[LogState], Body | None], point: str) -> tuple[int, str | None] | None:
+    def add(self, body: Callable[[LogState], RecordBody | None], point: str) -> tuple[int, str | None] | None:
         """Append one record. Return its number and the reason if it was rejected, or None if `body` returns None.
 
         `body` is called before each attempt, with the state after the preceding record. `point` is the prefix of the
@@ -118,8 +118,8 @@ class TransactionLog:
             machine's clock is wrong.
         """
         identifier = paths.new_id()
-        for _ in range(TRIES_MAX):
-            with self._storage.turn(paths.TRANSACTIONS):
+        for _ in range(ATTEMPTS_MAX):
+            with self._storage.queue_for_write(paths.TRANSACTIONS):
                 self.refresh()
                 self.sync()
                 record_body = body(self.state)
@@ -135,7 +135,7 @@ class TransactionLog:
             if self._checkpoints()[0] >= number:
                 continue  # Our record is not in the log: this range had been cleaned before we wrote it.
             return number, self._apply_own(record)
-        raise RetryError(f"no free number in the transaction log within {TRIES_MAX} tries; other writers are faster")
+        raise RetryError(f"no free number in the transaction log within {ATTEMPTS_MAX} tries; other writers are faster")
 
     def time_us(self) -> int:
         """Return the current time by this machine's clock, or by the log's clock if that is far ahead.
@@ -185,7 +185,7 @@ class TransactionLog:
         """Write a checkpoint and delete old records, if enough records were added since the last. Return True if it
         did.
         """
-        if not due(self.state, self._checkpoint):
+        if not is_checkpoint_due(self.state, self._checkpoint):
             return False
         self.sync()
         number = self.state.number
@@ -193,16 +193,16 @@ class TransactionLog:
         if not self._storage.create(path, encode_checkpoint(self.state), "lake.checkpoint"):
             self._storage.sync(paths.CHECKPOINTS)
         self._checkpoint = number
-        self._clean()
+        self._delete_old_records()
         return True
 
-    def _clean(self) -> None:
+    def _delete_old_records(self) -> None:
         """Delete everything below the second-newest checkpoint, which stays for readers that have just selected it."""
-        checkpoints = paths.numbers_in(self._storage.list(paths.CHECKPOINTS))
+        checkpoints = paths.parse_record_numbers(self._storage.list(paths.CHECKPOINTS))
         if len(checkpoints) < 2:
             return
         through = checkpoints[-2]
-        for number in paths.numbers_in(self._storage.list(paths.TRANSACTIONS)):
+        for number in paths.parse_record_numbers(self._storage.list(paths.TRANSACTIONS)):
             if number <= through:
                 crash_point("lake.clean.before_unlink")
                 self._storage.delete(paths.transaction_path(number))

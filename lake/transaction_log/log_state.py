@@ -28,22 +28,32 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 
 from lake.stores.paths import staging_base
-from lake.transaction_log.records import Abort, Column, Decision, Lease, Link, Outbox, Publication, Record, State
+from lake.transaction_log.records import (
+    Abort,
+    Column,
+    Decision,
+    JobState,
+    Lease,
+    Outbox,
+    Publication,
+    Record,
+    StoredPositionUpdate,
+)
 
 __all__ = [
     "PUBLICATIONS_MAX",
-    "ChainState",
+    "LakeParameters",
     "LeaseState",
     "LogState",
-    "Parameters",
-    "Published",
+    "PositionState",
+    "PublishedSnapshot",
     "TableState",
-    "merged_schema",
+    "merge_schemas",
 ]
 
 PUBLICATIONS_MAX = 16_384
 
-_WIDENS = {
+_WIDER_TYPES = {
     "byte": ("short", "integer", "long", "double"),
     "short": ("integer", "long", "double"),
     "integer": ("long", "double"),
@@ -53,7 +63,7 @@ _WIDENS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Parameters:
+class LakeParameters:
     """Settings that are fixed for the life of a lake, because the log's state depends on them."""
 
     staging_expires_after: int = 65_536
@@ -61,7 +71,7 @@ class Parameters:
 
 
 @dataclass(slots=True)
-class ChainState:
+class PositionState:
     """The consumer position of one (job, partition), as its last transaction left it."""
 
     transaction: int
@@ -69,7 +79,7 @@ class ChainState:
     offset: int
     topic_id: str
     last_record_crc: int | None
-    state: State
+    state: JobState
     outbox: Outbox | None
 
 
@@ -97,7 +107,7 @@ class TableState:
 
 
 @dataclass(frozen=True, slots=True)
-class Published:
+class PublishedSnapshot:
     """A snapshot: its publication's record number, its last transaction, each table's Delta version, and its time."""
 
     number: int
@@ -106,7 +116,7 @@ class Published:
     at_us: int
 
 
-def merged_schema(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> tuple[Column, ...] | None:
+def merge_schemas(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> tuple[Column, ...] | None:
     """Return the columns of `present` followed by the new ones of `proposed`, or None if they are incompatible.
 
     A column in both must have the same merge rule. Its types must be equal, or one must widen to the other, which is
@@ -117,9 +127,9 @@ def merged_schema(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> 
         existing = columns.setdefault(column.name, column)
         if existing.fold != column.fold:
             return None
-        if existing.type == column.type or existing.type in _WIDENS.get(column.type, ()):
+        if existing.type == column.type or existing.type in _WIDER_TYPES.get(column.type, ()):
             continue
-        if column.type not in _WIDENS.get(existing.type, ()):
+        if column.type not in _WIDER_TYPES.get(existing.type, ()):
             return None
         columns[column.name] = column
     return tuple(columns.values())
@@ -133,22 +143,22 @@ class LogState:
     `forgotten_through` have expired.
     """
 
-    def __init__(self, parameters: Parameters) -> None:
+    def __init__(self, parameters: LakeParameters) -> None:
         self.parameters = parameters
         self.number = 0
         self.clock_us = 0
         self.lease: LeaseState | None = None
-        self.chains: dict[tuple[str, int], ChainState] = {}
+        self.chains: dict[tuple[str, int], PositionState] = {}
         self.tables: dict[str, TableState] = {}
         self.decided: dict[str, int] = {}
         self.aborted: dict[str, int] = {}
         self.removed: dict[str, dict[str, int]] = {}
         self.pending: dict[int, Record] = {}
-        self.publications: list[Published] = []
+        self.publications: list[PublishedSnapshot] = []
         self.forgotten_through = 0
 
     @property
-    def published(self) -> Published | None:
+    def published(self) -> PublishedSnapshot | None:
         """The latest snapshot, or None before the first."""
         return self.publications[-1] if self.publications else None
 
@@ -186,7 +196,7 @@ class LogState:
         if isinstance(body, Publication):
             return self._publication(record, body)
         if isinstance(body, Lease):
-            return self._lease(record, body)
+            return self._apply_lease(record, body)
         return self._abort(record, body)
 
     def why_aborted(self, decision: Decision, number: int) -> str | None:
@@ -206,7 +216,7 @@ class LogState:
             return "decided"
         return "aborted" if staging in self.aborted else None
 
-    def _chain_conflict(self, links: tuple[Link, ...]) -> str | None:
+    def _chain_conflict(self, links: tuple[StoredPositionUpdate, ...]) -> str | None:
         chains = {(link.job, link.partition) for link in links}
         if len(chains) != len(links):
             return "chain"
@@ -222,7 +232,7 @@ class LogState:
             if change.schema is None:
                 if table is None:
                     return "schema"
-            elif merged_schema(table.schema if table else (), change.schema) is None:
+            elif merge_schemas(table.schema if table else (), change.schema) is None:
                 return "schema"
         return None
 
@@ -244,16 +254,16 @@ class LogState:
         reason = self.why_aborted(body, record.number)
         if reason is not None:
             return reason
-        self._forget_ids()
+        self._drop_expired_ids()
         self.decided[body.staging] = record.number
         for link in body.links:
-            self.chains[link.job, link.partition] = ChainState(
+            self.chains[link.job, link.partition] = PositionState(
                 record.number, body.staging, link.offset, link.topic_id, link.last_record_crc, link.state, link.outbox
             )
         for name, change in body.changes.items():
             table = self.tables.setdefault(name, TableState((), record.number, record.number))
             if change.schema:
-                schema = merged_schema(table.schema, change.schema)
+                schema = merge_schemas(table.schema, change.schema)
                 assert schema is not None, "checked by _schema_conflict"
                 # If two writers created the table concurrently, the files of one may lack columns.
                 if schema != table.schema or len(change.schema) < len(schema):
@@ -269,11 +279,11 @@ class LogState:
     def _abort(self, record: Record, body: Abort) -> str | None:
         reason = self._staging_conflict(body.staging, record.number)
         if reason is None:
-            self._forget_ids()
+            self._drop_expired_ids()
             self.aborted[body.staging] = record.number
         return reason
 
-    def _lease(self, record: Record, body: Lease) -> str | None:
+    def _apply_lease(self, record: Record, body: Lease) -> str | None:
         if body.replaces != (self.lease.number if self.lease else 0):
             return "lease"
         self.lease = LeaseState(record.number, body, record.number, record.at_us)
@@ -286,12 +296,12 @@ class LogState:
             return "order"
         self.lease.sign_number, self.lease.sign_us = record.number, record.at_us
         for number in [number for number in self.pending if number <= body.through]:
-            self._removed_from_now(self.pending.pop(number))
-        self.publications.append(Published(record.number, body.through, body.versions, record.at_us))
-        self._forget_old()
+            self._start_removal_grace_period(self.pending.pop(number))
+        self.publications.append(PublishedSnapshot(record.number, body.through, body.versions, record.at_us))
+        self._drop_expired_snapshots()
         return None
 
-    def _removed_from_now(self, published: Record) -> None:
+    def _start_removal_grace_period(self, published: Record) -> None:
         """Start the retention time of the files that a commit removes, for readers that still use the previous
         snapshot.
         """
@@ -302,7 +312,7 @@ class LogState:
                 removed_at.pop(file.path, None)  # Reinsert it at the end, to keep the oldest entries first.
                 removed_at[file.path] = self.clock_us
 
-    def _forget_ids(self) -> None:
+    def _drop_expired_ids(self) -> None:
         """Drop expired staging ids, which are rejected as expired anyway. The ids are roughly in the order of their
         base.
         """
@@ -315,7 +325,7 @@ class LogState:
         assert base is not None, "checked by _staging_conflict"
         return self.number - base > self.parameters.staging_expires_after
 
-    def _forget_old(self) -> None:
+    def _drop_expired_snapshots(self) -> None:
         oldest_us = self.clock_us - self.parameters.snapshots_kept_s * 1_000_000
         expired_count = max(0, len(self.publications) - PUBLICATIONS_MAX)
         # A snapshot's retention time starts when the next one is published.

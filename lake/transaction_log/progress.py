@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["Progress", "progress_of"]
+__all__ = ["LakeProgress", "summarize_progress"]
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class LakeProgress:
     """The last committed transaction and its time, and the last published one.
 
     `waiting` is the number of commits that are not published yet. `chains` lists each (job, partition) that has a
@@ -24,8 +24,10 @@ class Progress:
     chains: tuple[tuple[str, int], ...]
 
 
-def progress_of(log_state: LogState) -> Progress:
+def summarize_progress(log_state: LogState) -> LakeProgress:
     last = log_state.pending[max(log_state.pending)] if log_state.pending else None
     at_us = last.at_us if last else log_state.published.at_us if log_state.published else None
     number = last.number if last else log_state.published_through
-    return Progress(number, at_us, log_state.published_through, len(log_state.pending), tuple(sorted(log_state.chains)))
+    return LakeProgress(
+        number, at_us, log_state.published_through, len(log_state.pending), tuple(sorted(log_state.chains))
+    )

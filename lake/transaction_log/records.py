@@ -19,9 +19,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from edgewater.errors import LimitError, StopError, quoted
+from edgewater.errors import LimitError, StopError, quote_value
 from edgewater.limits import KIB, MIB
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 __all__ = [
     "CHECKPOINT_FORMAT",
@@ -34,22 +34,22 @@ __all__ = [
     "VERSION",
     "Abort",
     "Blob",
-    "Body",
-    "Change",
     "Column",
     "Decision",
     "File",
+    "JobState",
     "Lease",
-    "Link",
     "Outbox",
     "Publication",
     "Record",
+    "RecordBody",
     "RemovedFile",
-    "State",
+    "StoredPositionUpdate",
+    "TableChange",
+    "decode_checksummed",
     "decode_record",
+    "encode_checksummed",
     "encode_record",
-    "seal",
-    "unseal",
 ]
 
 VERSION = 1
@@ -65,8 +65,8 @@ INLINE_CHANGE_BYTES_MAX = 4 * KIB
 once, as a file.
 """
 
-_SEAL = re.compile(rb',"crc32":"([0-9a-f]{8})"\}\n')
-_SEAL_BYTES = 21
+_CHECKSUM_SUFFIX = re.compile(rb',"crc32":"([0-9a-f]{8})"\}\n')
+_CHECKSUM_SUFFIX_BYTES = 21
 
 
 class Column(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -92,7 +92,7 @@ class RemovedFile(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     size: int
 
 
-class Change(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class TableChange(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The effect of a commit on one table.
 
     `schema` is set if the commit may create the table or change its columns. `data_change` is False if the rows stay
@@ -114,7 +114,7 @@ class Blob(msgspec.Struct, frozen=True, omit_defaults=True):
     crc32: str = ""
 
 
-class State(msgspec.Struct, frozen=True, omit_defaults=True):
+class JobState(msgspec.Struct, frozen=True, omit_defaults=True):
     """A job's state in one partition: a base, and the deltas since, oldest first."""
 
     base: Blob | None = None
@@ -131,7 +131,7 @@ class Outbox(msgspec.Struct, frozen=True, omit_defaults=True):
     content: Blob
 
 
-class Link(msgspec.Struct, frozen=True, omit_defaults=True):
+class StoredPositionUpdate(msgspec.Struct, frozen=True, omit_defaults=True):
     """Advances the consumer position of (job, partition) from the transaction `origin` to a new offset and state."""
 
     job: str
@@ -139,7 +139,7 @@ class Link(msgspec.Struct, frozen=True, omit_defaults=True):
     origin: int
     offset: int
     topic_id: str
-    state: State
+    state: JobState
     last_record_crc: int | None = None
     outbox: Outbox | None = None
 
@@ -163,8 +163,8 @@ class Decision(msgspec.Struct, frozen=True, tag="decision", tag_field="kind", om
     """The commit point of the files staged under one id: the changes by table, and the consumer position updates."""
 
     staging: str
-    changes: dict[str, Change]
-    links: tuple[Link, ...] = ()
+    changes: dict[str, TableChange]
+    links: tuple[StoredPositionUpdate, ...] = ()
     note: str | None = None
 
 
@@ -182,7 +182,7 @@ class Publication(msgspec.Struct, frozen=True, tag="publication", tag_field="kin
     versions: dict[str, int]
 
 
-Body = Lease | Decision | Abort | Publication
+RecordBody = Lease | Decision | Abort | Publication
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
@@ -197,10 +197,10 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     id: str
     at_us: int
     writer: str
-    body: Body
+    body: RecordBody
 
 
-class _Head(msgspec.Struct):
+class _FormatHeader(msgspec.Struct):
     format: str
     version: int
 
@@ -209,19 +209,19 @@ T = TypeVar("T")
 """A struct that has the fields of `_FormatHeader`."""
 
 
-def seal(value: object) -> bytes:
+def encode_checksummed(value: object) -> bytes:
     """Encode a struct as one line of JSON. Its last member is the CRC-32 of everything before `,"crc32"`."""
     text = msgspec.json.encode(value)[:-1]
     return text + b',"crc32":"%08x"}\n' % zlib.crc32(text)
 
 
-def unseal(content: bytes, format: str, type: type[T], name: str) -> T:
+def decode_checksummed(content: bytes, format: str, type: type[T], name: str) -> T:
     """Decode the output of `encode_checksummed()`. `name` identifies the content in error messages.
 
     Raise StopError if it is damaged, in another format, or in a newer version.
     """
-    match = _SEAL.fullmatch(content[-_SEAL_BYTES:])
-    text = content[:-_SEAL_BYTES]
+    match = _CHECKSUM_SUFFIX.fullmatch(content[-_CHECKSUM_SUFFIX_BYTES:])
+    text = content[:-_CHECKSUM_SUFFIX_BYTES]
     if match is None or int(match[1], 16) != zlib.crc32(text):
         raise StopError(
             f"{name} is damaged: its checksum does not match, and nothing after it can be read; "
@@ -234,17 +234,19 @@ def unseal(content: bytes, format: str, type: type[T], name: str) -> T:
         value = msgspec.json.decode(text, type=type)
         head: Any = value
         if head.format != format or head.version != VERSION:
-            _check_head(msgspec.json.decode(text, type=_Head), format, name)
+            _check_head(msgspec.json.decode(text, type=_FormatHeader), format, name)
         return value
-    except UNREADABLE as error:
-        with suppress(*UNREADABLE):
-            _check_head(msgspec.json.decode(text, type=_Head), format, name)
+    except DECODE_ERRORS as error:
+        with suppress(*DECODE_ERRORS):
+            _check_head(msgspec.json.decode(text, type=_FormatHeader), format, name)
         raise StopError(f"{name} is not a valid {format}: {error}") from error
 
 
-def _check_head(head: _Head, format: str, name: str) -> None:
+def _check_head(head: _FormatHeader, format: str, name: str) -> None:
     if head.format != format:
-        raise StopError(f"{name} has format {quoted(head.format)} where {format} belongs; is this file in its place?")
+        raise StopError(
+            f"{name} has format {quote_value(head.format)} where {format} belongs; is this file in its place?"
+        )
     if head.version < 1:
         raise StopError(f"{name} is in version {head.version} of {format}; versions are numbered from 1")
     if head.version > VERSION:
@@ -264,7 +266,7 @@ def encode_record(record: Record) -> bytes:
             raise LimitError(
                 "links of a transaction", len(record.body.links), LINKS_MAX, "commit fewer partitions at once"
             )
-    content = seal(record)
+    content = encode_checksummed(record)
     if len(content) > RECORD_BYTES_MAX:
         raise LimitError("transaction record bytes", len(content), RECORD_BYTES_MAX, "change fewer files at once")
     return content
@@ -272,7 +274,7 @@ def encode_record(record: Record) -> bytes:
 
 def decode_record(content: bytes, number: int) -> Record:
     """Decode the record stored as `number`. Raise StopError if it is unreadable or contains a different number."""
-    record = unseal(content, RECORD_FORMAT, Record, f"transaction {number}")
+    record = decode_checksummed(content, RECORD_FORMAT, Record, f"transaction {number}")
     if record.number != number:
         raise StopError(f"transaction {number} says that it is {record.number}; is this file in its place?")
     return record

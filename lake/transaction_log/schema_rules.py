@@ -15,21 +15,21 @@ Limits: a table has at most `COLUMNS_MAX` columns.
 from __future__ import annotations
 
 from lake.stores.paths import staging_base
-from lake.transaction_log.log_state import LogState, merged_schema
+from lake.transaction_log.log_state import LogState, merge_schemas
 from lake.transaction_log.records import Column, Decision
 
-__all__ = ["COLUMNS_MAX", "grown", "grows_only", "widens"]
+__all__ = ["COLUMNS_MAX", "evolve_schema", "keeps_file_types_consistent", "widens"]
 
 COLUMNS_MAX = 1000
 
 
-def grown(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> tuple[Column, ...] | None:
+def evolve_schema(present: tuple[Column, ...], proposed: tuple[Column, ...]) -> tuple[Column, ...] | None:
     """Return the `present` columns with the types of `proposed`, followed by the new columns of `proposed`.
 
     Return None if a proposed type is neither equal nor wider, two names differ only in case, or there are too many
     columns.
     """
-    merged = merged_schema(present, proposed)
+    merged = merge_schemas(present, proposed)
     if merged is None or len(merged) > COLUMNS_MAX:
         return None
     types = {column.name: column.type for column in merged}
@@ -43,13 +43,13 @@ def widens(present: tuple[Column, ...], columns: tuple[Column, ...]) -> bool:
     return columns[: len(present)] != present
 
 
-def grows_only(log_state: LogState, decision: Decision) -> bool:
+def keeps_file_types_consistent(log_state: LogState, decision: Decision) -> bool:
     """Return True if every live file would have its table's types after applying `decision` next."""
     for name, change in decision.changes.items():
         table = log_state.tables.get(name)
         if change.schema is not None:
             present = table.schema if table else ()
-            columns = grown(present, change.schema)
+            columns = evolve_schema(present, change.schema)
             if columns is None:
                 return False
             removed = {file.path for file in change.removes}

@@ -23,23 +23,32 @@ import pyarrow as pa
 
 from edgewater.errors import RetryError, StopError
 from edgewater.system.backoff import Backoff
-from lake.tables.staging import Prepared
+from lake.tables.staging import PreparedTransaction
 from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.records import Decision
-from lake.user_transactions.predicates import Condition
-from lake.user_transactions.row_deletion import removed
+from lake.user_transactions.predicates import RowPredicate
+from lake.user_transactions.row_deletion import plan_deletion
 
 if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshot import Snapshot
 
-__all__ = ["PUBLISHED_WITHIN_S", "TRIES_MAX", "ConflictError", "Done", "Work", "commit", "pause", "settled"]
+__all__ = [
+    "ATTEMPTS_MAX",
+    "PUBLISH_TIMEOUT_S",
+    "CommitResult",
+    "ConflictError",
+    "TableEdits",
+    "back_off",
+    "commit",
+    "commit_pending_rows",
+]
 
-TRIES_MAX = 50
-PUBLISHED_WITHIN_S = 30.0
+ATTEMPTS_MAX = 50
+PUBLISH_TIMEOUT_S = 30.0
 
-_DECIDE_TRIES_MAX = 5
-_PAUSES = Backoff(0.04, 1.0, jitter=1.0)
+_COMMIT_RECORD_ATTEMPTS_MAX = 5
+_BACKOFF = Backoff(0.04, 1.0, jitter=1.0)
 
 
 class ConflictError(RetryError):
@@ -59,10 +68,10 @@ class ConflictError(RetryError):
 
 
 @dataclass(slots=True)
-class Work:
+class TableEdits:
     """The edits to one table: remove the rows that match any of `conditions` (None means all rows), then append."""
 
-    conditions: list[Condition] | None = field(default_factory=list)
+    conditions: list[RowPredicate] | None = field(default_factory=list)
     appended: list[pa.Table] = field(default_factory=list)
 
     def schema(self, *more: pa.Table) -> pa.Schema:
@@ -70,28 +79,28 @@ class Work:
 
         Raise pa.ArrowInvalid or pa.ArrowTypeError if they are incompatible.
         """
-        return _together([rows.slice(0, 0) for rows in (*self.appended, *more)]).schema
+        return _concat_rows([rows.slice(0, 0) for rows in (*self.appended, *more)]).schema
 
     def rows(self) -> pa.Table:
         """Return all appended rows as one table."""
-        return _together(self.appended)
+        return _concat_rows(self.appended)
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class CommitResult:
     """The number of a committed and visible transaction, and how many rows it removed from each table."""
 
     number: int
     removed: dict[str, int]
 
 
-def _together(tables: Sequence[pa.Table]) -> pa.Table:
+def _concat_rows(tables: Sequence[pa.Table]) -> pa.Table:
     if len(tables) == 1:
         return tables[0]
-    return pa.concat_tables([_plain(rows) for rows in tables], promote_options="default")
+    return pa.concat_tables([_decode_dictionaries(rows) for rows in tables], promote_options="default")
 
 
-def _plain(rows: pa.Table) -> pa.Table:
+def _decode_dictionaries(rows: pa.Table) -> pa.Table:
     """Replace dictionary columns by their values, because tables may have different dictionaries."""
     fields = [
         field.with_type(field.type.value_type) if pa.types.is_dictionary(field.type) else field for field in rows.schema
@@ -99,14 +108,14 @@ def _plain(rows: pa.Table) -> pa.Table:
     return rows.cast(pa.schema(fields))
 
 
-def pause(tries: int) -> None:
+def back_off(tries: int) -> None:
     """Sleep for a random time that grows with the number of attempts, so that writers do not collide again."""
-    time.sleep(_PAUSES.after_s(tries))
+    time.sleep(_BACKOFF.after_s(tries))
 
 
 def commit(
-    lake: Commits, snapshot: Snapshot, work: Mapping[str, Work], timeout_s: float, *, again: bool
-) -> Done | None:
+    lake: Commits, snapshot: Snapshot, work: Mapping[str, TableEdits], timeout_s: float, *, again: bool
+) -> CommitResult | None:
     """Commit `work` and wait until it is visible. Return None if it changes nothing.
 
     `again` allows retries on a newer snapshot.
@@ -117,64 +126,64 @@ def commit(
         StopError: The transaction is committed but not visible yet, or its outcome is unknown.
     """
     deadline_s = time.monotonic() + timeout_s
-    for attempt in range(1, TRIES_MAX + 1):
+    for attempt in range(1, ATTEMPTS_MAX + 1):
         deletions = {
             table: deletion
             for table, edits in work.items()
-            if edits.conditions != [] and (deletion := removed(snapshot, table, edits.conditions)) is not None
+            if edits.conditions != [] and (deletion := plan_deletion(snapshot, table, edits.conditions)) is not None
         }
         appends = {table: edits.rows() for table, edits in work.items() if edits.appended}
         prepared = lake.prepare(appends, removals={table: deletion.removal for table, deletion in deletions.items()})
         if not prepared.decision.changes:
             return None
         try:
-            number = _decided(lake, prepared)
+            number = _commit_with_retries(lake, prepared)
         except AbortedError as error:
             if error.reason == "files":
                 # The next attempt, here or in the user's program, needs a snapshot that contains the other transaction.
                 # Publish it here, because its writer may have died.
-                _published(lake, lake.progress().transaction, time.monotonic() + PUBLISHED_WITHIN_S)
-                if not again or attempt == TRIES_MAX or time.monotonic() > deadline_s:
-                    raise _conflict(lake, prepared.decision, snapshot.transaction, attempt) from None
+                _wait_until_published(lake, lake.progress().transaction, time.monotonic() + PUBLISH_TIMEOUT_S)
+                if not again or attempt == ATTEMPTS_MAX or time.monotonic() > deadline_s:
+                    raise _build_conflict_error(lake, prepared.decision, snapshot.transaction, attempt) from None
                 snapshot = lake.snapshot(held=False)
-            elif attempt == TRIES_MAX or time.monotonic() > deadline_s:
+            elif attempt == ATTEMPTS_MAX or time.monotonic() > deadline_s:
                 raise RetryError(f"{error} ({attempt} tries)") from None
-            pause(attempt)
+            back_off(attempt)
         else:
-            if not _published(lake, number, time.monotonic() + PUBLISHED_WITHIN_S):
+            if not _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S):
                 raise StopError(
-                    f"transaction {number} is committed, but was not visible within {PUBLISHED_WITHIN_S:g} s; do not "
+                    f"transaction {number} is committed, but was not visible within {PUBLISH_TIMEOUT_S:g} s; do not "
                     "run it again; `edgewater lake doctor` shows what is blocking it"
                 )
-            return Done(number, {table: deletion.rows for table, deletion in deletions.items()})
+            return CommitResult(number, {table: deletion.rows for table, deletion in deletions.items()})
     raise AssertionError("the last try raises")
 
 
-def _decided(lake: Commits, prepared: Prepared) -> int:
+def _commit_with_retries(lake: Commits, prepared: PreparedTransaction) -> int:
     """Commit and return the transaction's number. Raise AbortedError if it was rejected; its files are then deleted."""
-    for attempt in range(1, _DECIDE_TRIES_MAX + 1):
+    for attempt in range(1, _COMMIT_RECORD_ATTEMPTS_MAX + 1):
         try:
             return lake.commit(prepared)
         except RetryError as error:
-            if attempt < _DECIDE_TRIES_MAX:
-                pause(attempt)
+            if attempt < _COMMIT_RECORD_ATTEMPTS_MAX:
+                back_off(attempt)
                 continue
-            number = _given_up(lake, prepared)
+            number = _abort_or_resolve(lake, prepared)
             if number is None:
                 raise RetryError(f"nothing was changed: {error}") from error
             return number
         except AbortedError:
-            number = _given_up(lake, prepared)
+            number = _abort_or_resolve(lake, prepared)
             if number is None:
                 raise
             return number
         except BaseException:
-            _given_up(lake, prepared)
+            _abort_or_resolve(lake, prepared)
             raise
     raise AssertionError("the last try returns or raises")
 
 
-def _given_up(lake: Commits, prepared: Prepared) -> int | None:
+def _abort_or_resolve(lake: Commits, prepared: PreparedTransaction) -> int | None:
     """Abort the transaction and return None, or return its number if it turns out to be committed."""
     try:
         return lake.abort(prepared)
@@ -185,7 +194,7 @@ def _given_up(lake: Commits, prepared: Prepared) -> int | None:
         ) from error
 
 
-def _published(lake: Commits, number: int, deadline_s: float) -> bool:
+def _wait_until_published(lake: Commits, number: int, deadline_s: float) -> bool:
     """Return True if transaction `number` becomes visible before the monotonic time `deadline_s`."""
     wait_s = 0.002
     while True:
@@ -198,18 +207,18 @@ def _published(lake: Commits, number: int, deadline_s: float) -> bool:
         wait_s = min(wait_s * 1.5, 0.1)
 
 
-def settled(lake: Commits) -> None:
+def commit_pending_rows(lake: Commits) -> None:
     """Commit the workers' uncommitted rows and wait until they are published.
 
     Raise RetryError if that fails for now.
     """
-    lake.settle()
+    lake.flush_uncommitted()
     number = lake.progress().transaction
-    if not _published(lake, number, time.monotonic() + PUBLISHED_WITHIN_S):
+    if not _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S):
         raise RetryError(f"transaction {number} is not visible yet; try again")
 
 
-def _conflict(lake: Commits, decision: Decision, since: int, tries: int) -> ConflictError:
+def _build_conflict_error(lake: Commits, decision: Decision, since: int, tries: int) -> ConflictError:
     """Build an error that names the transactions after `since` that removed the same files as `decision`."""
     removed_paths = {table: {file.path for file in change.removes} for table, change in decision.changes.items()}
     tables, others = set[str](), set[int]()

@@ -22,33 +22,33 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from edgewater.errors import LimitError, RejectError, quoted
-from lake.query.engine import Relation, asking
-from lake.query.syntax_tree import nodes_of
+from edgewater.errors import LimitError, RejectError, quote_value
+from lake.query.engine import Relation, open_in_memory_session
+from lake.query.syntax_tree import walk_syntax_tree
 from lake.tables.schema import arrow_schema
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["CHARACTERS_MAX", "Condition", "condition", "matchable"]
+__all__ = ["CHARACTERS_MAX", "RowPredicate", "find_candidate_files", "parse_predicate"]
 
 CHARACTERS_MAX = 100_000
 
-_NUMBERS = ("byte", "short", "integer", "long", "float", "double")
-_TIMES = ("date", "timestamp")
-_REFUSED = {
+_NUMERIC_TYPES = ("byte", "short", "integer", "long", "float", "double")
+_TEMPORAL_TYPES = ("date", "timestamp")
+_FORBIDDEN_NODES = {
     "SUBQUERY": "has a subquery; take its values first, with t.query, and give them as parameters",
     "WINDOW": "has a window function; a condition looks at one row",
     "STAR": "has a *; name the columns",
     "DEFAULT": "has a DEFAULT",
 }
-_MIRRORED = {
+_MIRRORED_COMPARISONS = {
     "COMPARE_LESSTHAN": "COMPARE_GREATERTHAN",
     "COMPARE_GREATERTHAN": "COMPARE_LESSTHAN",
     "COMPARE_LESSTHANOREQUALTO": "COMPARE_GREATERTHANOREQUALTO",
     "COMPARE_GREATERTHANOREQUALTO": "COMPARE_LESSTHANOREQUALTO",
     "COMPARE_EQUAL": "COMPARE_EQUAL",
 }
-_VOLATILE = (
+_VOLATILE_FUNCTIONS_SQL = (
     "SELECT DISTINCT function_name FROM duckdb_functions() "
     "WHERE stability = 'VOLATILE' AND list_contains(?, function_name)"
 )
@@ -58,7 +58,7 @@ Tree = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class RowPredicate:
     """A validated condition on `table`: its SQL, the values of its `?` parameters, and DuckDB's syntax tree."""
 
     table: str
@@ -66,83 +66,89 @@ class Condition:
     parameters: tuple[object, ...]
     tree: Tree
 
-    def explained(self, error: RejectError) -> RejectError:
+    def wrap_error(self, error: RejectError) -> RejectError:
         """Return an error that names this condition as the cause of `error`."""
-        return _explained(self.table, self.sql, str(error))
+        return _predicate_error(self.table, self.sql, str(error))
 
 
-def condition(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> Condition:
+def parse_predicate(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> RowPredicate:
     """Parse `where`, and bind it to the `columns` of `table`.
 
     Raise RejectError if it is not a valid condition on them.
     """
     if not isinstance(where, str):
-        raise RejectError(f"where must be a condition as a string, not {quoted(where)}")
+        raise RejectError(f"where must be a condition as a string, not {quote_value(where)}")
     if parameters and re.search(r"\$\w", where):
-        raise _explained(table, where, "its parameters are numbered with $; write ? for each, in order")
+        raise _predicate_error(table, where, "its parameters are numbered with $; write ? for each, in order")
     if len(where) > CHARACTERS_MAX:
         raise LimitError("characters of a condition", len(where), CHARACTERS_MAX, "give its values as parameters")
-    with asking([Relation(table, columns, [])]) as query:
-        parsed = json.loads(_value(query("SELECT json_serialize_sql(?)", [f"SELECT (\n{where}\n)"])))
+    with open_in_memory_session([Relation(table, columns, [])]) as query:
+        parsed = json.loads(_get_first_value(query("SELECT json_serialize_sql(?)", [f"SELECT (\n{where}\n)"])))
         if parsed["error"]:
-            raise _explained(table, where, str(parsed["error_message"]))
-        tree = _one_expression(parsed["statements"])
+            raise _predicate_error(table, where, str(parsed["error_message"]))
+        tree = _extract_single_expression(parsed["statements"])
         if tree is None:
-            raise _explained(table, where, "it is more than one expression")
-        if forbidden := next((node["class"] for node in nodes_of(tree) if node.get("class") in _REFUSED), None):
-            raise _explained(table, where, f"it {_REFUSED[forbidden]}")
-        names = sorted({str(node["function_name"]).lower() for node in nodes_of(tree) if node.get("function_name")})
-        if names and (volatile := query(_VOLATILE, [names])).num_rows:
-            raise _explained(
-                table, where, f"the function {_value(volatile)} is not deterministic, or has a side effect"
+            raise _predicate_error(table, where, "it is more than one expression")
+        if forbidden := next(
+            (node["class"] for node in walk_syntax_tree(tree) if node.get("class") in _FORBIDDEN_NODES), None
+        ):
+            raise _predicate_error(table, where, f"it {_FORBIDDEN_NODES[forbidden]}")
+        names = sorted(
+            {str(node["function_name"]).lower() for node in walk_syntax_tree(tree) if node.get("function_name")}
+        )
+        if names and (volatile := query(_VOLATILE_FUNCTIONS_SQL, [names])).num_rows:
+            raise _predicate_error(
+                table, where, f"the function {_get_first_value(volatile)} is not deterministic, or has a side effect"
             )
         try:
             # Bind it in a WHERE clause, so that DuckDB rejects what is not allowed there, and in a SELECT list, to get
             # its type.
-            query(f"SELECT 1 FROM {identifier(table)} WHERE (\n{where}\n)", parameters)  # noqa: S608 - one expression
-            typed = query(f"SELECT (\n{where}\n) FROM {identifier(table)}", parameters)  # noqa: S608 - one expression
+            query(f"SELECT 1 FROM {quote_identifier(table)} WHERE (\n{where}\n)", parameters)  # noqa: S608 - one expression
+            typed = query(f"SELECT (\n{where}\n) FROM {quote_identifier(table)}", parameters)  # noqa: S608 - one expression
         except RejectError as error:
-            raise _explained(table, where, str(error)) from None
+            raise _predicate_error(table, where, str(error)) from None
     if typed.schema[0].type != pa.bool_():
-        raise _explained(table, where, f"it gives {typed.schema[0].type}; a condition is true or false")
-    return Condition(table, where, tuple(parameters), tree)
+        raise _predicate_error(table, where, f"it gives {typed.schema[0].type}; a condition is true or false")
+    return RowPredicate(table, where, tuple(parameters), tree)
 
 
-def matchable(predicate: Condition, columns: tuple[Column, ...], files: pa.Table) -> pa.Table:
+def find_candidate_files(predicate: RowPredicate, columns: tuple[Column, ...], files: pa.Table) -> pa.Table:
     """Return the `files` (see `delta.read_file_list()`) whose statistics allow a row that matches the predicate."""
-    translator = _Bounds(predicate, columns, files)
-    where = translator.of(predicate.tree)
-    if not translator.used:
+    translator = _BoundsTranslator(predicate, columns, files)
+    where = translator.translate(predicate.tree)
+    if not translator.used_statistics:
         return files
     statistic_columns = [Column("path", "string")]
     rows = {"path": files["path"].cast(pa.string())}
-    for name, column in translator.used.items():
+    for name, column in translator.used_statistics.items():
         statistic_columns.append(Column(name, column.type))
         rows[name] = files[name].cast(arrow_schema([column]).field(0).type)
     values = {parameter_id: predicate.parameters[int(parameter_id) - 1] for parameter_id in translator.identifiers}
-    with asking([Relation("files", tuple(statistic_columns), None, rows=pa.table(rows))]) as query:
-        statement = json.loads(_value(query("SELECT json_serialize_sql(?)", ["SELECT path FROM files WHERE true"])))
+    with open_in_memory_session([Relation("files", tuple(statistic_columns), None, rows=pa.table(rows))]) as query:
+        statement = json.loads(
+            _get_first_value(query("SELECT json_serialize_sql(?)", ["SELECT path FROM files WHERE true"]))
+        )
         statement["statements"][0]["node"]["where_clause"] = where
         try:
-            sql = _value(query("SELECT json_deserialize_sql(?)", [json.dumps(statement)]))
+            sql = _get_first_value(query("SELECT json_deserialize_sql(?)", [json.dumps(statement)]))
             paths = query(sql, values)["path"]
         except RejectError:
             return files  # A bound that cannot be compared with the constant prunes nothing.
     return files.filter(pc.is_in(rows["path"], paths.combine_chunks().cast(pa.string())))
 
 
-def _value(result: pa.Table) -> str:
+def _get_first_value(result: pa.Table) -> str:
     return str(result.column(0)[0].as_py())
 
 
-def _explained(table: str, where: str, reason: str) -> RejectError:
+def _predicate_error(table: str, where: str, reason: str) -> RejectError:
     reason = reason.removeprefix("the query failed: ")
     # DuckDB counts lines in the wrapping statement, where the condition starts on line 2.
     reason = re.sub(r"\nLINE (\d+):", lambda match: f"\nLINE {int(match[1]) - 1}:", reason)
-    return RejectError(f"the condition {quoted(where)} on table {table} cannot be used: {reason}")
+    return RejectError(f"the condition {quote_value(where)} on table {table} cannot be used: {reason}")
 
 
-def _one_expression(statements: Sequence[Tree]) -> Tree | None:
+def _extract_single_expression(statements: Sequence[Tree]) -> Tree | None:
     """Return the expression's tree if `statements` is exactly one `SELECT <expression>`, otherwise None."""
     if len(statements) != 1:
         return None
@@ -156,67 +162,69 @@ def _one_expression(statements: Sequence[Tree]) -> Tree | None:
     return dict(node["select_list"][0])
 
 
-class _Bounds:
+class _BoundsTranslator:
     """Translates a condition on rows into a condition on the files' minimum and maximum values."""
 
-    def __init__(self, predicate: Condition, columns: tuple[Column, ...], files: pa.Table) -> None:
-        self.used: dict[str, Column] = {}
+    def __init__(self, predicate: RowPredicate, columns: tuple[Column, ...], files: pa.Table) -> None:
+        self.used_statistics: dict[str, Column] = {}
         """The statistics that the translated condition reads, each with the column that it describes."""
         self.identifiers: set[str] = set()
         """The parameters that the translated condition refers to."""
-        self._given = predicate
+        self._predicate = predicate
         self._columns = {column.name.lower(): column for column in columns}
         self._statistics = set(files.column_names)
 
-    def of(self, tree: Tree) -> Tree:
+    def translate(self, tree: Tree) -> Tree:
         """Return a condition that is true for every file that may have a row matching `tree`."""
         kind = tree["type"]
         if kind in ("CONJUNCTION_AND", "CONJUNCTION_OR"):
-            return {**tree, "alias": "", "children": [self.of(child) for child in tree["children"]]}
-        if kind in _MIRRORED:
-            if self._column(tree["left"]) is None:
-                return self._compared(tree["right"], _MIRRORED[kind], tree["left"])
-            return self._compared(tree["left"], kind, tree["right"])
+            return {**tree, "alias": "", "children": [self.translate(child) for child in tree["children"]]}
+        if kind in _MIRRORED_COMPARISONS:
+            if self._resolve_column(tree["left"]) is None:
+                return self._translate_comparison(tree["right"], _MIRRORED_COMPARISONS[kind], tree["left"])
+            return self._translate_comparison(tree["left"], kind, tree["right"])
         if kind == "COMPARE_BETWEEN":
-            return _all(
-                self._compared(tree["input"], "COMPARE_GREATERTHANOREQUALTO", tree["lower"]),
-                self._compared(tree["input"], "COMPARE_LESSTHANOREQUALTO", tree["upper"]),
+            return _and_node(
+                self._translate_comparison(tree["input"], "COMPARE_GREATERTHANOREQUALTO", tree["lower"]),
+                self._translate_comparison(tree["input"], "COMPARE_LESSTHANOREQUALTO", tree["upper"]),
             )
         if kind == "COMPARE_IN":
             first, *values = tree["children"]
-            return _any(*(self._compared(first, "COMPARE_EQUAL", value) for value in values))
+            return _or_node(*(self._translate_comparison(first, "COMPARE_EQUAL", value) for value in values))
         return _TRUE
 
-    def _compared(self, left: Tree, kind: str, value: Tree) -> Tree:
-        column = self._column(left)
-        if column is None or not self._comparable(column, value):
+    def _translate_comparison(self, left: Tree, kind: str, value: Tree) -> Tree:
+        column = self._resolve_column(left)
+        if column is None or not self._is_comparable(column, value):
             return _TRUE
         if kind == "COMPARE_EQUAL":
-            return _all(
-                self._bound("min", column, "COMPARE_LESSTHANOREQUALTO", value),
-                self._bound("max", column, "COMPARE_GREATERTHANOREQUALTO", value),
+            return _and_node(
+                self._compare_bound("min", column, "COMPARE_LESSTHANOREQUALTO", value),
+                self._compare_bound("max", column, "COMPARE_GREATERTHANOREQUALTO", value),
             )
-        return self._bound("min" if "LESS" in kind else "max", column, kind, value)
+        return self._compare_bound("min" if "LESS" in kind else "max", column, kind, value)
 
-    def _bound(self, end: str, column: Column, kind: str, value: Tree) -> Tree:
+    def _compare_bound(self, end: str, column: Column, kind: str, value: Tree) -> Tree:
         name = f"{end}.{column.name}"
         if name not in self._statistics:
             return _TRUE
-        self.used[name] = column
-        self.identifiers.update(node["identifier"] for node in nodes_of(value) if node.get("class") == "PARAMETER")
+        self.used_statistics[name] = column
+        self.identifiers.update(
+            node["identifier"] for node in walk_syntax_tree(value) if node.get("class") == "PARAMETER"
+        )
         bound = {"class": "COLUMN_REF", "type": "COLUMN_REF", "column_names": [name]}
         unknown = {"class": "OPERATOR", "type": "OPERATOR_IS_NULL", "children": [bound]}
-        return _any(unknown, {"class": "COMPARISON", "type": kind, "left": bound, "right": value})
+        return _or_node(unknown, {"class": "COMPARISON", "type": kind, "left": bound, "right": value})
 
-    def _column(self, tree: Tree) -> Column | None:
+    def _resolve_column(self, tree: Tree) -> Column | None:
         if tree.get("class") != "COLUMN_REF":
             return None
         *qualifiers, name = tree["column_names"]
-        if [part.lower() for part in qualifiers] not in ([], [self._given.table]):
+        if [part.lower() for part in qualifiers] not in ([], [self._predicate.table]):
             return None
         return self._columns.get(name.lower())
 
-    def _comparable(self, column: Column, value: Tree) -> bool:
+    def _is_comparable(self, column: Column, value: Tree) -> bool:
         """Return True if DuckDB compares the column with the constant in the column's own sort order.
 
         DuckDB casts one side to the other's type. Text that is cast to a number, or a number cast to a boolean, sorts
@@ -224,32 +232,34 @@ class _Bounds:
         """
         kind, argument = value.get("class"), None
         if kind == "PARAMETER":
-            argument = self._parameter(value["identifier"])
+            argument = self._get_parameter(value["identifier"])
         if column.type == "string":
-            return isinstance(argument, str) or (kind == "CONSTANT" and _literal(value) == "STRING")
-        if column.type in _NUMBERS:
+            return isinstance(argument, str) or (kind == "CONSTANT" and _get_literal_kind(value) == "STRING")
+        if column.type in _NUMERIC_TYPES:
             is_number = isinstance(argument, int | float) and not isinstance(argument, bool)
-            return is_number or (kind == "CONSTANT" and _literal(value) in ("INTEGER", "NUMERIC"))
-        if column.type in _TIMES:
+            return is_number or (kind == "CONSTANT" and _get_literal_kind(value) in ("INTEGER", "NUMERIC"))
+        if column.type in _TEMPORAL_TYPES:
             if kind == "PARAMETER":
                 return isinstance(argument, date | datetime | str)
-            return not any(node.get("class") in ("COLUMN_REF", "PARAMETER", "LAMBDA_REF") for node in nodes_of(value))
+            return not any(
+                node.get("class") in ("COLUMN_REF", "PARAMETER", "LAMBDA_REF") for node in walk_syntax_tree(value)
+            )
         return False
 
-    def _parameter(self, parameter_id: str) -> object:
+    def _get_parameter(self, parameter_id: str) -> object:
         by_position: Mapping[str, object] = {
-            str(position): value for position, value in enumerate(self._given.parameters, start=1)
+            str(position): value for position, value in enumerate(self._predicate.parameters, start=1)
         }
         return by_position.get(parameter_id)
 
 
-def _literal(value: Tree) -> str:
+def _get_literal_kind(value: Tree) -> str:
     return str((value.get("literal") or {}).get("kind", ""))
 
 
-def _all(*trees: Tree) -> Tree:
+def _and_node(*trees: Tree) -> Tree:
     return {"class": "CONJUNCTION", "type": "CONJUNCTION_AND", "children": list(trees)}
 
 
-def _any(*trees: Tree) -> Tree:
+def _or_node(*trees: Tree) -> Tree:
     return {"class": "CONJUNCTION", "type": "CONJUNCTION_OR", "children": list(trees)}

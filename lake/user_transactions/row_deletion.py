@@ -19,35 +19,35 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, RetryError
 from edgewater.limits import MIB
-from lake.query.engine import Relation, answering, run
-from lake.query.raw_rows import portions, stored_as
+from lake.query.engine import Relation, run_query, stream_query
+from lake.query.raw_rows import raw_rows_source, rechunk_batches
 from lake.snapshot import Snapshot
 from lake.tables.aggregate import is_mergeable
-from lake.tables.schema import fitted
-from lake.tables.sql_quoting import identifier
+from lake.tables.schema import conform_rows
+from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import Removal
 from lake.transaction_log.records import Column, RemovedFile
-from lake.user_transactions.predicates import Condition, matchable
+from lake.user_transactions.predicates import RowPredicate, find_candidate_files
 
-__all__ = ["BYTES_MAX", "ROWS_MAX", "Removed", "choosing_columns", "removed"]
+__all__ = ["BYTES_MAX", "ROWS_MAX", "RowDeletion", "get_filterable_columns", "plan_deletion"]
 
 ROWS_MAX = 1_048_576
 BYTES_MAX = 64 * MIB
 
 _BATCH_ROWS = 8192
 
-_FILE = "file it is in"
+_FILE_COLUMN = "file it is in"
 
 
 @dataclass(frozen=True, slots=True)
-class Removed:
+class RowDeletion:
     """The change that deletes rows from a table, and the number of rows deleted."""
 
     removal: Removal
     rows: int
 
 
-def choosing_columns(columns: tuple[Column, ...]) -> tuple[Column, ...]:
+def get_filterable_columns(columns: tuple[Column, ...]) -> tuple[Column, ...]:
     """Return the columns that a condition may use. For partial rows these are the keys, since merging changes the
     others.
     """
@@ -56,7 +56,7 @@ def choosing_columns(columns: tuple[Column, ...]) -> tuple[Column, ...]:
     return tuple(Column(column.name, column.type) for column in columns if column.fold == "key")
 
 
-def removed(snapshot: Snapshot, table: str, conditions: Sequence[Condition] | None) -> Removed | None:
+def plan_deletion(snapshot: Snapshot, table: str, conditions: Sequence[RowPredicate] | None) -> RowDeletion | None:
     """Plan the deletion of the rows that match any of `conditions` (None means all rows). Return None if no row
     matches.
 
@@ -67,8 +67,8 @@ def removed(snapshot: Snapshot, table: str, conditions: Sequence[Condition] | No
     files = snapshot.file_list(table)
     if conditions is None:
         rows = int(pc.sum(files["num_records"], min_count=0).as_py()) if files.num_rows else 0
-        return Removed(Removal(_records(files)), rows) if files.num_rows else None
-    matches = _matches(snapshot, table, files, conditions)
+        return RowDeletion(Removal(_to_removed_files(files)), rows) if files.num_rows else None
+    matches = _count_matches(snapshot, table, files, conditions)
     files = files.filter(pc.is_in(files["path"].cast(pa.string()), pa.array(list(matches), pa.string())))
     if not files.num_rows:
         return None
@@ -76,70 +76,80 @@ def removed(snapshot: Snapshot, table: str, conditions: Sequence[Condition] | No
     partly_matched = files.filter(pc.less(pa.array(counts, pa.int64()), files["num_records"].cast(pa.int64())))
     total = sum(matches.values())
     remaining_count = int(pc.sum(files["num_records"]).as_py()) - total
-    remaining = _rest(snapshot, table, partly_matched, conditions, remaining_count) if partly_matched.num_rows else ()
-    return Removed(Removal(_records(files), remaining), total)
+    remaining = (
+        _read_remaining_rows(snapshot, table, partly_matched, conditions, remaining_count)
+        if partly_matched.num_rows
+        else ()
+    )
+    return RowDeletion(Removal(_to_removed_files(files), remaining), total)
 
 
-def _records(files: pa.Table) -> tuple[RemovedFile, ...]:
+def _to_removed_files(files: pa.Table) -> tuple[RemovedFile, ...]:
     pairs = zip(files["path"].to_pylist(), files["size_bytes"].to_pylist(), strict=True)
     return tuple(RemovedFile(str(path), int(size)) for path, size in pairs)
 
 
-def _matches(snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[Condition]) -> dict[str, int]:
+def _count_matches(
+    snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate]
+) -> dict[str, int]:
     """Return the number of matching rows by file path, for the files that have any."""
     if not files.num_rows:
         return {}
-    columns = choosing_columns(snapshot.stored_columns(table))
-    paths = {path for predicate in conditions for path in matchable(predicate, columns, files)["path"].to_pylist()}
+    columns = get_filterable_columns(snapshot.stored_columns(table))
+    paths = {
+        path for predicate in conditions for path in find_candidate_files(predicate, columns, files)["path"].to_pylist()
+    }
     candidates = files.filter(pc.is_in(files["path"].cast(pa.string()), pa.array(sorted(paths), pa.string())))
     if not candidates.num_rows:
         return {}
     where = " OR ".join(f"(\n{predicate.sql}\n)" for predicate in conditions)
     if any("://" in file for file in snapshot.files(table)[:1]):
-        return _matches_one_by_one(snapshot, table, candidates, where, conditions)
-    relation = snapshot.stored(table, candidates, _FILE)
-    sql = f'SELECT "{_FILE}" AS file, count(*) AS rows FROM {stored_as(relation)} WHERE {where} GROUP BY ALL'  # noqa: S608
-    counts = _asked(relation, sql, conditions).to_pylist()
+        return _count_matches_per_file(snapshot, table, candidates, where, conditions)
+    relation = snapshot.stored_relation(table, candidates, _FILE_COLUMN)
+    sql = (
+        f'SELECT "{_FILE_COLUMN}" AS file, count(*) AS rows FROM {raw_rows_source(relation)} WHERE {where} GROUP BY ALL'  # noqa: S608
+    )
+    counts = _run_with_predicates(relation, sql, conditions).to_pylist()
     return {str(row["file"]).replace("\\", "/").rpartition("/")[2]: int(row["rows"]) for row in counts}
 
 
-def _matches_one_by_one(
-    snapshot: Snapshot, table: str, files: pa.Table, where: str, conditions: Sequence[Condition]
+def _count_matches_per_file(
+    snapshot: Snapshot, table: str, files: pa.Table, where: str, conditions: Sequence[RowPredicate]
 ) -> dict[str, int]:
     """Count matches with one query per file. For an object store, DuckDB cannot report which file a row came from."""
     counts = {}
     for index, path in enumerate(files["path"].to_pylist()):
-        relation = snapshot.stored(table, files.slice(index, 1))
-        sql = f"SELECT count(*) AS rows FROM {stored_as(relation)} WHERE {where}"  # noqa: S608
-        if rows := _asked(relation, sql, conditions)["rows"][0].as_py():
+        relation = snapshot.stored_relation(table, files.slice(index, 1))
+        sql = f"SELECT count(*) AS rows FROM {raw_rows_source(relation)} WHERE {where}"  # noqa: S608
+        if rows := _run_with_predicates(relation, sql, conditions)["rows"][0].as_py():
             counts[str(path)] = int(rows)
     return counts
 
 
-def _asked(relation: Relation, sql: str, conditions: Sequence[Condition]) -> pa.Table:
+def _run_with_predicates(relation: Relation, sql: str, conditions: Sequence[RowPredicate]) -> pa.Table:
     try:
-        return run([relation], sql, _parameters(conditions)).arrow()
+        return run_query([relation], sql, _collect_parameters(conditions)).arrow()
     except RejectError as error:
-        raise conditions[0].explained(error) from error
+        raise conditions[0].wrap_error(error) from error
 
 
-def _parameters(conditions: Sequence[Condition]) -> list[object]:
+def _collect_parameters(conditions: Sequence[RowPredicate]) -> list[object]:
     return [value for predicate in conditions for value in predicate.parameters]
 
 
-def _rest(
-    snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[Condition], rows: int
+def _read_remaining_rows(
+    snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate], rows: int
 ) -> Iterator[pa.Table]:
     """Yield the rows of `files` that match no condition, in order, in one chunk per new file."""
-    relation = snapshot.stored(table, files)
-    columns = ", ".join(identifier(column.name) for column in relation.columns)
+    relation = snapshot.stored_relation(table, files)
+    columns = ", ".join(quote_identifier(column.name) for column in relation.columns)
     where = " AND ".join(f"(\n{predicate.sql}\n) IS NOT TRUE" for predicate in conditions)
-    sql = f"SELECT {columns} FROM {stored_as(relation)} WHERE {where}"  # noqa: S608 - checked conditions, quoted names
+    sql = f"SELECT {columns} FROM {raw_rows_source(relation)} WHERE {where}"  # noqa: S608 - checked conditions, quoted names
     row_count = 0
-    with answering([relation], sql, _parameters(conditions), batch_rows=_BATCH_ROWS) as result:
-        for chunk in portions(result, result.schema, ROWS_MAX, BYTES_MAX):
+    with stream_query([relation], sql, _collect_parameters(conditions), batch_rows=_BATCH_ROWS) as result:
+        for chunk in rechunk_batches(result, result.schema, ROWS_MAX, BYTES_MAX):
             row_count += chunk.num_rows
-            yield fitted(chunk, relation.columns, table)
+            yield conform_rows(chunk, relation.columns, table)
     if row_count != rows:
         raise RetryError(
             f"table {table}: {row_count} rows would stay of {files.num_rows} files, {rows} were counted before"

@@ -12,12 +12,12 @@ from collections.abc import Collection, Mapping
 
 import pyarrow.compute as pc
 
-from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import MIB
-from lake.query.engine import run
-from lake.query.raw_rows import stored_as
+from lake.query.engine import run_query
+from lake.query.raw_rows import raw_rows_source
 from lake.snapshot import Snapshot
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 
 __all__ = ["WIDENED_BYTES_MAX", "check_widening"]
 
@@ -41,7 +41,7 @@ def check_widening(
     size = int(pc.sum(files["size_bytes"], min_count=0).as_py()) if files.num_rows else 0
     if size > WIDENED_BYTES_MAX:
         raise LimitError(
-            f"bytes of table {table}, which would be rewritten for {', '.join(wider)} to be {_kinds(wider)},",
+            f"bytes of table {table}, which would be rewritten for {', '.join(wider)} to be {_format_types(wider)},",
             size,
             WIDENED_BYTES_MAX,
             "send the type that the table has, or another column or stream",
@@ -50,17 +50,20 @@ def check_widening(
     inexact_columns = [name for name, kind in wider.items() if kind == "double" and types.get(name) == "long"]
     if not inexact_columns or not files.num_rows:
         return
-    relation = snapshot.stored(table, files)
-    extremes_sql = ", ".join(f"min({identifier(name)}), max({identifier(name)})" for name in inexact_columns)
-    extremes = run([relation], f"SELECT {extremes_sql} FROM {stored_as(relation)}").arrow()  # noqa: S608 - quoted
+    relation = snapshot.stored_relation(table, files)
+    extremes_sql = ", ".join(
+        f"min({quote_identifier(name)}), max({quote_identifier(name)})" for name in inexact_columns
+    )
+    extremes = run_query([relation], f"SELECT {extremes_sql} FROM {raw_rows_source(relation)}").arrow()  # noqa: S608 - quoted
     for index, name in enumerate(inexact_columns):
         low, high = extremes.column(2 * index)[0].as_py(), extremes.column(2 * index + 1)[0].as_py()
         if low is not None and (low < -_EXACT_MAX or high > _EXACT_MAX):
             raise RejectError(
-                f"column {quoted(name)} of table {table} is long (int64) and has values from {low} to {high}; double "
+                f"column {quote_value(name)} of table {table} is long (int64) and has values from {low} to "
+                f"{high}; double "
                 "is not exact beyond 2^53, and these rows have double: send integers, or another column"
             )
 
 
-def _kinds(wider: Mapping[str, str]) -> str:
+def _format_types(wider: Mapping[str, str]) -> str:
     return "/".join(dict.fromkeys(wider.values()))

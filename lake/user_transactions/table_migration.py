@@ -21,21 +21,21 @@ import msgspec
 
 from edgewater.errors import LimitError, RetryError
 from edgewater.system.crash_points import crash_point
-from lake.query.engine import Relation, answering
-from lake.query.raw_rows import portions, stored_as
+from lake.query.engine import Relation, stream_query
+from lake.query.raw_rows import raw_rows_source, rechunk_batches
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.delta import files_at
+from lake.tables.delta import read_file_list
 from lake.tables.parquet_writer import write_file
-from lake.tables.schema import fitted
-from lake.tables.sql_quoting import identifier
-from lake.tables.staging import Prepared, staged_paths
+from lake.tables.schema import conform_rows
+from lake.tables.sql_quoting import quote_identifier
+from lake.tables.staging import PreparedTransaction, staged_paths
 from lake.transaction_log.log_state import LogState
-from lake.transaction_log.records import FILES_MAX, Change, Column, Decision, File, RemovedFile
-from lake.transaction_log.schema_rules import grown
+from lake.transaction_log.records import FILES_MAX, Column, Decision, File, RemovedFile, TableChange
+from lake.transaction_log.schema_rules import evolve_schema
 from lake.user_transactions.row_deletion import BYTES_MAX, ROWS_MAX
 
-__all__ = ["ROUNDS_MAX", "LiveTable", "Widened", "live_tables"]
+__all__ = ["ROUNDS_MAX", "LiveTable", "WideningTransaction", "get_live_tables"]
 
 ROUNDS_MAX = 100
 _BATCH_ROWS = 8192
@@ -55,7 +55,7 @@ class LiveTable:
     pending: Mapping[str, File]
 
 
-def live_tables(log_state: LogState, names: Iterable[str]) -> dict[str, LiveTable]:
+def get_live_tables(log_state: LogState, names: Iterable[str]) -> dict[str, LiveTable]:
     """Return the current state of the tables called `names`."""
     versions = log_state.published.versions if log_state.published else {}
     tables = {}
@@ -72,33 +72,33 @@ def live_tables(log_state: LogState, names: Iterable[str]) -> dict[str, LiveTabl
 
 
 @dataclass(frozen=True, slots=True)
-class _Source:
+class _SourceFile:
     path: str
     size: int
     rows: int
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _RewrittenGroup:
     """A group of source files, and the new files that have their rows in the wider types."""
 
-    sources: tuple[_Source, ...]
+    sources: tuple[_SourceFile, ...]
     files: tuple[File, ...]
 
 
 @dataclass(slots=True)
-class _Rewritten:
+class _TableMigration:
     """The progress of rewriting one table. `narrow` are its old columns, and `own` is the transaction's own change to
     it.
     """
 
     narrow: tuple[Column, ...]
-    own: Change
-    sources_by_path: dict[str, _Source] = field(default_factory=dict)
-    parts: list[_Part] = field(default_factory=list)
+    own: TableChange
+    sources_by_path: dict[str, _SourceFile] = field(default_factory=dict)
+    parts: list[_RewrittenGroup] = field(default_factory=list)
 
 
-class Widened(Prepared):
+class WideningTransaction(PreparedTransaction):
     """A prepared transaction that also rewrites all files that some tables had at the last `catch_up()`.
 
     `narrow` maps the names of those tables to their old columns.
@@ -107,15 +107,15 @@ class Widened(Prepared):
     def __init__(
         self,
         storage: Storage,
-        prepared: Prepared,
+        prepared: PreparedTransaction,
         narrow: Mapping[str, tuple[Column, ...]],
         read_live_tables: Callable[[], Mapping[str, LiveTable]],
     ) -> None:
         super().__init__(prepared.decision)
         self._storage = storage
-        self._look = read_live_tables
-        self._tables = {name: _Rewritten(columns, self.decision.changes[name]) for name, columns in narrow.items()}
-        self._first = sum(len(change.adds) for change in self.decision.changes.values())
+        self._read_live_tables = read_live_tables
+        self._tables = {name: _TableMigration(columns, self.decision.changes[name]) for name, columns in narrow.items()}
+        self._first_file_index = sum(len(change.adds) for change in self.decision.changes.values())
         self._written: list[str] = []
         self._rounds = 0
 
@@ -134,10 +134,10 @@ class Widened(Prepared):
         self._rounds += 1
         if self._rounds > ROUNDS_MAX:
             return False
-        live = self._look()
+        live = self._read_live_tables()
         changes = dict(self.decision.changes)
         for name, table in self._tables.items():
-            change = self._caught_up(name, table, live[name])
+            change = self._catch_up_table(name, table, live[name])
             if change is None:
                 return False
             changes[name] = change
@@ -146,10 +146,10 @@ class Widened(Prepared):
         self.decision = msgspec.structs.replace(self.decision, changes=changes)
         return True
 
-    def _caught_up(self, name: str, table: _Rewritten, live: LiveTable) -> Change | None:
+    def _catch_up_table(self, name: str, table: _TableMigration, live: LiveTable) -> TableChange | None:
         """Return the change for the table's current files, or None if another transaction conflicts with it."""
         assert table.own.schema is not None, "it makes the table wider"
-        columns = grown(live.columns, table.own.schema)
+        columns = evolve_schema(live.columns, table.own.schema)
         removed_paths = {file.path for file in table.own.removes}
         if columns is None or live.columns[: len(table.narrow)] != table.narrow or not removed_paths <= live.paths:
             return None
@@ -162,41 +162,43 @@ class Widened(Prepared):
             )
         table.parts = [part for part in table.parts if all(source.path in live.paths for source in part.sources)]
         handled_paths = removed_paths.union(source.path for part in table.parts for source in part.sources)
-        for sources in _groups(self._sources(name, table, live, live.paths - handled_paths)):
-            table.parts.append(_Part(sources, tuple(self._anew(name, sources, live, columns))))
+        for sources in _group_sources(self._describe_sources(name, table, live, live.paths - handled_paths)):
+            table.parts.append(_RewrittenGroup(sources, tuple(self._rewrite_files(name, sources, live, columns))))
         removes = [RemovedFile(source.path, source.size) for part in table.parts for source in part.sources]
         adds = [file for part in table.parts for file in part.files]
-        return Change(columns, (*table.own.adds, *adds), (*table.own.removes, *removes))
+        return TableChange(columns, (*table.own.adds, *adds), (*table.own.removes, *removes))
 
-    def _sources(self, name: str, table: _Rewritten, live: LiveTable, file_paths: Iterable[str]) -> list[_Source]:
+    def _describe_sources(
+        self, name: str, table: _TableMigration, live: LiveTable, file_paths: Iterable[str]
+    ) -> list[_SourceFile]:
         requested = set(file_paths)
         for path, file in live.pending.items():
-            table.sources_by_path[path] = _Source(path, file.size, int(file.stats["numRecords"]))
+            table.sources_by_path[path] = _SourceFile(path, file.size, int(file.stats["numRecords"]))
         if live.version is not None and not requested <= table.sources_by_path.keys():
-            listed = files_at(self._storage, paths.table_folder(name), live.version)
+            listed = read_file_list(self._storage, paths.table_folder(name), live.version)
             for row in listed.select(["path", "size_bytes", "num_records"]).to_pylist():
-                table.sources_by_path[row["path"]] = _Source(row["path"], row["size_bytes"], row["num_records"])
+                table.sources_by_path[row["path"]] = _SourceFile(row["path"], row["size_bytes"], row["num_records"])
         if not requested <= table.sources_by_path.keys():
             raise RetryError(
                 f"table {name} has files that are in neither its Delta log nor a pending commit; try again"
             )
         return [table.sources_by_path[path] for path in requested]
 
-    def _anew(
-        self, name: str, sources: tuple[_Source, ...], live: LiveTable, columns: tuple[Column, ...]
+    def _rewrite_files(
+        self, name: str, sources: tuple[_SourceFile, ...], live: LiveTable, columns: tuple[Column, ...]
     ) -> Iterator[File]:
         """Write the rows of `sources` with the types of `columns`, and yield the new files."""
         folder, staging = paths.table_folder(name), self.decision.staging
         locations = [self._storage.location(f"{folder}/{source.path}") for source in sources]
         relation = Relation(name, live.columns, locations, live.evolved, self._storage.filesystem())
-        names = ", ".join(identifier(column.name) for column in live.columns)
-        sql = f"SELECT {names} FROM {stored_as(relation)}"  # noqa: S608 - quoted
+        names = ", ".join(quote_identifier(column.name) for column in live.columns)
+        sql = f"SELECT {names} FROM {raw_rows_source(relation)}"  # noqa: S608 - quoted
         row_count = 0
-        with answering([relation], sql, batch_rows=_BATCH_ROWS) as result:
-            for chunk in portions(result, result.schema, ROWS_MAX, BYTES_MAX):
+        with stream_query([relation], sql, batch_rows=_BATCH_ROWS) as result:
+            for chunk in rechunk_batches(result, result.schema, ROWS_MAX, BYTES_MAX):
                 row_count += chunk.num_rows
-                rows = fitted(chunk, columns, name)
-                index = self._first + len(self._written)
+                rows = conform_rows(chunk, columns, name)
+                index = self._first_file_index + len(self._written)
                 self._written.append(paths.data_path(name, staging, index))
                 yield write_file(self._storage, rows, name, staging, index)
                 self._storage.sync_files(self._written[-1:])
@@ -208,12 +210,12 @@ class Widened(Prepared):
             )
 
 
-def _groups(sources: Iterable[_Source]) -> Iterator[tuple[_Source, ...]]:
+def _group_sources(sources: Iterable[_SourceFile]) -> Iterator[tuple[_SourceFile, ...]]:
     """Split files into groups of about `ROWS_MAX` rows.
 
     Small files are grouped together, because compaction is likely to replace them, which invalidates their whole group.
     """
-    group: list[_Source] = []
+    group: list[_SourceFile] = []
     rows = 0
     for source in sorted(sources, key=lambda source: (source.rows, source.path)):
         if group and rows + source.rows > ROWS_MAX:

@@ -22,13 +22,13 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
-from lake.query.engine import Relation, run
-from lake.query.raw_rows import stored_as
-from lake.tables.schema import columns_of
+from lake.query.engine import Relation, run_query
+from lake.query.raw_rows import raw_rows_source
+from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import Column
-from lake.user_transactions.commit import ConflictError, Work, commit, pause, settled
-from lake.user_transactions.predicates import Condition, condition
-from lake.user_transactions.row_deletion import choosing_columns
+from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows
+from lake.user_transactions.predicates import RowPredicate, parse_predicate
+from lake.user_transactions.row_deletion import get_filterable_columns
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -59,8 +59,8 @@ class Transaction:
         self._timeout_s = timeout_s
         self._snapshot: Snapshot | None = None
         self._is_over = False
-        self._work: dict[str, Work] = {}
-        self._bytes = 0
+        self._edits: dict[str, TableEdits] = {}
+        self._appended_bytes = 0
         self._has_read = False
 
     def __enter__(self) -> Self:
@@ -72,11 +72,11 @@ class Transaction:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        snapshot = self._begun()
+        snapshot = self._require_snapshot()
         self._is_over = True
         if kind is not None:
             return
-        result = commit(self._lake, snapshot, self._work, self._timeout_s, again=not self._has_read)
+        result = commit(self._lake, snapshot, self._edits, self._timeout_s, again=not self._has_read)
         if result is not None:
             self.number, self.removed = result.number, result.removed
 
@@ -87,13 +87,16 @@ class Transaction:
             RejectError: The rows do not conform to the table's schema. The message names the column.
             LimitError: The transaction would hold more than 4 GiB of rows.
         """
-        conformed = self._fitting(table, rows)
-        self._bytes += conformed.nbytes
-        if self._bytes > APPENDED_BYTES_MAX:
+        conformed = self._conform_rows(table, rows)
+        self._appended_bytes += conformed.nbytes
+        if self._appended_bytes > APPENDED_BYTES_MAX:
             raise LimitError(
-                "bytes of rows in one transaction", self._bytes, APPENDED_BYTES_MAX, "append in several transactions"
+                "bytes of rows in one transaction",
+                self._appended_bytes,
+                APPENDED_BYTES_MAX,
+                "append in several transactions",
             )
-        self._of(table).appended.append(conformed)
+        self._get_edits(table).appended.append(conformed)
 
     def delete(self, table: str, where: str, parameters: Sequence[object] = ()) -> None:
         """Delete matching rows, both from the transaction's snapshot and from its own earlier appends.
@@ -106,13 +109,17 @@ class Transaction:
         Raises:
             RejectError: The table does not exist, or `where` is not a valid condition on its columns.
         """
-        snapshot = self._begun()
-        edits = self._work.get(table)
+        snapshot = self._require_snapshot()
+        edits = self._edits.get(table)
         # A table that this transaction creates has the columns of the rows appended to it.
-        columns = snapshot.columns(table) if edits is None or not edits.appended else columns_of(edits.schema(), table)
-        predicate = self._condition(table, where, parameters, columns)
-        self._settle()
-        self._remove(table, predicate)
+        columns = (
+            snapshot.columns(table)
+            if edits is None or not edits.appended
+            else columns_from_schema(edits.schema(), table)
+        )
+        predicate = self._parse_where(table, where, parameters, columns)
+        self._flush_uncommitted_rows()
+        self._add_deletion(table, predicate)
 
     def overwrite(
         self, table: str, rows: pa.Table, where: str | None = None, parameters: Sequence[object] = ()
@@ -128,12 +135,14 @@ class Transaction:
         Raises:
             RejectError: The rows do not conform to the table's schema, or `where` is not a valid condition.
         """
-        conformed = self._fitting(table, rows)
-        self._settle()
+        conformed = self._conform_rows(table, rows)
+        self._flush_uncommitted_rows()
         if where is None:
-            self._work[table] = Work(None)
+            self._edits[table] = TableEdits(None)
         else:
-            self._remove(table, self._condition(table, where, parameters, columns_of(conformed.schema, table)))
+            self._add_deletion(
+                table, self._parse_where(table, where, parameters, columns_from_schema(conformed.schema, table))
+            )
         self.append(table, rows)
 
     def query(self, sql: str, parameters: Sequence[object] | None = None) -> Result:
@@ -141,34 +150,34 @@ class Transaction:
 
         See `Snapshot.query()` for the arguments and errors.
         """
-        self._settle()
+        self._flush_uncommitted_rows()
         self._has_read = True
-        return self._begun().query(sql, parameters)
+        return self._require_snapshot().query(sql, parameters)
 
     def table(self, name: str) -> Table:
         """Return the table `name` in the transaction's snapshot. Raise RejectError if it does not exist."""
-        self._settle()
+        self._flush_uncommitted_rows()
         self._has_read = True
-        return self._begun().table(name)
+        return self._require_snapshot().table(name)
 
-    def _begun(self) -> Snapshot:
+    def _require_snapshot(self) -> Snapshot:
         if self._snapshot is None or self._is_over:
             raise RejectError("use a transaction only inside `with here.transaction() as t:`; begin another")
         return self._snapshot
 
-    def _settle(self) -> None:
+    def _flush_uncommitted_rows(self) -> None:
         """Make sure that all rows of the snapshot are in data files, because only those can be deleted."""
-        if self._begun().has_held:
-            settled(self._lake)
+        if self._require_snapshot().has_uncommitted_rows:
+            commit_pending_rows(self._lake)
             self._snapshot = self._lake.snapshot(held=False)
 
-    def _of(self, table: str) -> Work:
-        return self._work.setdefault(table, Work())
+    def _get_edits(self, table: str) -> TableEdits:
+        return self._edits.setdefault(table, TableEdits())
 
-    def _fitting(self, table: str, rows: pa.Table) -> pa.Table:
-        self._begun()
+    def _conform_rows(self, table: str, rows: pa.Table) -> pa.Table:
+        self._require_snapshot()
         conformed = self._lake.check(table, rows)
-        edits = self._work.get(table)
+        edits = self._edits.get(table)
         if edits is not None and edits.appended:
             try:
                 edits.schema(conformed)
@@ -178,17 +187,17 @@ class Transaction:
                 ) from error
         return conformed
 
-    def _remove(self, table: str, predicate: Condition) -> None:
-        edits = self._of(table)
-        edits.appended = [_without(rows, predicate) for rows in edits.appended]
+    def _add_deletion(self, table: str, predicate: RowPredicate) -> None:
+        edits = self._get_edits(table)
+        edits.appended = [_drop_matching_rows(rows, predicate) for rows in edits.appended]
         if edits.conditions is not None:
             edits.conditions.append(predicate)
 
     @staticmethod
-    def _condition(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> Condition:
-        filterable = choosing_columns(columns)
+    def _parse_where(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> RowPredicate:
+        filterable = get_filterable_columns(columns)
         try:
-            return condition(table, where, parameters, filterable)
+            return parse_predicate(table, where, parameters, filterable)
         except RejectError as error:
             if filterable == columns:
                 raise
@@ -198,14 +207,14 @@ class Transaction:
             ) from None
 
 
-def _without(rows: pa.Table, predicate: Condition) -> pa.Table:
+def _drop_matching_rows(rows: pa.Table, predicate: RowPredicate) -> pa.Table:
     """Return `rows`, which this transaction has appended, without those that match the predicate."""
-    relation = Relation(predicate.table, columns_of(rows.schema, predicate.table), None, rows=rows)
-    sql = f"SELECT (\n{predicate.sql}\n) IS NOT TRUE AS stays FROM {stored_as(relation)}"  # noqa: S608 - a checked condition
+    relation = Relation(predicate.table, columns_from_schema(rows.schema, predicate.table), None, rows=rows)
+    sql = f"SELECT (\n{predicate.sql}\n) IS NOT TRUE AS stays FROM {raw_rows_source(relation)}"  # noqa: S608 - a checked condition
     try:
-        stays = run([relation], sql, predicate.parameters).arrow()["stays"]
+        stays = run_query([relation], sql, predicate.parameters).arrow()["stays"]
     except RejectError as error:
-        raise predicate.explained(error) from error
+        raise predicate.wrap_error(error) from error
     return rows.filter(stays)
 
 
@@ -225,6 +234,6 @@ def transact(lake: Commits, work: Callable[[Transaction], None], timeout_s: floa
             attempts += 1
             if time.monotonic() > deadline_s:
                 raise
-            pause(attempts)
+            back_off(attempts)
         else:
             return transaction

@@ -17,54 +17,54 @@ from collections.abc import Callable
 from edgewater import limits
 from edgewater.protocol.acknowledgements import Acknowledgement, make_acknowledgement
 
-__all__ = ["Answers"]
+__all__ = ["AcknowledgementQueue"]
 
 
-class Answers:
+class AcknowledgementQueue:
     """The acknowledgements that are due to each device."""
 
     def __init__(self, devices_max: int, repeat_interval_s: float) -> None:
         self._devices_max = devices_max
         self._repeat_interval_s = repeat_interval_s
         self._nonces: OrderedDict[str, tuple[bytes, int]] = OrderedDict()
-        self._due: dict[str, dict[int, None]] = {}
+        self._pending: dict[str, dict[int, None]] = {}
         self._repeated_at_s: dict[str, float] = {}
 
     @property
-    def devices(self) -> int:
+    def device_count(self) -> int:
         """The number of devices whose nonce is stored."""
         return len(self._nonces)
 
     @property
-    def due(self) -> int:
+    def pending_count(self) -> int:
         """The number of devices that have an acknowledgement pending."""
-        return len(self._due)
+        return len(self._pending)
 
-    def hello(self, device: str, nonce: bytes, source: int = 0) -> None:
+    def record_hello(self, device: str, nonce: bytes, source: int = 0) -> None:
         """Store the nonce of the device's connection, and `source`, the index of the broker that it is connected to."""
         self._nonces[device] = nonce, source
         self._nonces.move_to_end(device)
         if len(self._nonces) > self._devices_max:
             evicted, _ = self._nonces.popitem(last=False)
-            self._due.pop(evicted, None)
+            self._pending.pop(evicted, None)
             self._repeated_at_s.pop(evicted, None)
 
-    def greet(self, device: str) -> None:
+    def schedule_empty(self, device: str) -> None:
         """Schedule a reply to a hello that lists no session, so that the device knows a bridge is listening."""
         if device in self._nonces:
-            self._due.setdefault(device, {})
+            self._pending.setdefault(device, {})
 
-    def tell(self, device: str, epoch: int) -> None:
+    def schedule(self, device: str, epoch: int) -> None:
         """Include the session's acknowledged seq in the next flush, provided that the device has sent a hello."""
         if device in self._nonces:
-            self._due.setdefault(device, {})[epoch] = None
+            self._pending.setdefault(device, {})[epoch] = None
 
-    def repeat(self, device: str, epoch: int, now_s: float) -> None:
+    def schedule_repeat(self, device: str, epoch: int, now_s: float) -> None:
         """Call `schedule()`, but at most once per `repeat_interval_s` for each device."""
         last_s = self._repeated_at_s.get(device)
         if device in self._nonces and (last_s is None or now_s - last_s >= self._repeat_interval_s):
             self._repeated_at_s[device] = now_s
-            self.tell(device, epoch)
+            self.schedule(device, epoch)
 
     def flush(
         self,
@@ -79,20 +79,20 @@ class Answers:
         """
         sent = 0
         full_brokers: set[int] = set()
-        for device in list(self._due):
+        for device in list(self._pending):
             nonce, source = self._nonces[device]
             if source in full_brokers:
                 continue
-            epochs = list(self._due[device])[: limits.HELLO_EPOCHS_MAX]
+            epochs = list(self._pending[device])[: limits.HELLO_EPOCHS_MAX]
             seqs = tuple((epoch, seq) for epoch in epochs if (seq := acknowledged(device, epoch)) is not None)
             should_send = bool(seqs) or not epochs
             if should_send and not send(device, source, make_acknowledgement(nonce, seqs, time_us)):
                 full_brokers.add(source)
                 continue
             sent += should_send
-            remaining = self._due[device]
+            remaining = self._pending[device]
             for epoch in epochs:
                 del remaining[epoch]
             if not remaining:
-                del self._due[device]
+                del self._pending[device]
         return sent

@@ -15,23 +15,23 @@ from typing import Any
 
 from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
 
-__all__ = ["Brokers", "Connect"]
+__all__ = ["BrokerPool", "MqttConnectionFactory"]
 
-Connect = Callable[[str, list[str], Receiver], MqttConnection]
+MqttConnectionFactory = Callable[[str, list[str], Receiver], MqttConnection]
 """Takes (url, topic filters, receiver) and returns a connection, which connects when its `tick()` is called."""
 
 
-class Brokers:
+class BrokerPool:
     """One connection per broker, behind the interface of a single connection."""
 
-    def __init__(self, urls: list[str], filters: list[str], receiver: Receiver, connect: Connect) -> None:
+    def __init__(self, urls: list[str], filters: list[str], receiver: Receiver, connect: MqttConnectionFactory) -> None:
         self._receiver = receiver
-        self._connections = [connect(url, filters, self._from(number)) for number, url in enumerate(urls)]
+        self._connections = [connect(url, filters, self._make_receiver(number)) for number, url in enumerate(urls)]
         self._first = 0
         self.source = 0
         """The index of the broker that delivered the message which the receiver is handling."""
 
-    def _from(self, broker_index: int) -> Receiver:
+    def _make_receiver(self, broker_index: int) -> Receiver:
         def receive(topic: str, payload: bytes) -> bool:
             self.source = broker_index
             return self._receiver(topic, payload)
@@ -56,7 +56,7 @@ class Brokers:
         """The total number of successful connects."""
         return sum(connection.connects for connection in self._connections)
 
-    def fields(self) -> list[dict[str, Any]]:
+    def status_fields(self) -> list[dict[str, Any]]:
         """Return each broker's entry for the status file."""
         return [
             {"broker": connection.name, "state": connection.state, "connects": connection.connects}

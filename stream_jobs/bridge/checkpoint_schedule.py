@@ -18,70 +18,70 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from edgewater.system.crash_points import crash_point
 from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, encode_checkpoint
-from stream_jobs.checkpoints.restore import Restored
+from stream_jobs.checkpoints.restore import RestoredPartition
 from stream_jobs.kafka_client import LogChangedError, Producer
 
-from .counters import Tally
-from .in_flight import Answered
-from .log_connections import Client
-from .partition_reader import FollowedPartition
+from .counters import BridgeCounters
+from .in_flight import AppendResult
+from .log_connections import BridgeLogClient
+from .partition_reader import PartitionReader
 from .settings import BridgeSettings
 
-__all__ = ["PartitionCheckpoints"]
+__all__ = ["CheckpointScheduler"]
 
 _log = logging.getLogger(__name__)
 
 
-class PartitionCheckpoints:
+class CheckpointScheduler:
     """Writes the checkpoints of one partition. `offset` is the offset that the latest checkpoint covers."""
 
-    def __init__(self, reader: FollowedPartition, settings: BridgeSettings, counters: Tally) -> None:
-        self._part = reader
+    def __init__(self, reader: PartitionReader, settings: BridgeSettings, counters: BridgeCounters) -> None:
+        self._reader = reader
         self._settings = settings
-        self._tally = counters
+        self._counters = counters
         self.offset = 0
         self._written_at_s = 0.0
-        self._under_way = False
-        self._kept: deque[int] = deque(maxlen=CHECKPOINTS_KEPT)
+        self._in_flight = False
+        self._positions: deque[int] = deque(maxlen=CHECKPOINTS_KEPT)
         """The offsets of the most recent checkpoints in the checkpoint topic."""
 
-    def taken_up(self, restored: Restored, now_s: float) -> None:
+    def on_restored(self, restored: RestoredPartition, now_s: float) -> None:
         """Restart the schedule after the partition was restored from a checkpoint or read from its start."""
         self.offset = restored.dedup.next_offset - restored.records_read
         self._written_at_s = now_s
-        self._kept.clear()
-        self._kept.extend(restored.checkpoints)
+        self._positions.clear()
+        self._positions.extend(restored.checkpoints)
 
-    def due(self, now_s: float, *, all_changed: bool) -> bool:
+    def is_due(self, now_s: float, *, all_changed: bool) -> bool:
         """Return True if a checkpoint should be written now. With `all_changed`, any new record is enough."""
-        if self._part.bridge is None or self._under_way:
+        if self._reader.state is None or self._in_flight:
             return False
-        records = self._part.bridge.dedup.next_offset - self.offset
+        records = self._reader.state.dedup.next_offset - self.offset
         overdue = now_s - self._written_at_s >= self._settings.checkpoint_interval_s
         return bool(records and (all_changed or overdue or records >= self._settings.checkpoint_records))
 
-    def write(self, client: Client, now_s: float, append: Callable[[bytes], None]) -> None:
+    def write(self, client: BridgeLogClient, now_s: float, append: Callable[[bytes], None]) -> None:
         """Start writing a checkpoint by calling `append`. The result must later be passed to `on_append_result()`.
 
         Raise LogChangedError if the log no longer matches the deduplication state.
         """
-        part, bridge = self._part, self._part.bridge
+        part, bridge = self._reader, self._reader.state
         assert bridge is not None
         self._written_at_s = now_s
         if client.topic_id(LOG_BATCHES) != part.topic_id:
             raise LogChangedError(f"{LOG_BATCHES} was recreated while the bridge was running")
         part.read_back(bridge.dedup.next_offset)
-        value = self._encoded(part.topic_id, bridge.dedup, part.last_crc)
+        value = self._encode_checkpoint(part.topic_id, bridge.dedup, part.last_crc)
         if value is not None:
             crash_point("bridge.checkpoint.before")
-            self._under_way = True
+            self._in_flight = True
             self.offset = bridge.dedup.next_offset
             append(value)
 
-    def replace(self, client: Client, producer: Producer, restored: Restored) -> None:
+    def replace_all(self, client: BridgeLogClient, producer: Producer, restored: RestoredPartition) -> None:
         """Write a checkpoint and delete all earlier ones, which date from before the log was truncated or recreated."""
-        partition = self._part.number
-        value = self._encoded(restored.topic_id, restored.dedup, restored.last_crc)
+        partition = self._reader.number
+        value = self._encode_checkpoint(restored.topic_id, restored.dedup, restored.last_crc)
         if value is None:
             return  # The stale checkpoints stay. They are recognized by the checksum of their last record.
         crash_point("bridge.replace.before")
@@ -90,32 +90,32 @@ class PartitionCheckpoints:
         client.delete_records(LOG_CHECKPOINTS, partition, position)
         crash_point("bridge.replace.after")
 
-    def _encoded(self, topic_id: str, dedup: PartitionDedup, last_crc: int | None) -> bytes | None:
+    def _encode_checkpoint(self, topic_id: str, dedup: PartitionDedup, last_crc: int | None) -> bytes | None:
         try:
             return encode_checkpoint(topic_id, dedup, last_crc)
         except LimitError as error:
-            self._tally.alarm(f"partition {self._part.number} cannot be checkpointed: {error}")
+            self._counters.alert(f"partition {self._reader.number} cannot be checkpointed: {error}")
             return None
 
-    def answered(self, client: Client | None, result: Answered) -> None:
+    def on_append_result(self, client: BridgeLogClient | None, result: AppendResult) -> None:
         """Handle the result of a checkpoint's append, and delete all but the last CHECKPOINTS_KEPT checkpoints.
 
         `client` is None while the log is disconnected.
         """
-        self._under_way = False
+        self._in_flight = False
         if result.error is not None or client is None:
             self.offset = 0
             return
         crash_point("bridge.checkpoint.after")
-        self._tally.checkpoints += 1
+        self._counters.checkpoints += 1
         if result.offset < 0:
             return  # The checkpoint is durable, but its offset is unknown.
-        has_older = len(self._kept) == CHECKPOINTS_KEPT
-        self._kept.append(result.offset)
+        has_older = len(self._positions) == CHECKPOINTS_KEPT
+        self._positions.append(result.offset)
         if not has_older:
             return
         try:
-            client.delete_records(LOG_CHECKPOINTS, self._part.number, self._kept[0])
+            client.delete_records(LOG_CHECKPOINTS, self._reader.number, self._positions[0])
             crash_point("bridge.checkpoint.deleted")
         except (RetryError, LogChangedError) as failure:
-            _log.info("could not delete older checkpoints of partition %d: %s", self._part.number, failure)
+            _log.info("could not delete older checkpoints of partition %d: %s", self._reader.number, failure)

@@ -12,7 +12,7 @@ from typing import Any
 
 from edgewater.system.clock import Clock
 
-__all__ = ["Tally"]
+__all__ = ["BridgeCounters"]
 
 _log = logging.getLogger(__name__)
 
@@ -20,7 +20,7 @@ ALARMS_MAX = 20
 
 
 @dataclass
-class Tally:
+class BridgeCounters:
     """Counters since the process started."""
 
     clock: InitVar[Clock]
@@ -60,12 +60,12 @@ class Tally:
     def __post_init__(self, clock: Clock) -> None:
         self._clock = clock
 
-    def alarm(self, text: str) -> None:
+    def alert(self, text: str) -> None:
         """Log and record a service alert: a problem that an operator should look at."""
         _log.error("ALARM %s", text)
         self.alarm_count += 1
         self.alarms.append((self._clock.time_us() / 1e6, text))
 
-    def fields(self) -> dict[str, Any]:
+    def status_fields(self) -> dict[str, Any]:
         """Return the counters and alerts for the status file."""
         return {**asdict(self), "alarms": [{"at": at, "text": text} for at, text in self.alarms]}

@@ -11,52 +11,52 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from edgewater.protocol.dead_letter_records import Rate
+from edgewater.protocol.dead_letter_records import TokenBucket
 
-__all__ = ["ALARM_INTERVAL_S", "KEPT_AT_ONCE", "KEPT_PER_S", "Senders"]
+__all__ = ["ALARM_INTERVAL_S", "DEAD_LETTERS_PER_S", "DEAD_LETTER_BURST", "DeadLetterQuotas"]
 
-KEPT_PER_S = 1.0
+DEAD_LETTERS_PER_S = 1.0
 """The sustained rate of dead letters that one sender is allowed."""
-KEPT_AT_ONCE = 100
+DEAD_LETTER_BURST = 100
 """The number of dead letters that one sender is allowed before the rate limit applies."""
 ALARM_INTERVAL_S = 60.0
 ALARMS_AT_ONCE = 10
 SENDERS_MAX = 10_000
 
 
-class _Sender:
+class _SenderQuota:
     __slots__ = ("alerted_at_s", "rate")
 
     def __init__(self) -> None:
-        self.rate = Rate(KEPT_PER_S, KEPT_AT_ONCE)
+        self.rate = TokenBucket(DEAD_LETTERS_PER_S, DEAD_LETTER_BURST)
         self.alerted_at_s: float | None = None
 
 
-class Senders:
+class DeadLetterQuotas:
     """The quotas of all senders. `now_s` arguments are monotonic time in seconds."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[str, _Sender] = OrderedDict()
-        self._alarms = Rate(ALARMS_AT_ONCE / ALARM_INTERVAL_S, ALARMS_AT_ONCE)
+        self._senders: OrderedDict[str, _SenderQuota] = OrderedDict()
+        self._alarms = TokenBucket(ALARMS_AT_ONCE / ALARM_INTERVAL_S, ALARMS_AT_ONCE)
 
-    def _sender(self, name: str) -> _Sender:
-        quota = self._known.get(name)
+    def _get_quota(self, name: str) -> _SenderQuota:
+        quota = self._senders.get(name)
         if quota is None:
-            quota = self._known[name] = _Sender()
-            if len(self._known) > SENDERS_MAX:
-                self._known.popitem(last=False)
-        self._known.move_to_end(name)
+            quota = self._senders[name] = _SenderQuota()
+            if len(self._senders) > SENDERS_MAX:
+                self._senders.popitem(last=False)
+        self._senders.move_to_end(name)
         return quota
 
-    def keep(self, name: str, now_s: float) -> bool:
+    def allow_dead_letter(self, name: str, now_s: float) -> bool:
         """Return True, and use up some of the budget, if the sender may store another dead letter."""
-        return self._sender(name).rate.take(now_s)
+        return self._get_quota(name).rate.try_acquire(now_s)
 
-    def tell(self, name: str, now_s: float) -> bool:
+    def allow_alert(self, name: str, now_s: float) -> bool:
         """Return True, and start a new interval, if an alert about this sender may be raised now."""
-        sender = self._sender(name)
+        sender = self._get_quota(name)
         too_early = sender.alerted_at_s is not None and now_s - sender.alerted_at_s < ALARM_INTERVAL_S
-        if too_early or not self._alarms.take(now_s):
+        if too_early or not self._alarms.try_acquire(now_s):
             return False
         sender.alerted_at_s = now_s
         return True

@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 
-__all__ = ["PER_TICK", "Invitations"]
+__all__ = ["REQUESTS_PER_TICK", "HelloRequests"]
 
-PER_TICK = 200
+REQUESTS_PER_TICK = 200
 
 
-class Invitations:
+class HelloRequests:
     """The shards whose devices have yet to be asked for a hello."""
 
     def __init__(self) -> None:
@@ -24,11 +24,11 @@ class Invitations:
         self._devices: deque[str] = deque()
         self._shard = -1
 
-    def add(self, shards: Iterable[int]) -> None:
+    def add_shards(self, shards: Iterable[int]) -> None:
         """Queue these shards. A shard that is already queued is not added again."""
         self._shards.extend(sorted(set(shards).difference(self._shards)))
 
-    def remove(self, shards: Iterable[int]) -> None:
+    def remove_shards(self, shards: Iterable[int]) -> None:
         """Drop shards that this bridge no longer serves."""
         removed = set(shards)
         self._shards = deque(shard for shard in self._shards if shard not in removed)
@@ -38,7 +38,7 @@ class Invitations:
     def send(self, devices_of: Callable[[int], Iterable[str]], send: Callable[[str], bool]) -> int:
         """Send up to REQUESTS_PER_TICK requests, stopping early if `send` returns False. Return the number sent."""
         sent = 0
-        while sent < PER_TICK:
+        while sent < REQUESTS_PER_TICK:
             while not self._devices:
                 if not self._shards:
                     return sent

@@ -15,15 +15,15 @@ import msgspec
 from edgewater.protocol.wire import Kind
 from edgewater.system import tracing
 from edgewater.system.wakeup_fd import Wakeup
-from stream_jobs.kafka_client import Done
+from stream_jobs.kafka_client import AppendCallback
 
-from .log_connections import Connection
-from .partition_state import Ticket
+from .log_connections import ConnectionId
+from .partition_state import AppendTicket
 
-__all__ = ["Answered", "Window"]
+__all__ = ["AppendResult", "InFlightWindow"]
 
 
-class Answered(msgspec.Struct, frozen=True):
+class AppendResult(msgspec.Struct, frozen=True):
     """The result of one append to `topic`.
 
     Dead letters and checkpoints have no `ticket`. `connection` identifies the connection on which the result arrived.
@@ -31,27 +31,27 @@ class Answered(msgspec.Struct, frozen=True):
 
     topic: str
     partition: int
-    ticket: Ticket | None
+    ticket: AppendTicket | None
     offset: int
     append_time_ms: int
     error: Exception | None
     value_crc32: int
-    connection: Connection
+    connection: ConnectionId
 
 
-class Window(Wakeup):
+class InFlightWindow(Wakeup):
     """The size of the appends in flight, and a queue of their results. Each result wakes up the bridge's loop."""
 
     def __init__(self, bytes_max: int, records_max: int) -> None:
         super().__init__()
         self._bytes_max = bytes_max
         self._records_max = records_max
-        self._answered: deque[tuple[Answered, int]] = deque()
+        self._results: deque[tuple[AppendResult, int]] = deque()
         self.bytes = 0
         self.records = 0
 
     @property
-    def room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether more may be appended."""
         return self.bytes < self._bytes_max and self.records < self._records_max
 
@@ -60,15 +60,15 @@ class Window(Wakeup):
         """Whether a limit is exceeded by more than a quarter, in which case incoming messages are dropped."""
         return 4 * self.bytes > 5 * self._bytes_max or 4 * self.records > 5 * self._records_max
 
-    def started(
+    def start_append(
         self,
         topic: str,
         partition: int,
-        ticket: Ticket | None,
+        ticket: AppendTicket | None,
         size: int,
         value_crc32: int = 0,
-        connection: Callable[[], Connection] = lambda: (0, 0),
-    ) -> Done:
+        connection: Callable[[], ConnectionId] = lambda: (0, 0),
+    ) -> AppendCallback:
         """Count an append of `size` bytes, and return the callback for the producer to call with its result.
 
         The callback calls `connection()` to record which connection is in use at that time.
@@ -78,8 +78,8 @@ class Window(Wakeup):
         started_ns = tracing.begin()
 
         def done(offset: int, append_time_ms: int, error: Exception | None) -> None:
-            result = Answered(topic, partition, ticket, offset, append_time_ms, error, value_crc32, connection())
-            self._answered.append((result, size))
+            result = AppendResult(topic, partition, ticket, offset, append_time_ms, error, value_crc32, connection())
+            self._results.append((result, size))
             self.wake()
             if started_ns and error is None and ticket is not None and ticket.header.kind is Kind.BATCH:
                 batch_id = ticket.header.device, ticket.header.epoch, ticket.header.seq_last
@@ -87,17 +87,17 @@ class Window(Wakeup):
 
         return done
 
-    def cancelled(self, size: int) -> None:
+    def cancel_append(self, size: int) -> None:
         """Stop counting an append that could not be started."""
         self.bytes -= size
         self.records -= 1
 
-    def take(self) -> list[Answered]:
+    def take_results(self) -> list[AppendResult]:
         """Remove and return the results in order of arrival. Their appends no longer count as in flight."""
         self.clear()
-        results: list[Answered] = []
-        while self._answered:
-            result, size = self._answered.popleft()
+        results: list[AppendResult] = []
+        while self._results:
+            result, size = self._results.popleft()
             self.bytes -= size
             self.records -= 1
             results.append(result)

@@ -5,18 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Protocol
 
-from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.shard_tables import ShardTable
 from stream_jobs.kafka_client import LogClient, LogProducer, LogRecord, Producer
 
 from .settings import BridgeSettings
 
-__all__ = ["Client", "Connection", "LogConnections", "Reached", "client_of", "producer_of"]
+__all__ = [
+    "BridgeLogClient",
+    "ConnectionId",
+    "LogConnectionSettings",
+    "LogConnections",
+    "connect_client",
+    "connect_producer",
+]
 
-Connection = tuple[int, int]
+ConnectionId = tuple[int, int]
 """Identifies a connection as (sequence number of the producer, number of connections that it has opened)."""
 
 
-class Client(Protocol):
+class BridgeLogClient(Protocol):
     """The methods of `kafka_client.LogClient` that the bridge uses."""
 
     @property
@@ -24,11 +31,11 @@ class Client(Protocol):
 
     def ensure_topics(self, partitions: int) -> None: ...
 
-    def ensure_tables(self, partitions: int, producer: Producer) -> tuple[Table, Table]: ...
+    def ensure_tables(self, partitions: int, producer: Producer) -> tuple[ShardTable, ShardTable]: ...
 
-    def all_tables(self) -> list[Table]: ...
+    def all_tables(self) -> list[ShardTable]: ...
 
-    def write_table(self, table: Table, producer: Producer) -> bool: ...
+    def write_table(self, table: ShardTable, producer: Producer) -> bool: ...
 
     def partition_count(self, topic: str) -> int: ...
 
@@ -43,7 +50,7 @@ class Client(Protocol):
     def close(self) -> None: ...
 
 
-class Reached(Protocol):
+class LogConnectionSettings(Protocol):
     """The address and timeouts of the message log. Both the bridge's and the mapping's settings provide them."""
 
     @property
@@ -65,7 +72,7 @@ class Reached(Protocol):
     def delivery_timeout_s(self) -> float: ...
 
 
-def client_of(settings: Reached) -> Client:
+def connect_client(settings: LogConnectionSettings) -> BridgeLogClient:
     """Connect a client for metadata and reads. Raise RetryError if the log is unreachable."""
     return LogClient(
         settings.bootstrap_servers,
@@ -75,7 +82,7 @@ def client_of(settings: Reached) -> Client:
     )
 
 
-def producer_of(settings: Reached) -> Producer:
+def connect_producer(settings: LogConnectionSettings) -> Producer:
     """Connect a producer. Raise RetryError if the log is unreachable."""
     return LogProducer(
         settings.bootstrap_servers,
@@ -95,18 +102,18 @@ class LogConnections:
     def __init__(
         self,
         settings: BridgeSettings,
-        connect: Callable[[BridgeSettings], Client],
+        connect: Callable[[BridgeSettings], BridgeLogClient],
         connect_producer: Callable[[BridgeSettings], Producer],
     ) -> None:
         self._settings = settings
         self._connect = connect
         self._connect_producer = connect_producer
-        self.client: Client | None = None
+        self.client: BridgeLogClient | None = None
         self.producer: Producer | None = None
         self._producer_number = 0
-        self._seen = (0, 0)
+        self._last_connection_counts = (0, 0)
 
-    def open(self) -> tuple[Client, Producer]:
+    def open(self) -> tuple[BridgeLogClient, Producer]:
         """Return the client and producer, connecting them if necessary. Raise RetryError if the log is unreachable."""
         if self.client is None:
             self.client = self._connect(self._settings)
@@ -117,19 +124,19 @@ class LogConnections:
         return self.client, self.producer
 
     @property
-    def in_use(self) -> Connection | None:
+    def current_connection(self) -> ConnectionId | None:
         """The connection that appends currently use."""
         return None if self.producer is None else (self._producer_number, self.producer.connections)
 
-    def begun_again(self) -> bool:
+    def has_reconnected(self) -> bool:
         """Return True if the client or producer has reconnected since the last call.
 
         If so, the log may have been restarted and truncated.
         """
-        before = self._seen
+        before = self._last_connection_counts
         client, producer = self.open()
-        self._seen = client.connections, producer.connections
-        return self._seen != before
+        self._last_connection_counts = client.connections, producer.connections
+        return self._last_connection_counts != before
 
     def close(self) -> None:
         """Close the client and the producer. Appends in flight fail."""

@@ -19,51 +19,51 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from stream_jobs.checkpoints.records import END
-from stream_jobs.checkpoints.restore import restore
+from stream_jobs.checkpoints.restore import restore_partition
 from stream_jobs.kafka_client import LogChangedError, Producer
 
-from .checkpoint_schedule import PartitionCheckpoints
-from .counters import Tally
-from .in_flight import Answered, Window
-from .log_connections import Client, LogConnections, client_of, producer_of
-from .partition_reader import FollowedPartition
-from .partition_state import PartitionBridge, Ticket
+from .checkpoint_schedule import CheckpointScheduler
+from .counters import BridgeCounters
+from .in_flight import AppendResult, InFlightWindow
+from .log_connections import BridgeLogClient, LogConnections, connect_client, connect_producer
+from .partition_reader import PartitionReader
+from .partition_state import AppendTicket, BridgePartitionState
 from .settings import GROUPED, BridgeSettings, parse_shards
-from .shard_mover import FOLLOW_INTERVAL_S, Mover
+from .shard_mover import TABLE_POLL_INTERVAL_S, ShardMover
 
-__all__ = ["BridgeLog"]
+__all__ = ["BridgeLogWriter"]
 
 _log = logging.getLogger(__name__)
 
 _RETRY_S = (0.1, 1.0)
 
 
-class BridgeLog:
+class BridgeLogWriter:
     """Appends to the message log and tracks the state of every partition. Not thread-safe."""
 
-    follow_interval_s = FOLLOW_INTERVAL_S
+    follow_interval_s = TABLE_POLL_INTERVAL_S
 
     def __init__(
         self,
         settings: BridgeSettings,
-        window: Window,
-        counters: Tally,
+        window: InFlightWindow,
+        counters: BridgeCounters,
         clock: Clock,
         *,
-        connect: Callable[[BridgeSettings], Client] = client_of,
-        connect_producer: Callable[[BridgeSettings], Producer] = producer_of,
+        connect: Callable[[BridgeSettings], BridgeLogClient] = connect_client,
+        connect_producer: Callable[[BridgeSettings], Producer] = connect_producer,
     ) -> None:
         self._settings = settings
         self._window = window
-        self._tally = counters
+        self._counters = counters
         self._clock = clock
         self._connections = LogConnections(settings, connect, connect_producer)
-        self._tables_fit = False
-        self._mover = Mover(counters.alarm)
+        self._tables_verified = False
+        self._mover = ShardMover(counters.alert)
         self._moves = self._mover.moves
         self._follow_at_s = 0.0
-        self._partitions: list[FollowedPartition] = []
-        self._checkpoints: list[PartitionCheckpoints] = []
+        self._partitions: list[PartitionReader] = []
+        self._checkpoints: list[CheckpointScheduler] = []
         self._dedups: dict[int, PartitionDedup] = {}
         fixed_shards = frozenset() if settings.shards == GROUPED else parse_shards(settings.shards)
         self.serves: Callable[[int], bool] = lambda shard: shard in fixed_shards
@@ -92,43 +92,43 @@ class BridgeLog:
         return self._moves.number
 
     @property
-    def moving(self) -> int:
+    def moving_shard_count(self) -> int:
         """The number of served shards that are not yet in the partition that the current table assigns them to."""
         return sum(map(self.serves, self._moves.pending))
 
-    def partition_of(self, shard: int) -> int:
+    def partition_for_shard(self, shard: int) -> int:
         """Return the partition that owns the shard or, while none does, the partition that it is moving to.
 
         Valid once `ready` has been true.
         """
-        partition = self._moves.owner(shard, self._dedups)
+        partition = self._moves.get_owner(shard, self._dedups)
         return self._moves.table.partitions[shard] if partition is None else partition
 
-    def bridge(self, partition: int) -> PartitionBridge | None:
+    def get_partition_state(self, partition: int) -> BridgePartitionState | None:
         """Return the partition's state, or None while it is being restored."""
-        return self._partitions[partition].bridge if partition < len(self._partitions) else None
+        return self._partitions[partition].state if partition < len(self._partitions) else None
 
     def status(self) -> list[dict[str, int]]:
         """Return, for each partition, the offsets that the deduplication state and the last checkpoint have reached."""
         return [
             {
                 "partition": reader.number,
-                "next_offset": reader.bridge.dedup.next_offset if reader.bridge else -1,
+                "next_offset": reader.state.dedup.next_offset if reader.state else -1,
                 "checkpoint": checkpoints.offset,
             }
             for reader, checkpoints in zip(self._partitions, self._checkpoints, strict=True)
         ]
 
-    def append_message(self, partition: int, message: bytes, ticket: Ticket) -> None:
+    def append_message(self, partition: int, message: bytes, ticket: AppendTicket) -> None:
         """Append a device's message, or a gap record on the device's behalf."""
-        self._tally.appended += 1
+        self._counters.appended += 1
         self.append(LOG_BATCHES, partition, ticket.header.device.encode(), message, ticket)
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, ticket: Ticket | None) -> None:
+    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, ticket: AppendTicket | None) -> None:
         """Start an append. Its result arrives through the in-flight window, even if it fails immediately."""
         producer = self._connections.producer
-        connection = self._connections.in_use or (0, 0)
-        done = self._window.started(
+        connection = self._connections.current_connection or (0, 0)
+        done = self._window.start_append(
             topic,
             partition,
             ticket,
@@ -156,64 +156,64 @@ class BridgeLog:
         """
         if now_s >= (self._follow_at_s if self.ready else self._retry_at_s):
             self._follow_at_s = now_s + self.follow_interval_s
-            self._connect_and_take_up()
-        self._move()
+            self._connect_and_restore()
+        self._append_pending_markers()
 
-    def _connect_and_take_up(self) -> None:
-        reader: FollowedPartition | None = None
+    def _connect_and_restore(self) -> None:
+        reader: PartitionReader | None = None
         try:
             client, producer = self._connect()
             for reader in self._partitions:
-                self._check(reader)
-                if reader.bridge is None:
-                    self._take_up(reader, client, producer)
-                reader.settle()
-            if not self._tables_fit:
-                self._mover.fix(self._dedups, client, producer)
-                self._tables_fit = True
+                self._check_for_truncation(reader)
+                if reader.state is None:
+                    self._restore_partition(reader, client, producer)
+                reader.apply_results()
+            if not self._tables_verified:
+                self._mover.repair_tables(self._dedups, client, producer)
+                self._tables_verified = True
         except LogChangedError as error:
             if reader is not None:
-                self._drop(reader)
-            self._not_now(error)
+                self._discard_state(reader)
+            self._schedule_retry(error)
         except RetryError as error:
-            self._not_now(error)
+            self._schedule_retry(error)
             self._disconnect()
         else:
             self.state = "connected"
             self._backoff.reset()
 
-    def _not_now(self, error: Exception) -> None:
+    def _schedule_retry(self, error: Exception) -> None:
         if self.state in ("connected", "connecting"):
             _log.warning("%s", error)
         self.state = "unreachable"
         self.error = str(error)
         self._retry_at_s = self._clock.monotonic_s() + self._backoff.next_s()
 
-    def _connect(self) -> tuple[Client, Producer]:
+    def _connect(self) -> tuple[BridgeLogClient, Producer]:
         client, producer = self._connections.open()
         if self._mover.first_table is None:
             client.ensure_tables(client.partition_count(LOG_BATCHES), producer)
-        self._mover.follow(client, producer)
+        self._mover.reload_tables(client, producer)
         for number in range(len(self._partitions), self._mover.partition_count):
-            reader = FollowedPartition(number, self._connections, self._moves, self._tally)
+            reader = PartitionReader(number, self._connections, self._moves, self._counters)
             self._partitions.append(reader)
-            self._checkpoints.append(PartitionCheckpoints(reader, self._settings, self._tally))
-        if self._connections.begun_again():
-            self._doubt()
+            self._checkpoints.append(CheckpointScheduler(reader, self._settings, self._counters))
+        if self._connections.has_reconnected():
+            self._suspect_truncation()
         return client, producer
 
-    def _check(self, reader: FollowedPartition) -> None:
+    def _check_for_truncation(self, reader: PartitionReader) -> None:
         """Verify that the partition still has its records, if it may have been truncated."""
-        if reader.unchecked:
+        if reader.needs_truncation_check:
             try:
-                reader.check()
+                reader.check_for_truncation()
             except LogChangedError as error:
-                self._changed(reader, error)
-        reader.unchecked = False
+                self._on_log_changed(reader, error)
+        reader.needs_truncation_check = False
 
-    def _move(self) -> None:
+    def _append_pending_markers(self) -> None:
         if self.ready:
-            self._mover.append_due(
+            self._mover.append_due_markers(
                 self._dedups,
                 self.serves,
                 lambda partition, *message_and_ticket: self.append(LOG_BATCHES, partition, None, *message_and_ticket),
@@ -221,26 +221,26 @@ class BridgeLog:
 
     def _disconnect(self) -> None:
         """Close both connections. Appends in flight fail; reading the log later shows whether they were written."""
-        self._mover.disconnected()
-        self._doubt()
+        self._mover.on_disconnect()
+        self._suspect_truncation()
         self._connections.close()
 
-    def _take_up(self, reader: FollowedPartition, client: Client, producer: Producer) -> None:
+    def _restore_partition(self, reader: PartitionReader, client: BridgeLogClient, producer: Producer) -> None:
         assert self._mover.first_table is not None
         checkpoints = self._checkpoints[reader.number]
         started_s = self._clock.monotonic_s()
         crash_point("bridge.take_up.before")
-        restored = restore(client, reader.number, self._mover.first_table)
+        restored = restore_partition(client, reader.number, self._mover.first_table)
         crash_point("bridge.take_up.after")
         for alert in restored.alarms:
-            self._tally.alarm(alert)
+            self._counters.alert(alert)
         if restored.replace:
-            checkpoints.replace(client, producer, restored)
-        reader.take_up(restored)
+            checkpoints.replace_all(client, producer, restored)
+        reader.resume_from(restored)
         self._dedups[reader.number] = restored.dedup
-        self._tables_fit = False
+        self._tables_verified = False
         now_s = self._clock.monotonic_s()
-        checkpoints.taken_up(restored, now_s)
+        checkpoints.on_restored(restored, now_s)
         _log.info(
             "partition %d restored at offset %d: %d records after the checkpoint, %.2f s",
             reader.number,
@@ -251,67 +251,71 @@ class BridgeLog:
 
     # Append results
 
-    def settle(self, results: list[Answered]) -> None:
+    def apply_results(self, results: list[AppendResult]) -> None:
         """Apply append results to the deduplication states, reading back any records that lie between them."""
         for result in results:
             if result.topic == LOG_CHECKPOINTS:
-                self._checkpoints[result.partition].answered(self._connections.client, result)
+                self._checkpoints[result.partition].on_append_result(self._connections.client, result)
             else:
-                self._partitions[result.partition].answered.append(result)
+                self._partitions[result.partition].pending_results.append(result)
         errors = [result.error for result in results if result.error is not None]
         if errors and self.ready:
-            self._not_now(errors[0])
+            self._schedule_retry(errors[0])
             self._disconnect()
         elif results and self.ready:
             self.error = ""
         for reader in self._partitions:
-            if reader.answered and reader.bridge is not None:
-                self._went_through(reader, reader.settle)
-        self._move()
+            if reader.pending_results and reader.state is not None:
+                self._try_action(reader, reader.apply_results)
+        self._append_pending_markers()
 
-    def _went_through(self, reader: FollowedPartition, action: Callable[[], None]) -> bool:
+    def _try_action(self, reader: PartitionReader, action: Callable[[], None]) -> bool:
         """Run `action` and return whether it succeeded. If it fails, schedule a restore or a reconnect."""
         try:
             action()
         except LogChangedError as error:
-            self._changed(reader, error)
+            self._on_log_changed(reader, error)
         except RetryError as error:
-            self._not_now(error)
+            self._schedule_retry(error)
             self._disconnect()
         else:
             return True
         return False
 
-    def _changed(self, reader: FollowedPartition, error: LogChangedError) -> None:
-        self._tally.alarm(f"partition {reader.number} is being restored again: {error}")
-        self._tally.reloads += 1
-        self._drop(reader)
-        self._doubt()
+    def _on_log_changed(self, reader: PartitionReader, error: LogChangedError) -> None:
+        self._counters.alert(f"partition {reader.number} is being restored again: {error}")
+        self._counters.reloads += 1
+        self._discard_state(reader)
+        self._suspect_truncation()
         self.state = "taking up"
         self._retry_at_s = 0.0
 
-    def _doubt(self) -> None:
+    def _suspect_truncation(self) -> None:
         for reader in self._partitions:
-            reader.unchecked = True
+            reader.needs_truncation_check = True
 
-    def _drop(self, reader: FollowedPartition) -> None:
-        reader.drop()
+    def _discard_state(self, reader: PartitionReader) -> None:
+        reader.discard_state()
         self._dedups.pop(reader.number, None)
 
     def read_to_end(self, partition: int) -> bool:
         """Read the records that other writers have appended to the partition, and return whether that succeeded."""
         reader = self._partitions[partition]
-        return reader.bridge is not None and self._went_through(reader, lambda: reader.read_back(END))
+        return reader.state is not None and self._try_action(reader, lambda: reader.read_back(END))
 
     # Checkpoints
 
-    def checkpoint(self, now_s: float, *, all_changed: bool = False) -> None:
+    def write_due_checkpoints(self, now_s: float, *, all_changed: bool = False) -> None:
         """Write the checkpoints that are due. With `all_changed`, every partition with new records is due."""
         for reader, checkpoints in zip(self._partitions, self._checkpoints, strict=True):
-            if self.ready and checkpoints.due(now_s, all_changed=all_changed) and self._keeps(reader.number):
-                self._went_through(reader, partial(self._write_checkpoint, reader, checkpoints, now_s))
+            if (
+                self.ready
+                and checkpoints.is_due(now_s, all_changed=all_changed)
+                and self._owns_checkpoints(reader.number)
+            ):
+                self._try_action(reader, partial(self._write_checkpoint, reader, checkpoints, now_s))
 
-    def _write_checkpoint(self, reader: FollowedPartition, checkpoints: PartitionCheckpoints, now_s: float) -> None:
+    def _write_checkpoint(self, reader: PartitionReader, checkpoints: CheckpointScheduler, now_s: float) -> None:
         assert self._connections.client is not None
         checkpoints.write(
             self._connections.client,
@@ -319,7 +323,7 @@ class BridgeLog:
             lambda value: self.append(LOG_CHECKPOINTS, reader.number, None, value, None),
         )
 
-    def _keeps(self, partition: int) -> bool:
+    def _owns_checkpoints(self, partition: int) -> bool:
         """Return True if this bridge serves the partition's first shard, and therefore writes its checkpoints."""
         shard_partitions = self._moves.table.partitions
         return self.serves(

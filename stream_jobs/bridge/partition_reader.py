@@ -16,120 +16,120 @@ from edgewater.protocol.dedup import Outcome
 from edgewater.protocol.wire import Kind
 from edgewater.system.crash_points import crash_point
 from stream_jobs.checkpoints.records import END
-from stream_jobs.checkpoints.restore import Restored, header_of
-from stream_jobs.checkpoints.truncation_check import read_on
-from stream_jobs.kafka_client import stamped_crc32
+from stream_jobs.checkpoints.restore import RestoredPartition, try_decode_header
+from stream_jobs.checkpoints.truncation_check import read_verified
+from stream_jobs.kafka_client import add_time_to_crc32
 
-from .counters import Tally
-from .in_flight import Answered
-from .log_connections import Connection, LogConnections
-from .partition_state import PartitionBridge, Ticket
-from .shard_moves import Moves
+from .counters import BridgeCounters
+from .in_flight import AppendResult
+from .log_connections import ConnectionId, LogConnections
+from .partition_state import AppendTicket, BridgePartitionState
+from .shard_moves import ShardMoveTracker
 
-__all__ = ["FollowedPartition"]
+__all__ = ["PartitionReader"]
 
 
-class FollowedPartition:
+class PartitionReader:
     """Tracks one partition of the message log.
 
     `state` is None until the partition is restored. Methods that read the log raise the log client's errors.
     """
 
-    def __init__(self, number: int, log: LogConnections, moves: Moves, counters: Tally) -> None:
+    def __init__(self, number: int, log: LogConnections, moves: ShardMoveTracker, counters: BridgeCounters) -> None:
         self.number = number
         self.topic_id = ""
-        self.bridge: PartitionBridge | None = None
+        self.state: BridgePartitionState | None = None
         self.last_crc: int | None = None
         """The `record_crc32` of the last record in the deduplication state, or None if it is unknown."""
-        self.unchecked = False
+        self.needs_truncation_check = False
         """Whether the log may have been truncated since it was last checked."""
-        self.answered: deque[Answered] = deque()
+        self.pending_results: deque[AppendResult] = deque()
         self._log = log
         self._moves = moves
-        self._tally = counters
+        self._counters = counters
         self._last_offset = -1
         """The offset of the record that `last_crc` belongs to."""
-        self._last_connection: Connection | None = None
+        self._last_connection: ConnectionId | None = None
         """The connection on which that record's append result arrived, or None if the record was only read back."""
 
-    def take_up(self, restored: Restored) -> None:
+    def resume_from(self, restored: RestoredPartition) -> None:
         self.topic_id, self.last_crc = restored.topic_id, restored.last_crc
-        self.bridge = PartitionBridge(restored.dedup)
+        self.state = BridgePartitionState(restored.dedup)
         self._last_offset = restored.dedup.next_offset - 1
         self._last_connection = None
-        self._moves.changed()
+        self._moves.invalidate()
 
-    def drop(self) -> None:
+    def discard_state(self) -> None:
         """Discard the deduplication state and the pending results.
 
         The results describe the log as it was. The next restore shows whether their records are still there.
         """
-        for result in self.answered:
+        for result in self.pending_results:
             if result.ticket is not None and result.ticket.header.kind in (Kind.OUT, Kind.IN):
-                self._moves.settled(result.ticket.header.shard)
-        self.answered.clear()
-        self.bridge = None
-        self._moves.changed()
+                self._moves.finish_marker(result.ticket.header.shard)
+        self.pending_results.clear()
+        self.state = None
+        self._moves.invalidate()
 
-    def check(self) -> None:
+    def check_for_truncation(self) -> None:
         """Verify that the log still has the records of the deduplication state and of the pending results."""
-        if self.bridge is not None:
-            self.read_back(max(self.bridge.dedup.next_offset, self._latest() + 1))
+        if self.state is not None:
+            self.read_back(max(self.state.dedup.next_offset, self._highest_result_offset() + 1))
 
     def read_back(self, until: int) -> None:
         """Read the log from the end of the deduplication state up to offset `until`, which may be END."""
-        state = self.bridge
+        state = self.state
         assert state is not None
         if self._log.client is None:
             raise RetryError("the log is not connected")
         crash_point("bridge.read_back.before")
-        for record in read_on(self._log.client, self.number, state.dedup.next_offset, self.last_crc, until):
-            header, body = header_of(record.value)
+        for record in read_verified(self._log.client, self.number, state.dedup.next_offset, self.last_crc, until):
+            header, body = try_decode_header(record.value)
             verdict = state.apply_read(
                 record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b""
             )
             self.last_crc, self._last_offset = record.crc32, record.offset
             self._last_connection = None
-            self._tally.read_back += 1
+            self._counters.read_back += 1
             if verdict.outcome is Outcome.MOVED:
-                self._moves.changed()
+                self._moves.invalidate()
 
     # Append results
 
-    def settle(self) -> None:
+    def apply_results(self) -> None:
         """Apply the pending append results in order, reading back any records that lie between them."""
-        state = self.bridge
+        state = self.state
         just_read = False
-        while self.answered and state is not None:
-            result = self.answered[0]
-            if self._must_read(state, result, just_read):
+        while self.pending_results and state is not None:
+            result = self.pending_results[0]
+            if self._needs_read_back(state, result, just_read):
                 next_offset = state.dedup.next_offset
                 self.read_back(next_offset if result.offset < next_offset else next_offset + 1)
                 just_read = True
             if result.ticket is None:
-                self._settle_dead_letter(state, result)
+                self._apply_dead_letter_result(state, result)
             elif result.ticket.header.kind in (Kind.OUT, Kind.IN):
-                self._settle_marker(state, result, result.ticket)
+                self._apply_marker_result(state, result, result.ticket)
             elif result.error is not None:
-                self._tally.failed_appends += 1
-                state.fail(result.ticket)
+                self._counters.failed_appends += 1
+                state.fail_append(result.ticket)
             else:
-                read_to = state.read_to(result.offset, result.append_time_ms)
+                read_to = state.read_back_target(result.offset, result.append_time_ms)
                 if read_to is not None:
-                    self.read_back(read_to if read_to == END else max(read_to, self._latest() + 1))
+                    self.read_back(read_to if read_to == END else max(read_to, self._highest_result_offset() + 1))
                     just_read = True
                 crash_point("bridge.append.after")
-                state.settle(result.ticket, result.offset, result.append_time_ms)
+                state.complete_append(result.ticket, result.offset, result.append_time_ms)
                 if result.ticket.header.kind is Kind.BATCH:
-                    self._tally.durable_batches += 1
-                    self._tally.durable_rows += result.ticket.header.rows
-            self._note(state, result)
-            self.answered.popleft()
+                    self._counters.durable_batches += 1
+                    self._counters.durable_rows += result.ticket.header.rows
+            self._remember_last_record(state, result)
+            self.pending_results.popleft()
 
-    def _latest(self) -> int:
-        return max((result.offset for result in self.answered), default=-1)
+    def _highest_result_offset(self) -> int:
+        return max((result.offset for result in self.pending_results), default=-1)
 
-    def _must_read(self, state: PartitionBridge, result: Answered, just_read: bool) -> bool:
+    def _needs_read_back(self, state: BridgePartitionState, result: AppendResult, just_read: bool) -> bool:
         """Return True if the log must be read back before this append result can be trusted.
 
         A log is only truncated across a restart, and a restart breaks the connection. So a result for the next expected
@@ -143,9 +143,11 @@ class FollowedPartition:
             return result.offset >= 0 and not just_read
         if result.offset > state.dedup.next_offset:
             return False
-        return not result.connection == self._last_connection == self._log.in_use or result.append_time_ms < 0
+        return (
+            not result.connection == self._last_connection == self._log.current_connection or result.append_time_ms < 0
+        )
 
-    def _settle_marker(self, state: PartitionBridge, result: Answered, ticket: Ticket) -> None:
+    def _apply_marker_result(self, state: BridgePartitionState, result: AppendResult, ticket: AppendTicket) -> None:
         """Read the log up to the marker, because its effect depends on all records before it.
 
         Markers are written by the dozen, so one read covers all pending results.
@@ -154,19 +156,19 @@ class FollowedPartition:
         if result.error is None:
             crash_point(f"bridge.move.{header.kind.name.lower()}.after")
             if not 0 <= result.offset < state.dedup.next_offset:
-                self.read_back(END if result.offset < 0 else self._latest() + 1)
-        self._moves.settled(header.shard)
+                self.read_back(END if result.offset < 0 else self._highest_result_offset() + 1)
+        self._moves.finish_marker(header.shard)
 
-    def _settle_dead_letter(self, state: PartitionBridge, result: Answered) -> None:
+    def _apply_dead_letter_result(self, state: BridgePartitionState, result: AppendResult) -> None:
         if result.error is None:
-            self._tally.dead_letters += 1
-            state.settle_malformed(result.offset, result.append_time_ms)
+            self._counters.dead_letters += 1
+            state.complete_dead_letter(result.offset, result.append_time_ms)
 
-    def _note(self, state: PartitionBridge, result: Answered) -> None:
+    def _remember_last_record(self, state: BridgePartitionState, result: AppendResult) -> None:
         """Store the checksum and connection of `result` if it belongs to the last record in the deduplication state."""
         if result.offset < 0 or result.offset != state.dedup.next_offset - 1:
             return
-        crc = stamped_crc32(result.append_time_ms, result.value_crc32)
+        crc = add_time_to_crc32(result.append_time_ms, result.value_crc32)
         if self._last_offset != result.offset:
             self.last_crc, self._last_offset = crc, result.offset
         if self.last_crc == crc:

@@ -23,22 +23,22 @@ from typing import TypeVar
 
 import msgspec
 
-from edgewater.protocol.acknowledgements import HeldEpoch
+from edgewater.protocol.acknowledgements import SpooledEpoch
 from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
-from edgewater.protocol.wire import Header, Kind, Reason, encode_skip, message_header
+from edgewater.protocol.wire import GapReason, Header, Kind, encode_skip, parse_message_header
 from stream_jobs.checkpoints.records import END
 
-__all__ = ["Held", "Lost", "PartitionBridge", "Refused", "Ticket"]
+__all__ = ["AppendTicket", "BridgePartitionState", "HelloAction", "LostRange", "RejectReason"]
 
 EXPIRED_MAX = 4096
 CLOSED_MAX = 4096
 
-Key = tuple[str, int]
+SessionKey = tuple[str, int]
 K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Refused(Enum):
+class RejectReason(Enum):
     """The reason why a message is not appended. Except for FENCED, the device is sent its acknowledged seq."""
 
     DUPLICATE = "duplicate"
@@ -49,26 +49,26 @@ class Refused(Enum):
     """This partition does not own the shard."""
 
 
-class Ticket(msgspec.Struct, frozen=True, gc=False):
+class AppendTicket(msgspec.Struct, frozen=True, gc=False):
     """An append in flight. `turn` shows whether the session's in-flight position has been reset since it started."""
 
     header: Header
     turn: int
 
     @property
-    def key(self) -> Key:
+    def key(self) -> SessionKey:
         return self.header.device, self.header.epoch
 
 
 @dataclass(frozen=True, slots=True)
-class Lost:
+class LostRange:
     """A gap record to append on a device's behalf, for seqs that neither the device nor the log has."""
 
-    ticket: Ticket
+    ticket: AppendTicket
     message: bytes
 
 
-class Held(Enum):
+class HelloAction(Enum):
     """The next step for a producer session that is listed in a hello."""
 
     ANSWER = "answer"
@@ -78,7 +78,7 @@ class Held(Enum):
     """Call again when this session's appends in flight have completed."""
 
 
-class _Ahead(msgspec.Struct, gc=False):
+class _SessionInFlight(msgspec.Struct, gc=False):
     """The highest seq in flight (`position`), how often it was reset (`turn`), and the number of appends in flight."""
 
     position: int
@@ -86,7 +86,7 @@ class _Ahead(msgspec.Struct, gc=False):
     appends: int = 0
 
 
-class PartitionBridge:
+class BridgePartitionState:
     """The deduplication state and the appends in flight of one partition.
 
     `progressed` collects each (device, epoch) whose acknowledged seq has advanced. The caller clears it.
@@ -95,87 +95,87 @@ class PartitionBridge:
     def __init__(self, dedup: PartitionDedup) -> None:
         """`dedup` must include every record below its `next_offset`."""
         self.dedup = dedup
-        self.progressed: set[Key] = set()
-        self._ahead: dict[Key, _Ahead] = {}
-        self._expired: OrderedDict[Key, int] = OrderedDict()
-        self._closed: OrderedDict[Key, None] = OrderedDict()
-        self._closing: set[Key] = set()
+        self.progressed: set[SessionKey] = set()
+        self._ahead: dict[SessionKey, _SessionInFlight] = {}
+        self._expired: OrderedDict[SessionKey, int] = OrderedDict()
+        self._closed: OrderedDict[SessionKey, None] = OrderedDict()
+        self._closing: set[SessionKey] = set()
         self._read_until = dedup.next_offset
 
-    def acknowledged(self, device: str, epoch: int) -> int:
+    def acknowledged_seq(self, device: str, epoch: int) -> int:
         """Return the seq up to which the device may delete batches from its spool."""
-        if self.dedup.forgotten(device, epoch):
+        if self.dedup.is_expired(device, epoch):
             return self._expired.get((device, epoch), 0)
         return self.dedup.acknowledged(device, epoch)
 
     # Messages from devices
 
-    def receive(self, header: Header) -> Ticket | Refused:
+    def receive(self, header: Header) -> AppendTicket | RejectReason:
         """Decide whether to append a message.
 
         If a ticket is returned, the caller must append the message now, in call order, and later pass the ticket to
         `complete_append()` or `fail_append()`.
         """
         if not self.dedup.owns(header.device):
-            return Refused.FENCED
+            return RejectReason.FENCED
         key = (header.device, header.epoch)
         in_flight = self._ahead.get(key)
-        position = self.acknowledged(*key) if in_flight is None else in_flight.position
+        position = self.acknowledged_seq(*key) if in_flight is None else in_flight.position
         if in_flight is not None and header.seq_first > position + 1:
             # Another bridge may have appended for this device in the meantime.
-            position = max(position, self.acknowledged(*key))
+            position = max(position, self.acknowledged_seq(*key))
         if header.kind is Kind.CLOSE:
             if header.seq_last > position:
-                return Refused.GAP
+                return RejectReason.GAP
             if key in self._closed or key in self._closing:
-                return Refused.DUPLICATE
+                return RejectReason.DUPLICATE
             self._closing.add(key)
         elif header.seq_last <= position:
-            return Refused.DUPLICATE
+            return RejectReason.DUPLICATE
         elif header.seq_first > position + 1:
-            return Refused.GAP
+            return RejectReason.GAP
         else:
             position = header.seq_last
-        return self._take(header, key, position)
+        return self._issue_ticket(header, key, position)
 
-    def _take(self, header: Header, key: Key, position: int) -> Ticket:
-        in_flight = self._ahead.setdefault(key, _Ahead(position))
+    def _issue_ticket(self, header: Header, key: SessionKey, position: int) -> AppendTicket:
+        in_flight = self._ahead.setdefault(key, _SessionInFlight(position))
         in_flight.position = position
         in_flight.appends += 1
-        return Ticket(header, in_flight.turn)
+        return AppendTicket(header, in_flight.turn)
 
-    def hello(self, device: str, session: HeldEpoch, *, at_end: bool) -> Held | Lost:
+    def handle_hello(self, device: str, session: SpooledEpoch, *, at_end: bool) -> HelloAction | LostRange:
         """Decide what to do about one producer session in a hello.
 
         `at_end` says that the log has been read to its end since the hello arrived.
         """
         key = (device, session.epoch)
         if not self.dedup.owns(device):
-            return Held.ANSWER
-        if self.dedup.forgotten(*key):
+            return HelloAction.ANSWER
+        if self.dedup.is_expired(*key):
             if key not in self._ahead:
-                _keep(self._expired, key, session.first_seq - 1, EXPIRED_MAX)
-            return Held.ANSWER
-        if session.first_seq <= self.acknowledged(*key) + 1:
-            return Held.ANSWER
+                _put_bounded(self._expired, key, session.first_seq - 1, EXPIRED_MAX)
+            return HelloAction.ANSWER
+        if session.first_seq <= self.acknowledged_seq(*key) + 1:
+            return HelloAction.ANSWER
         if not at_end:
-            return Held.READ
+            return HelloAction.READ
         if key in self._ahead:
-            return Held.WAIT
+            return HelloAction.WAIT
         if not session.maker:
-            return Held.ANSWER
+            return HelloAction.ANSWER
         message = encode_skip(
             device=device,
             epoch=session.epoch,
-            seq_first=self.acknowledged(*key) + 1,
+            seq_first=self.acknowledged_seq(*key) + 1,
             seq_last=session.first_seq - 1,
-            reason=Reason.LOST,
+            reason=GapReason.LOST,
         )
-        return Lost(self._take(message_header(message), key, session.first_seq - 1), message)
+        return LostRange(self._issue_ticket(parse_message_header(message), key, session.first_seq - 1), message)
 
     # Results and records from the log
 
-    def read_to(self, offset: int, append_time_ms: int) -> int | None:
+    def read_back_target(self, offset: int, append_time_ms: int) -> int | None:
         """Return the offset up to which the log must be read before the append at `offset` can be completed.
 
         The result is END if the whole log must be read, and None if no read is needed. Either argument is -1 if the
@@ -192,33 +192,33 @@ class PartitionBridge:
 
     def apply_read(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:
         """Deduplicate a record that was read from the log. Records must be consecutive from `dedup.next_offset`."""
-        verdict = self._dedup(offset, append_time_ms, header, body)
+        verdict = self._apply_record(offset, append_time_ms, header, body)
         self._read_until = self.dedup.next_offset
         return verdict
 
-    def settle(self, ticket: Ticket, offset: int, append_time_ms: int) -> None:
+    def complete_append(self, ticket: AppendTicket, offset: int, append_time_ms: int) -> None:
         """Record that the append is durable at `offset`. The log must have been read up to `read_back_target()`."""
         if offset == self.dedup.next_offset:
-            self._dedup(offset, append_time_ms, ticket.header)
-        counted = ticket.header.kind is Kind.CLOSE or self.acknowledged(*ticket.key) >= ticket.header.seq_last
-        self._release(ticket, counted)
+            self._apply_record(offset, append_time_ms, ticket.header)
+        counted = ticket.header.kind is Kind.CLOSE or self.acknowledged_seq(*ticket.key) >= ticket.header.seq_last
+        self._release_ticket(ticket, counted)
 
-    def settle_malformed(self, offset: int, append_time_ms: int) -> None:
+    def complete_dead_letter(self, offset: int, append_time_ms: int) -> None:
         """Record that one of this bridge's records without a header is durable at `offset`.
 
         No device waits for it. It is applied now if it is the next record, and otherwise with the next read-back.
         """
         if offset == self.dedup.next_offset:
-            self._dedup(offset, append_time_ms, None)
+            self._apply_record(offset, append_time_ms, None)
 
-    def fail(self, ticket: Ticket) -> None:
+    def fail_append(self, ticket: AppendTicket) -> None:
         """Record that an append failed or has an unknown outcome.
 
         Messages sent after it do not count until the device resends it.
         """
-        self._release(ticket, counted=False)
+        self._release_ticket(ticket, counted=False)
 
-    def _dedup(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:
+    def _apply_record(self, offset: int, append_time_ms: int, header: Header | None, body: bytes = b"") -> Verdict:
         verdict = self.dedup.apply(offset, append_time_ms, header, body)
         if header is None:
             return verdict
@@ -231,15 +231,15 @@ class PartitionBridge:
             # A copy of the device's spool closed the session. The close message of the original is still to come.
             self._closed.pop(key, None)
         elif verdict.outcome is Outcome.CLOSED:
-            _keep(self._closed, key, None, CLOSED_MAX)
+            _put_bounded(self._closed, key, None, CLOSED_MAX)
         elif verdict.outcome is Outcome.EXPIRED and header.kind is not Kind.CLOSE:
             position = self._expired.get(key, header.seq_first - 1)
             if header.seq_first <= position + 1:
-                _keep(self._expired, key, max(position, header.seq_last), EXPIRED_MAX)
+                _put_bounded(self._expired, key, max(position, header.seq_last), EXPIRED_MAX)
                 self.progressed.add(key)
         return verdict
 
-    def _release(self, ticket: Ticket, counted: bool) -> None:
+    def _release_ticket(self, ticket: AppendTicket, counted: bool) -> None:
         key = ticket.key
         if ticket.header.kind is Kind.CLOSE:
             self._closing.discard(key)
@@ -250,11 +250,11 @@ class PartitionBridge:
         if in_flight.appends <= 0:
             del self._ahead[key]
         elif not counted and ticket.turn == in_flight.turn:
-            in_flight.position = self.acknowledged(*key)
+            in_flight.position = self.acknowledged_seq(*key)
             in_flight.turn += 1
 
 
-def _keep(store: OrderedDict[K, V], key: K, value: V, size_max: int) -> None:
+def _put_bounded(store: OrderedDict[K, V], key: K, value: V, size_max: int) -> None:
     """Store an entry, and evict the oldest one if there are more than `size_max`."""
     store[key] = value
     store.move_to_end(key)

@@ -27,7 +27,7 @@ from edgewater.protocol.acknowledgements import (
     encode,
     make_acknowledgement,
 )
-from edgewater.protocol.mqtt_url import broker_urls
+from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import ack_topic, shard_filters
 from edgewater.system.clock import Clock, SystemClock
@@ -35,25 +35,25 @@ from edgewater.system.crash_points import crash_point
 from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
-from stream_jobs.presence.files import DeviceFiles
-from stream_jobs.presence.tracker import Devices
+from stream_jobs.presence.files import PresenceFiles
+from stream_jobs.presence.tracker import PresenceTracker
 
-from .acknowledgements import Answers
-from .broker_pool import Brokers
-from .counters import Tally
-from .device_hellos import Hellos
-from .hello_requests import Invitations
-from .in_flight import Window
-from .log_writer import BridgeLog
-from .message_handler import Receiving
+from .acknowledgements import AcknowledgementQueue
+from .broker_pool import BrokerPool
+from .counters import BridgeCounters
+from .device_hellos import HelloQueue
+from .hello_requests import HelloRequests
+from .in_flight import InFlightWindow
+from .log_writer import BridgeLogWriter
+from .message_handler import BridgeMessageHandler
 from .settings import BridgeSettings
-from .shard_assignment import Serving
+from .shard_assignment import ShardAssignment
 
 __all__ = ["BridgeService"]
 
 _log = logging.getLogger(__name__)
 
-MESSAGES_A_TURN = 128
+MESSAGES_PER_ITERATION = 128
 PAUSE_AFTER_S = 20.0
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
@@ -68,40 +68,42 @@ class BridgeService:
         settings: BridgeSettings,
         clock: Clock | None = None,
         *,
-        bridge_log: Callable[[BridgeSettings, Window, Tally, Clock], BridgeLog] = BridgeLog,
-        mqtt: Callable[[BridgeSettings, list[str], Receiver], Brokers] | None = None,
-        serving: Callable[[BridgeSettings, Callable[[], None]], Serving] = Serving,
+        bridge_log: Callable[
+            [BridgeSettings, InFlightWindow, BridgeCounters, Clock], BridgeLogWriter
+        ] = BridgeLogWriter,
+        mqtt: Callable[[BridgeSettings, list[str], Receiver], BrokerPool] | None = None,
+        serving: Callable[[BridgeSettings, Callable[[], None]], ShardAssignment] = ShardAssignment,
     ) -> None:
         """Set up the bridge without connecting. Raise SettingsError if the settings are invalid."""
         self._settings = settings
         self._clock = clock or SystemClock()
-        self._tally = Tally(self._clock)
-        self._window = Window(settings.in_flight_bytes_max, settings.in_flight_records_max)
-        self._bridge_log = bridge_log(settings, self._window, self._tally, self._clock)
-        self._serving = serving(settings, self._window.wake)
-        self._bridge_log.serves = lambda shard: shard in self._serving.shards
-        self._answers = Answers(settings.devices_max, settings.repeat_interval_s)
-        self._hellos = Hellos(self._bridge_log, self._answers, self._tally)
-        self._invitations = Invitations()
-        self._devices = Devices(settings.devices_max)
-        self.receive = Receiving(
+        self._counters = BridgeCounters(self._clock)
+        self._window = InFlightWindow(settings.in_flight_bytes_max, settings.in_flight_records_max)
+        self._bridge_log = bridge_log(settings, self._window, self._counters, self._clock)
+        self._assignment = serving(settings, self._window.wake)
+        self._bridge_log.serves = lambda shard: shard in self._assignment.shards
+        self._acknowledgements = AcknowledgementQueue(settings.devices_max, settings.repeat_interval_s)
+        self._hellos = HelloQueue(self._bridge_log, self._acknowledgements, self._counters)
+        self._hello_requests = HelloRequests()
+        self._devices = PresenceTracker(settings.devices_max)
+        self.receive = BridgeMessageHandler(
             self._bridge_log,
             self._window,
-            self._answers,
+            self._acknowledgements,
             self._hellos,
             self._devices,
-            self._tally,
+            self._counters,
             self._clock,
-            shards=lambda: self._serving.shards,
+            shards=lambda: self._assignment.shards,
             source=lambda: self._mqtt.source,
         ).receive
         """Handles a (topic, payload) from a broker, and returns whether there is capacity for more."""
-        self._mqtt = (mqtt or _brokers)(settings, [], self.receive)
+        self._mqtt = (mqtt or _create_broker_pool)(settings, [], self.receive)
         self._status = StatusFile(settings.run_dir or None, settings.name)
-        self._device_files = DeviceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
+        self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
         self._stopping = self._ready = False
         self._flush_at_s = self._status_at_s = self._tick_at_s = self._devices_at_s = 0.0
-        self._open_at_s = self._clock.monotonic_s()
+        self._last_accepting_at_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
         """Ask the loop to stop. Safe to call from a signal handler."""
@@ -112,10 +114,10 @@ class BridgeService:
         """Run until `stop()` is called, then shut down cleanly. Raise StopError if an operator has to intervene."""
         try:
             while not self._stopping:
-                self._turn()
-            self._end()
+                self._run_once()
+            self._shut_down()
         finally:
-            self._serving.close()
+            self._assignment.close()
             self._mqtt.close()
             self._bridge_log.close()
             self._write_status("stopped")
@@ -123,22 +125,22 @@ class BridgeService:
     @property
     def ready(self) -> bool:
         """Whether a broker and the log are connected and the shard assignment has been received."""
-        return self._mqtt.connected and self._bridge_log.ready and self._serving.known
+        return self._mqtt.connected and self._bridge_log.ready and self._assignment.is_assigned
 
     # One iteration of the loop
 
-    def _turn(self) -> None:
+    def _run_once(self) -> None:
         now_s = self._clock.monotonic_s()
         if now_s >= self._tick_at_s:
             self._tick_at_s = now_s + _TICK_INTERVAL_S
             self._tick(now_s)
-        accepting = self._bridge_log.ready and self._window.room
+        accepting = self._bridge_log.ready and self._window.has_capacity
         if accepting:
-            self._open_at_s = now_s
-        self._wait(accepting, now_s)
-        self._work()
+            self._last_accepting_at_s = now_s
+        self._poll_sockets(accepting, now_s)
+        self._process_results()
         now_s = self._clock.monotonic_s()
-        if now_s >= self._flush_at_s and self._answers.due:
+        if now_s >= self._flush_at_s and self._acknowledgements.pending_count:
             self._flush()
             self._flush_at_s = now_s + self._settings.flush_interval_s
         ready = self.ready
@@ -152,61 +154,61 @@ class BridgeService:
 
     def _tick(self, now_s: float) -> None:
         self._bridge_log.tick(now_s)
-        self._follow_group()
-        self._bridge_log.checkpoint(now_s)
+        self._apply_assignment()
+        self._bridge_log.write_due_checkpoints(now_s)
         self._tick_mqtt(now_s)
 
-    def _follow_group(self) -> None:
+    def _apply_assignment(self) -> None:
         """Apply changes to the shard assignment. Raise StopError if another bridge uses the same name."""
         if self._bridge_log.ready:
-            self._serving.begin()
-        gained, lost = self._serving.follow()
+            self._assignment.start()
+        gained, lost = self._assignment.poll_changes()
         if gained or lost:
             _log.info(
                 "serving %s: %d assigned, %d revoked",
-                count_of(len(self._serving.shards), "shard"),
+                count_of(len(self._assignment.shards), "shard"),
                 len(gained),
                 len(lost),
             )
-            self._mqtt.subscribe(_filters_of(self._serving.shards))
-            self._hellos.remove(lost)
-            self._invitations.remove(lost)
-            self._invitations.add(gained)
+            self._mqtt.subscribe(_topic_filters_for(self._assignment.shards))
+            self._hellos.remove_shards(lost)
+            self._hello_requests.remove_shards(lost)
+            self._hello_requests.add_shards(gained)
         if self._bridge_log.ready and self._mqtt.connected:
-            self._tally.invitations += self._invitations.send(self._devices_of, self._invite)
+            self._counters.invitations += self._hello_requests.send(self._devices_in_shard, self._request_hello)
 
-    def _devices_of(self, shard: int) -> set[str]:
-        state = self._bridge_log.bridge(self._bridge_log.partition_of(shard))
+    def _devices_in_shard(self, shard: int) -> set[str]:
+        state = self._bridge_log.get_partition_state(self._bridge_log.partition_for_shard(shard))
         return set() if state is None else {device for device, _ in state.dedup.epochs_of(shard)}
 
-    def _invite(self, device: str) -> bool:
+    def _request_hello(self, device: str) -> bool:
         message = encode(make_acknowledgement(INVITATION, (), self._clock.time_us()))
         return self._mqtt.publish_to_all(ack_topic(device), message)
 
-    def _work(self) -> None:
+    def _process_results(self) -> None:
         """Apply the append results that have arrived, and answer pending hellos."""
-        results = self._window.take()
+        results = self._window.take_results()
         if results:
-            self._bridge_log.settle(results)
+            self._bridge_log.apply_results(results)
         self._collect_progress()
         if self._hellos and self._bridge_log.ready:
-            self._hellos.answer()
+            self._hellos.answer_pending()
 
-    def _wait(self, accepting: bool, now_s: float) -> None:
+    def _poll_sockets(self, accepting: bool, now_s: float) -> None:
         """Wait for I/O or for the next timer, then read from and write to the brokers."""
-        due_s = min(self._tick_at_s, self._flush_at_s if self._answers.due else self._tick_at_s)
+        due_s = min(self._tick_at_s, self._flush_at_s if self._acknowledgements.pending_count else self._tick_at_s)
         poll = select.poll()
         poll.register(self._window.fileno(), select.POLLIN)
         self._mqtt.register(poll, reading=accepting)
         unread = accepting and self._mqtt.unread
         ready = dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
         if unread or ready.keys() - {self._window.fileno()}:
-            self._mqtt.exchange(ready, MESSAGES_A_TURN, lambda: accepting and self._window.room)
+            self._mqtt.exchange(ready, MESSAGES_PER_ITERATION, lambda: accepting and self._window.has_capacity)
 
     def _tick_mqtt(self, now_s: float) -> None:
-        if not self._mqtt.connected and not (self._bridge_log.ready and self._serving.known):
+        if not self._mqtt.connected and not (self._bridge_log.ready and self._assignment.is_assigned):
             return  # Connect only once the log is ready and the shards to subscribe to are known.
-        if now_s - self._open_at_s > PAUSE_AFTER_S:
+        if now_s - self._last_accepting_at_s > PAUSE_AFTER_S:
             self._mqtt.pause()
         else:
             self._mqtt.tick(now_s, connect=self._bridge_log.ready)
@@ -215,45 +217,47 @@ class BridgeService:
 
     def _collect_progress(self) -> None:
         for partition in range(self._bridge_log.partition_count):
-            state = self._bridge_log.bridge(partition)
+            state = self._bridge_log.get_partition_state(partition)
             if state is not None and state.progressed:
                 for device, epoch in state.progressed:
-                    self._answers.tell(device, epoch)
+                    self._acknowledgements.schedule(device, epoch)
                 state.progressed.clear()
 
     def _flush(self) -> None:
         crash_point("bridge.watermark.before")
-        self._tally.acknowledgements += self._answers.flush(self._acknowledged, self._clock.time_us(), self._send)
+        self._counters.acknowledgements += self._acknowledgements.flush(
+            self._acknowledged, self._clock.time_us(), self._send_acknowledgement
+        )
         crash_point("bridge.watermark.after")
 
     def _acknowledged(self, device: str, epoch: int) -> int | None:
         shard = shard_of(device)
-        bridge = self._bridge_log.bridge(self._bridge_log.partition_of(shard))
-        if shard not in self._serving.shards or bridge is None or not bridge.dedup.owns(device):
+        bridge = self._bridge_log.get_partition_state(self._bridge_log.partition_for_shard(shard))
+        if shard not in self._assignment.shards or bridge is None or not bridge.dedup.owns(device):
             return None
-        return bridge.acknowledged(device, epoch)
+        return bridge.acknowledged_seq(device, epoch)
 
-    def _send(self, device: str, source: int, acknowledgements: Acknowledgement) -> bool:
+    def _send_acknowledgement(self, device: str, source: int, acknowledgements: Acknowledgement) -> bool:
         return self._mqtt.publish(source, ack_topic(device), encode(acknowledgements))
 
     # Shutdown
 
-    def _end(self) -> None:
+    def _shut_down(self) -> None:
         """Wait for the appends in flight, send the last acknowledgements, and write checkpoints."""
         deadline_s = time.monotonic() + self._settings.stop_timeout_s
         self._drain(deadline_s)
         self._collect_progress()
-        if self._mqtt.connected and self._answers.due:
+        if self._mqtt.connected and self._acknowledgements.pending_count:
             self._flush()
         if self._bridge_log.ready:
-            self._bridge_log.checkpoint(time.monotonic(), all_changed=True)
+            self._bridge_log.write_due_checkpoints(time.monotonic(), all_changed=True)
             self._drain(deadline_s)
         _log.info("stopped with %s in flight", count_of(self._window.records, "append"))
 
     def _drain(self, deadline_s: float) -> None:
         while self._window.records and time.monotonic() < deadline_s:
             select.select([self._window.fileno()], [], [], max(0.0, deadline_s - time.monotonic()))
-            self._bridge_log.settle(self._window.take())
+            self._bridge_log.apply_results(self._window.take_results())
 
     def _write_status(self, state: str) -> None:
         self._status.write(
@@ -261,22 +265,22 @@ class BridgeService:
             ready=self.ready,
             mqtt=self._mqtt.state,
             mqtt_connects=self._mqtt.connects,
-            brokers=self._mqtt.fields(),
+            brokers=self._mqtt.status_fields(),
             log=self._bridge_log.state,
             log_error=self._bridge_log.error,
             in_flight_bytes=self._window.bytes,
             in_flight_records=self._window.records,
-            devices=self._answers.devices,
+            devices=self._acknowledgements.device_count,
             devices_heard=len(self._devices),
             partitions=self._bridge_log.status(),
-            **self._serving.fields(),
+            **self._assignment.status_fields(),
             table=self._bridge_log.table_number,
-            moving=self._bridge_log.moving,
-            **self._tally.fields(),
+            moving=self._bridge_log.moving_shard_count,
+            **self._counters.status_fields(),
         )
 
 
-def _brokers(settings: BridgeSettings, filters: list[str], receiver: Receiver) -> Brokers:
+def _create_broker_pool(settings: BridgeSettings, filters: list[str], receiver: Receiver) -> BrokerPool:
     def connect(url: str, topic_filters: list[str], receive: Receiver) -> MqttConnection:
         return MqttConnection(
             url,
@@ -287,10 +291,10 @@ def _brokers(settings: BridgeSettings, filters: list[str], receiver: Receiver) -
             identity=settings.identity,
         )
 
-    return Brokers(broker_urls(settings.mqtt), filters, receiver, connect)
+    return BrokerPool(parse_broker_urls(settings.mqtt), filters, receiver, connect)
 
 
-def _filters_of(shards: frozenset[int]) -> list[str]:
+def _topic_filters_for(shards: frozenset[int]) -> list[str]:
     if len(shards) == limits.SHARDS:
         return shard_filters()
     return [name for shard in sorted(shards) for name in shard_filters(range(shard, shard + 1))]

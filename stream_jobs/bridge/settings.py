@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from edgewater import limits
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 from edgewater.limits import KIB, MIB, RING_WEIGHT_MAX
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting
@@ -105,8 +105,10 @@ def parse_shards(text: str) -> frozenset[int]:
         first, dash, last = part.strip().partition("-")
         last = last if dash else first
         if not first.isdecimal() or not last.isdecimal():
-            raise SettingsError(f"shards is {quoted(text)}; write {GROUPED}, or numbers and ranges such as 0-127,200")
+            raise SettingsError(
+                f"shards is {quote_value(text)}; write {GROUPED}, or numbers and ranges such as 0-127,200"
+            )
         shards.update(range(int(first), min(int(last), limits.SHARDS) + 1))
     if not shards or max(shards) >= limits.SHARDS:
-        raise SettingsError(f"shards is {quoted(text)}; shards are 0 to {limits.SHARDS - 1}")
+        raise SettingsError(f"shards is {quote_value(text)}; shards are 0 to {limits.SHARDS - 1}")
     return frozenset(shards)

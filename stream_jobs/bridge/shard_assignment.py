@@ -14,27 +14,27 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from edgewater import limits
-from edgewater.errors import SettingsError, quoted
+from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.sharding import shard_table
 from edgewater.protocol.topics import LOG_SHARDS
-from stream_jobs.kafka_client import BRIDGES, Member, MemberSettings
+from stream_jobs.kafka_client import BRIDGE_GROUP, GroupMembership, MemberSettings
 
 from .settings import GROUPED, BridgeSettings, parse_shards
 
-__all__ = ["GROUP", "Serving", "decode_share", "encode_share", "ranges", "shares"]
+__all__ = ["GROUP", "ShardAssignment", "assign_shards", "decode_assignment", "encode_assignment", "format_shard_ranges"]
 
-GROUP = BRIDGES
+GROUP = BRIDGE_GROUP
 _NAME_CHARACTERS_MAX = 249
-_WEIGHT_LEAST = 0.01
+_WEIGHT_MIN = 0.01
 """Smaller positive weights are raised to this, so that the member gets at least one point on the ring."""
 
 
-def encode_share(shards: frozenset[int]) -> bytes:
+def encode_assignment(shards: frozenset[int]) -> bytes:
     """Encode shards as a hexadecimal bitmap, because tools treat the user data of an assignment as text."""
     return format(sum(1 << shard for shard in shards), f"0{limits.SHARDS // 4}x").encode()
 
 
-def decode_share(data: bytes) -> frozenset[int]:
+def decode_assignment(data: bytes) -> frozenset[int]:
     """Decode the result of `encode_assignment()`. Invalid data yields no shards."""
     try:
         bits = int(data[: limits.SHARDS // 4], 16)
@@ -43,18 +43,19 @@ def decode_share(data: bytes) -> frozenset[int]:
     return frozenset(shard for shard in range(limits.SHARDS) if bits >> shard & 1)
 
 
-def shares(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
+def assign_shards(member_metadata: Mapping[str, bytes]) -> dict[str, bytes]:
     """Return each member's encoded assignment, given the weights they announced. If all are 0, they count as equal."""
-    weights = {name: _weight(data) for name, data in member_metadata.items()}
+    weights = {name: _parse_weight(data) for name, data in member_metadata.items()}
     if not any(weights.values()):
         weights = dict.fromkeys(weights, 1.0)
     owners = shard_table(weights)
     return {
-        name: encode_share(frozenset(shard for shard, owner in enumerate(owners) if owner == name)) for name in weights
+        name: encode_assignment(frozenset(shard for shard, owner in enumerate(owners) if owner == name))
+        for name in weights
     }
 
 
-def _weight(data: bytes) -> float:
+def _parse_weight(data: bytes) -> float:
     """Parse a member's weight. An invalid value, which may come from another version, counts as 1."""
     try:
         weight = float(data)
@@ -62,10 +63,10 @@ def _weight(data: bytes) -> float:
         return 1.0
     if not 0 <= weight <= limits.RING_WEIGHT_MAX:
         return 1.0
-    return max(weight, _WEIGHT_LEAST) if weight else 0.0
+    return max(weight, _WEIGHT_MIN) if weight else 0.0
 
 
-def ranges(shards: frozenset[int]) -> str:
+def format_shard_ranges(shards: frozenset[int]) -> str:
     """Format shards like `0-127,200`. This is the inverse of `settings.parse_shards()`."""
     parts: list[str] = []
     for shard in sorted(shards):
@@ -76,16 +77,16 @@ def ranges(shards: frozenset[int]) -> str:
     return ",".join(parts)
 
 
-def _member_of(settings: BridgeSettings, changed: Callable[[], None]) -> Member:
+def _create_group_member(settings: BridgeSettings, changed: Callable[[], None]) -> GroupMembership:
     """Create the bridge's group member without starting it. Raise SettingsError if Kafka would reject its name."""
     name = settings.name
     allowed = set("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
     if not 1 <= len(name) <= _NAME_CHARACTERS_MAX or set(name) - allowed or name in (".", ".."):
         raise SettingsError(
-            f"name {quoted(name)} cannot be a member of a group; use 1 to {_NAME_CHARACTERS_MAX} letters, digits, "
+            f"name {quote_value(name)} cannot be a member of a group; use 1 to {_NAME_CHARACTERS_MAX} letters, digits, "
             "dots, dashes and underscores"
         )
-    return Member(
+    return GroupMembership(
         MemberSettings(
             bootstrap_servers=settings.bootstrap_servers,
             client_id=f"edgewater-{name}",
@@ -96,34 +97,34 @@ def _member_of(settings: BridgeSettings, changed: Callable[[], None]) -> Member:
             session_timeout_s=settings.session_timeout_s,
             identity=settings.identity,
         ),
-        shares,
+        assign_shards,
         changed,
     )
 
 
-class Serving:
+class ShardAssignment:
     """The shards that this bridge serves, either fixed in the settings or assigned by the consumer group."""
 
     def __init__(self, settings: BridgeSettings, changed: Callable[[], None]) -> None:
         self.shards: frozenset[int] = frozenset()
-        self._member = _member_of(settings, changed) if settings.shards == GROUPED else None
+        self._member = _create_group_member(settings, changed) if settings.shards == GROUPED else None
         self._fixed = frozenset() if self._member is not None else parse_shards(settings.shards)
-        self._known = self._begun = False
+        self._assigned = self._started = False
         self._generation = -1
 
     @property
-    def known(self) -> bool:
+    def is_assigned(self) -> bool:
         """Whether an assignment has been received. It may contain no shards."""
-        return self._known
+        return self._assigned
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Join the group. Call this once the log is reachable; further calls do nothing."""
-        if not self._begun:
-            self._begun = True
+        if not self._started:
+            self._started = True
             if self._member is not None:
                 self._member.start()
 
-    def follow(self) -> tuple[frozenset[int], frozenset[int]]:
+    def poll_changes(self) -> tuple[frozenset[int], frozenset[int]]:
         """Return the shards (gained, lost) since the last call. Raise StopError if another bridge has this name."""
         shards = self._fixed
         if self._member is not None:
@@ -133,19 +134,19 @@ class Serving:
             if latest is None:
                 return frozenset(), frozenset()
             self._generation, assignment = latest
-            shards = decode_share(assignment)
+            shards = decode_assignment(assignment)
         gained, lost = shards - self.shards, self.shards - shards
         self.shards = shards
-        self._known = True
+        self._assigned = True
         return gained, lost
 
-    def fields(self) -> dict[str, Any]:
-        fields: dict[str, Any] = {"shards": len(self.shards), "shard_ranges": ranges(self.shards)}
+    def status_fields(self) -> dict[str, Any]:
+        fields: dict[str, Any] = {"shards": len(self.shards), "shard_ranges": format_shard_ranges(self.shards)}
         if self._member is not None:
             fields |= {"group": self._member.state, "generation": self._generation}
         return fields
 
     def close(self) -> None:
         """Leave the group."""
-        if self._member is not None and self._begun:
+        if self._member is not None and self._started:
             self._member.close()

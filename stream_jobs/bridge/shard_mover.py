@@ -15,45 +15,45 @@ from collections.abc import Callable
 
 from edgewater import limits
 from edgewater.errors import RetryError
-from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
-from edgewater.protocol.wire import Kind, message_header
+from edgewater.protocol.wire import Kind, parse_message_header
 from edgewater.system.crash_points import crash_point
 from stream_jobs.kafka_client import Producer
 
-from .log_connections import Client
-from .partition_state import Ticket
-from .shard_moves import MARKER_BYTES_MAX, Dedups, Due, Moves, missing
+from .log_connections import BridgeLogClient
+from .partition_state import AppendTicket
+from .shard_moves import MARKER_BYTES_MAX, DedupStates, DueMarker, ShardMoveTracker, reconstruct_lost_tables
 
-__all__ = ["FOLLOW_INTERVAL_S", "Mover", "too_large"]
+__all__ = ["TABLE_POLL_INTERVAL_S", "ShardMover", "describe_oversized_marker"]
 
 _log = logging.getLogger(__name__)
 
-FOLLOW_INTERVAL_S = 1.0
+TABLE_POLL_INTERVAL_S = 1.0
 
 
-class Mover:
+class ShardMover:
     """Performs the I/O for the moves that `moves` tracks. `first_table` is None until the tables have been read."""
 
     def __init__(self, alarm: Callable[[str], None]) -> None:
-        self.moves = Moves()
-        self.first_table: Table | None = None
+        self.moves = ShardMoveTracker()
+        self.first_table: ShardTable | None = None
         self.partition_count = 0
         self._alarm = alarm
-        self._read: tuple[int, int] | None = None
+        self._loaded_at: tuple[int, int] | None = None
         """The end offset of the shard-table topic and the checksum of its last record, as of the last reload."""
-        self._too_large: set[tuple[int, int]] = set()
+        self._reported_too_large: set[tuple[int, int]] = set()
 
-    def follow(self, client: Client, producer: Producer) -> None:
+    def reload_tables(self, client: BridgeLogClient, producer: Producer) -> None:
         """Reload the shard tables and the partition count if the tables have changed. Raise the log client's errors."""
-        end = _end_of_tables(client)
-        if end == self._read:
+        end = _read_tables_end(client)
+        if end == self._loaded_at:
             return
         tables = client.all_tables()
         cached = self.moves.tables
         if len(tables) < len(cached) and tables == cached[: len(tables)]:
-            self._write(cached[len(tables) :], "from this bridge's memory", client, producer)
-            end, tables = _end_of_tables(client), client.all_tables()
+            self._rewrite_tables(cached[len(tables) :], "from this bridge's memory", client, producer)
+            end, tables = _read_tables_end(client), client.all_tables()
         if not tables:
             raise RetryError(f"log topic {LOG_TABLES} has no table; reading it again")
         # Partitions are created before the table that refers to them.
@@ -62,20 +62,20 @@ class Mover:
             raise RetryError(f"shard table {len(tables)} names partitions that {LOG_BATCHES} does not have yet")
         self.first_table = tables[0]
         self.partition_count = count
-        self._read = end
-        self.moves.follow(tables)
+        self._loaded_at = end
+        self.moves.set_tables(tables)
         _log.info("shard table %d, %d partitions", len(tables), count)
 
-    def fix(self, dedups: Dedups, client: Client, producer: Producer) -> None:
+    def repair_tables(self, dedups: DedupStates, client: BridgeLogClient, producer: Producer) -> None:
         """Rewrite shard tables that the deduplication states refer to but that the topic has lost.
 
         Raise RetryError if the states do not contain enough information to reconstruct them.
         """
-        if missing(self.moves.tables, dedups) == []:
+        if reconstruct_lost_tables(self.moves.tables, dedups) == []:
             return
-        self._read = None
-        self.follow(client, producer)
-        tables = missing(self.moves.tables, dedups)
+        self._loaded_at = None
+        self.reload_tables(client, producer)
+        tables = reconstruct_lost_tables(self.moves.tables, dedups)
         if tables is None:
             raise RetryError(
                 f"log topic {LOG_TABLES} ends with table {self.moves.number}, and markers of later tables are in the "
@@ -83,10 +83,12 @@ class Mover:
                 "topic from a backup"
             )
         if tables:
-            self._write(tables, "from the markers in the partitions", client, producer)
-            self.follow(client, producer)
+            self._rewrite_tables(tables, "from the markers in the partitions", client, producer)
+            self.reload_tables(client, producer)
 
-    def _write(self, tables: list[Table], source: str, client: Client, producer: Producer) -> None:
+    def _rewrite_tables(
+        self, tables: list[ShardTable], source: str, client: BridgeLogClient, producer: Producer
+    ) -> None:
         self._alarm(
             f"log topic {LOG_TABLES} was truncated and lacks tables {tables[0].number} to {tables[-1].number}: "
             f"they are written again, {source}; see `edgewater shards status`"
@@ -95,28 +97,28 @@ class Mover:
             if not client.write_table(table, producer):
                 break  # Another process wrote a table with that number first, and the first one wins.
 
-    def disconnected(self) -> None:
+    def on_disconnect(self) -> None:
         """Force a reload of the tables, because the log may have changed by the time it is back."""
-        self._read = None
+        self._loaded_at = None
 
-    def append_due(
-        self, dedups: Dedups, serves: Callable[[int], bool], append: Callable[[int, bytes, Ticket], None]
+    def append_due_markers(
+        self, dedups: DedupStates, serves: Callable[[int], bool], append: Callable[[int, bytes, AppendTicket], None]
     ) -> None:
         """Call `append(partition, message, ticket)` for each due marker of a shard that this bridge serves."""
-        for marker in self.moves.due(dedups, serves):
+        for marker in self.moves.take_due_markers(dedups, serves):
             if marker.message:
                 name = marker.kind.name
                 crash_point(f"bridge.move.{name.lower()}.before")
                 _log.info(
                     "shard %d, table %d: %s into partition %d", marker.shard, marker.number, name, marker.partition
                 )
-                append(marker.partition, marker.message, Ticket(message_header(marker.message), 0))
-            elif (marker.shard, marker.number) not in self._too_large:
-                self._too_large.add((marker.shard, marker.number))
-                self._alarm(too_large(marker))
+                append(marker.partition, marker.message, AppendTicket(parse_message_header(marker.message), 0))
+            elif (marker.shard, marker.number) not in self._reported_too_large:
+                self._reported_too_large.add((marker.shard, marker.number))
+                self._alarm(describe_oversized_marker(marker))
 
 
-def too_large(marker: Due) -> str:
+def describe_oversized_marker(marker: DueMarker) -> str:
     """Return the error message for a marker that is too large to be written."""
     if marker.kind is Kind.OUT:
         return (
@@ -131,7 +133,7 @@ def too_large(marker: Due) -> str:
     )
 
 
-def _end_of_tables(client: Client) -> tuple[int, int]:
+def _read_tables_end(client: BridgeLogClient) -> tuple[int, int]:
     start, end = client.offsets(LOG_TABLES, 0)
     last_crc = 0
     for record in client.read(LOG_TABLES, 0, max(start, end - 1), end):

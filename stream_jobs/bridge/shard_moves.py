@@ -23,20 +23,20 @@ from typing import NamedTuple
 from edgewater import limits
 from edgewater.errors import LimitError
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import Table, following
+from edgewater.protocol.shard_tables import ShardTable, next_shard_table
 from edgewater.protocol.wire import Kind, encode_marker
 
 __all__ = [
     "MARKERS_MAX",
     "MARKER_BYTES_MAX",
-    "Dedups",
-    "Due",
+    "DedupStates",
+    "DueMarker",
     "Handover",
-    "Moves",
-    "handovers",
-    "missing",
-    "next_due",
-    "owner",
+    "ShardMoveTracker",
+    "find_owner",
+    "list_handovers",
+    "next_due_marker",
+    "reconstruct_lost_tables",
 ]
 
 MARKERS_MAX = 64
@@ -48,7 +48,7 @@ The remaining quarter of a record is for state that is added before the OUT mark
 stays where it is.
 """
 
-Dedups = Mapping[int, PartitionDedup]
+DedupStates = Mapping[int, PartitionDedup]
 """The deduplication states of the restored partitions, by partition."""
 
 
@@ -60,7 +60,7 @@ class Handover(NamedTuple):
     new: int
 
 
-class Due(NamedTuple):
+class DueMarker(NamedTuple):
     """A marker to append to `partition`.
 
     `message` is empty if the shard's state is too large. `in_bytes` is the approximate size of the IN marker.
@@ -74,7 +74,7 @@ class Due(NamedTuple):
     in_bytes: int
 
 
-def handovers(tables: Sequence[Table], shard: int) -> list[Handover]:
+def list_handovers(tables: Sequence[ShardTable], shard: int) -> list[Handover]:
     """Return the shard's moves in table order. `tables` must be all valid shard tables."""
     owners = [table.partitions[shard] for table in tables]
     return [
@@ -84,7 +84,7 @@ def handovers(tables: Sequence[Table], shard: int) -> list[Handover]:
     ]
 
 
-def _stage(shard: int, handover: Handover, dedups: Dedups) -> Kind | None:
+def _missing_marker_kind(shard: int, handover: Handover, dedups: DedupStates) -> Kind | None:
     """Return the kind of marker that the handover needs next, or None if it is complete or was superseded."""
     old, new = dedups[handover.old], dedups[handover.new]
     if old.owns_shard(shard) and old.table_number(shard) < handover.number:
@@ -95,25 +95,25 @@ def _stage(shard: int, handover: Handover, dedups: Dedups) -> Kind | None:
     return None
 
 
-def next_due(shard: int, path: Sequence[Handover], dedups: Dedups) -> Due | None:
+def next_due_marker(shard: int, path: Sequence[Handover], dedups: DedupStates) -> DueMarker | None:
     """Return the shard's next marker, or None if all are written or a partition involved is not restored yet."""
     for handover in path:
         if handover.old not in dedups or handover.new not in dedups:
             return None
-        kind = _stage(shard, handover, dedups)
+        kind = _missing_marker_kind(shard, handover, dedups)
         if kind is None:
             continue
         number = handover.number
-        in_marker, in_bytes = _in_marker(shard, handover, dedups[handover.old])
+        in_marker, in_bytes = _build_in_marker(shard, handover, dedups[handover.old])
         if kind is Kind.OUT:
             fits = in_bytes <= MARKER_BYTES_MAX
             message = encode_marker(Kind.OUT, shard=shard, table_number=number) if fits else b""
-            return Due(kind, shard, number, handover.old, message, in_bytes)
-        return Due(kind, shard, number, handover.new, in_marker, in_bytes)
+            return DueMarker(kind, shard, number, handover.old, message, in_bytes)
+        return DueMarker(kind, shard, number, handover.new, in_marker, in_bytes)
     return None
 
 
-def _in_marker(shard: int, handover: Handover, old: PartitionDedup) -> tuple[bytes, int]:
+def _build_in_marker(shard: int, handover: Handover, old: PartitionDedup) -> tuple[bytes, int]:
     """Return the IN marker for the current state of `old`, and its size. It is empty if it exceeds a record's size."""
     try:
         message = encode_marker(
@@ -129,7 +129,7 @@ def _in_marker(shard: int, handover: Handover, old: PartitionDedup) -> tuple[byt
     return message, len(message)
 
 
-def owner(shard: int, first: int, path: Sequence[Handover], dedups: Dedups) -> int | None:
+def find_owner(shard: int, first: int, path: Sequence[Handover], dedups: DedupStates) -> int | None:
     """Return the partition that currently accepts the shard's records, or None between OUT and IN or if unknown.
 
     Two partitions can own a shard if a truncated log has lost an OUT marker. The one from the later table wins, because
@@ -143,7 +143,7 @@ def owner(shard: int, first: int, path: Sequence[Handover], dedups: Dedups) -> i
     return None
 
 
-def missing(tables: Sequence[Table], dedups: Dedups) -> list[Table] | None:
+def reconstruct_lost_tables(tables: Sequence[ShardTable], dedups: DedupStates) -> list[ShardTable] | None:
     """Reconstruct the shard tables that were lost when their topic was truncated.
 
     Tables are lost if markers in the partitions have higher table numbers than the last of `tables`. The reconstructed
@@ -161,11 +161,11 @@ def missing(tables: Sequence[Table], dedups: Dedups) -> list[Table] | None:
         if not owners:
             return None
         placements.append(max(owners))
-    lost_tables: list[Table] = []
+    lost_tables: list[ShardTable] = []
     while len(tables) + len(lost_tables) < highest:
         last = (lost_tables or tables)[-1]
         lost_tables.append(
-            following(
+            next_shard_table(
                 last,
                 [
                     partition if number <= last.number + 1 else before
@@ -176,23 +176,23 @@ def missing(tables: Sequence[Table], dedups: Dedups) -> list[Table] | None:
     return lost_tables
 
 
-class Moves:
+class ShardMoveTracker:
     """Tracks the owner and the due markers of every shard, as derived from the tables and deduplication states."""
 
     def __init__(self) -> None:
-        self._tables: list[Table] = []
+        self._tables: list[ShardTable] = []
         self._paths: dict[int, list[Handover]] = {}
         self._owners: dict[int, int | None] = {}
         self._pending: set[int] = set()
-        self._under_way: set[int] = set()
+        self._in_flight: set[int] = set()
 
     @property
-    def table(self) -> Table:
+    def table(self) -> ShardTable:
         """The current shard table. At least one table must have been set."""
         return self._tables[-1]
 
     @property
-    def tables(self) -> list[Table]:
+    def tables(self) -> list[ShardTable]:
         """All valid shard tables. Do not modify the list."""
         return self._tables
 
@@ -206,51 +206,51 @@ class Moves:
         """The shards that may have a marker due."""
         return frozenset(self._pending)
 
-    def follow(self, tables: Sequence[Table]) -> None:
+    def set_tables(self, tables: Sequence[ShardTable]) -> None:
         self._tables = list(tables)
-        self._paths = {shard: handovers(tables, shard) for shard in range(limits.SHARDS)}
-        self.changed()
+        self._paths = {shard: list_handovers(tables, shard) for shard in range(limits.SHARDS)}
+        self.invalidate()
 
-    def changed(self) -> None:
+    def invalidate(self) -> None:
         """Discard everything derived. Call this after a marker was applied or a deduplication state was restored."""
         self._owners.clear()
         self._pending = {shard for shard, path in self._paths.items() if path}
 
-    def owner(self, shard: int, dedups: Dedups) -> int | None:
+    def get_owner(self, shard: int, dedups: DedupStates) -> int | None:
         """Return the result of `find_owner()`, cached until `invalidate()` is called."""
         if shard not in self._owners:
-            self._owners[shard] = owner(shard, self._tables[0].partitions[shard], self._paths[shard], dedups)
+            self._owners[shard] = find_owner(shard, self._tables[0].partitions[shard], self._paths[shard], dedups)
         return self._owners[shard]
 
-    def due(self, dedups: Dedups, serves: Callable[[int], bool]) -> list[Due]:
+    def take_due_markers(self, dedups: DedupStates, serves: Callable[[int], bool]) -> list[DueMarker]:
         """Return the markers to append now. Each counts as in flight until `finish_marker()` is called.
 
         A shard that is too large to move is returned only once, until `invalidate()` is called.
         """
-        markers: list[Due] = []
+        markers: list[DueMarker] = []
         for shard in sorted(self._pending):
-            if len(self._under_way) >= MARKERS_MAX:
+            if len(self._in_flight) >= MARKERS_MAX:
                 break
-            if shard in self._under_way or not serves(shard):
+            if shard in self._in_flight or not serves(shard):
                 continue
-            marker = next_due(shard, self._paths[shard], dedups)
+            marker = next_due_marker(shard, self._paths[shard], dedups)
             if marker is None:
-                if _all_known(self._paths[shard], dedups):
+                if _all_restored(self._paths[shard], dedups):
                     self._pending.discard(shard)
                 continue
             markers.append(marker)
             if marker.message:
-                self._under_way.add(shard)
+                self._in_flight.add(shard)
             else:
                 self._pending.discard(shard)
         return markers
 
-    def settled(self, shard: int) -> None:
+    def finish_marker(self, shard: int) -> None:
         """Record that the append of the shard's marker has completed or failed. The deduplication states show its
         effect.
         """
-        self._under_way.discard(shard)
+        self._in_flight.discard(shard)
 
 
-def _all_known(path: Iterable[Handover], dedups: Dedups) -> bool:
+def _all_restored(path: Iterable[Handover], dedups: DedupStates) -> bool:
     return all(handover.old in dedups and handover.new in dedups for handover in path)

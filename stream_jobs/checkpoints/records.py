@@ -22,18 +22,18 @@ import msgspec
 
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
-from edgewater.protocol.decode_errors import UNREADABLE, stop_at_newer
+from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_version
 from edgewater.protocol.dedup import PartitionDedup
 
 __all__ = [
     "CHECKPOINTS_KEPT",
     "END",
     "Checkpoint",
-    "Kept",
+    "StoredCheckpoint",
     "decode_checkpoint",
     "encode_checkpoint",
-    "highest",
-    "positions_kept",
+    "highest_checkpoint",
+    "retained_positions",
 ]
 
 CHECKPOINTS_KEPT = 10
@@ -53,7 +53,7 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
     last_record_crc: int | None = None
 
 
-class Kept(NamedTuple):
+class StoredCheckpoint(NamedTuple):
     """A checkpoint and its offset (`position`) in the checkpoint topic."""
 
     position: int
@@ -76,23 +76,25 @@ def encode_checkpoint(topic_id: str, dedup: PartitionDedup, last_crc: int | None
 
 def decode_checkpoint(data: bytes) -> Checkpoint:
     """Decode a checkpoint record. Raise DecodeError if it is invalid, and StopError if a newer version wrote it."""
-    stop_at_newer(data, _VERSION, "checkpoint")
+    require_supported_version(data, _VERSION, "checkpoint")
     try:
         checkpoint = msgspec.msgpack.decode(data, type=Checkpoint)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise DecodeError(f"not a checkpoint: {error}") from None
     if checkpoint.version != _VERSION:
         raise DecodeError(f"checkpoint of version {checkpoint.version}; this program reads {_VERSION}")
     return checkpoint
 
 
-def highest(checkpoints: Iterable[Kept], topic_id: str, offset_max: int) -> Kept | None:
+def highest_checkpoint(
+    checkpoints: Iterable[StoredCheckpoint], topic_id: str, offset_max: int
+) -> StoredCheckpoint | None:
     """Return the checkpoint of topic `topic_id` with the highest offset up to `offset_max`, or None."""
     candidates = [k for k in checkpoints if k.checkpoint.topic_id == topic_id and k.checkpoint.offset <= offset_max]
     return max(candidates, key=lambda k: (k.checkpoint.offset, -k.position), default=None)
 
 
-def positions_kept(checkpoints: Iterable[Kept], current: Kept) -> list[int]:
+def retained_positions(checkpoints: Iterable[StoredCheckpoint], current: StoredCheckpoint) -> list[int]:
     """Return the positions of the last CHECKPOINTS_KEPT checkpoints up to `current`. Earlier ones may be deleted."""
     positions = sorted(
         stored.position

@@ -18,27 +18,34 @@ from typing import Protocol
 
 from edgewater.errors import DecodeError, RetryError, StopError
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from edgewater.protocol.wire import Header, decode_header
 from stream_jobs.kafka_client import LogChangedError
 
-from .records import Kept, decode_checkpoint, highest, positions_kept
-from .truncation_check import RecordReader, fits
+from .records import StoredCheckpoint, decode_checkpoint, highest_checkpoint, retained_positions
+from .truncation_check import RecordReader, matches_log
 
-__all__ = ["LogReader", "Restored", "counting_checkpoint", "header_of", "read_checkpoints", "restore"]
+__all__ = [
+    "RestoreLogClient",
+    "RestoredPartition",
+    "find_valid_checkpoint",
+    "read_checkpoints",
+    "restore_partition",
+    "try_decode_header",
+]
 
 CHECKPOINTS_MAX = 10_000
 
 
-class LogReader(RecordReader, Protocol):
+class RestoreLogClient(RecordReader, Protocol):
     """The methods of `kafka_client.LogClient` that restoring uses."""
 
     def topic_id(self, topic: str) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoredPartition:
     """A partition's deduplication state up to the end of the log.
 
     `last_crc` is the checksum of the last record, or None if it is unknown. If `replace` is true, the caller must write
@@ -55,7 +62,7 @@ class Restored:
     """The offsets of the retained checkpoints in the checkpoint topic."""
 
 
-def header_of(value: bytes) -> tuple[Header | None, bytes | memoryview]:
+def try_decode_header(value: bytes) -> tuple[Header | None, bytes | memoryview]:
     """Return the header and body of a record's value, or (None, b"") if it has no valid header."""
     try:
         return decode_header(value)
@@ -63,7 +70,7 @@ def header_of(value: bytes) -> tuple[Header | None, bytes | memoryview]:
         return None, b""
 
 
-def read_checkpoints(log: RecordReader, partition: int) -> tuple[list[Kept], list[str]]:
+def read_checkpoints(log: RecordReader, partition: int) -> tuple[list[StoredCheckpoint], list[str]]:
     """Return all checkpoints of a partition, and an alert message for each record that is not a valid checkpoint."""
     while True:
         start, end = log.offsets(LOG_CHECKPOINTS, partition)
@@ -75,12 +82,14 @@ def read_checkpoints(log: RecordReader, partition: int) -> tuple[list[Kept], lis
             # A bridge has just written a new checkpoint and deleted the oldest, so read them again.
 
 
-def _read_checkpoints(log: RecordReader, partition: int, start: int, end: int) -> tuple[list[Kept], list[str]]:
-    checkpoints: list[Kept] = []
+def _read_checkpoints(
+    log: RecordReader, partition: int, start: int, end: int
+) -> tuple[list[StoredCheckpoint], list[str]]:
+    checkpoints: list[StoredCheckpoint] = []
     alerts: list[str] = []
     for record in log.read(LOG_CHECKPOINTS, partition, start, end):
         try:
-            checkpoints.append(Kept(record.offset, decode_checkpoint(record.value)))
+            checkpoints.append(StoredCheckpoint(record.offset, decode_checkpoint(record.value)))
         except DecodeError as error:
             alerts.append(f"{LOG_CHECKPOINTS}/{partition} record {record.offset}: {error}")
         if len(checkpoints) > CHECKPOINTS_MAX:
@@ -88,24 +97,24 @@ def _read_checkpoints(log: RecordReader, partition: int, start: int, end: int) -
     return checkpoints, alerts
 
 
-def counting_checkpoint(
-    log: RecordReader, partition: int, checkpoints: Sequence[Kept], topic_id: str
-) -> tuple[Kept | None, list[Kept]]:
+def find_valid_checkpoint(
+    log: RecordReader, partition: int, checkpoints: Sequence[StoredCheckpoint], topic_id: str
+) -> tuple[StoredCheckpoint | None, list[StoredCheckpoint]]:
     """Return the newest checkpoint that matches the log, and the higher ones that a truncation has made stale."""
     _, end = log.offsets(LOG_BATCHES, partition)
     stale = [
         stored for stored in checkpoints if stored.checkpoint.topic_id == topic_id and stored.checkpoint.offset > end
     ]
     remaining = list(checkpoints)
-    while (candidate := highest(remaining, topic_id, end)) is not None:
-        if fits(log, partition, candidate.checkpoint.offset, candidate.checkpoint.last_record_crc):
+    while (candidate := highest_checkpoint(remaining, topic_id, end)) is not None:
+        if matches_log(log, partition, candidate.checkpoint.offset, candidate.checkpoint.last_record_crc):
             break
         stale.append(candidate)
         remaining.remove(candidate)
     return candidate, stale
 
 
-def restore(log: LogReader, partition: int, table: Table) -> Restored:
+def restore_partition(log: RestoreLogClient, partition: int, table: ShardTable) -> RestoredPartition:
     """Rebuild the deduplication state of `partition` up to the current end of the log. `table` is shard table 1.
 
     Raise StopError if deleted records are not covered by any checkpoint. The log client's RetryError and
@@ -114,7 +123,7 @@ def restore(log: LogReader, partition: int, table: Table) -> Restored:
     topic_id = log.topic_id(LOG_BATCHES)
     checkpoints, alerts = read_checkpoints(log, partition)
     start, end = log.offsets(LOG_BATCHES, partition)
-    valid, stale = counting_checkpoint(log, partition, checkpoints, topic_id)
+    valid, stale = find_valid_checkpoint(log, partition, checkpoints, topic_id)
     of_old_topic = [stored.checkpoint for stored in checkpoints if stored.checkpoint.topic_id != topic_id]
     if of_old_topic:
         alerts.append(
@@ -129,21 +138,23 @@ def restore(log: LogReader, partition: int, table: Table) -> Restored:
             f"{LOG_BATCHES}/{partition} was rewound: {evidence}, a checkpoint is at {offset}; "
             "rebuilding the deduplication state from its records"
         )
-    dedup = _start(valid, partition, table, start)
+    dedup = _load_initial_state(valid, partition, table, start)
     first = dedup.next_offset
     last_crc = valid.checkpoint.last_record_crc if valid else None
     for record in log.read(LOG_BATCHES, partition, first, end):
-        header, body = header_of(record.value)
+        header, body = try_decode_header(record.value)
         dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b"")
         last_crc = record.crc32
     if dedup.next_offset < end:
         raise RetryError(f"{LOG_BATCHES}/{partition} ended at {dedup.next_offset} while it was read up to {end}")
     replace = bool(of_old_topic or stale)
-    positions = positions_kept(checkpoints, valid) if valid else []
-    return Restored(dedup, last_crc, topic_id, end - first, tuple(alerts), replace, positions)
+    positions = retained_positions(checkpoints, valid) if valid else []
+    return RestoredPartition(dedup, last_crc, topic_id, end - first, tuple(alerts), replace, positions)
 
 
-def _start(stored: Kept | None, partition: int, table: Table, log_start: int) -> PartitionDedup:
+def _load_initial_state(
+    stored: StoredCheckpoint | None, partition: int, table: ShardTable, log_start: int
+) -> PartitionDedup:
     dedup = PartitionDedup(partition, table.partitions)
     if stored is not None:
         dedup = PartitionDedup.from_bytes(stored.checkpoint.state)

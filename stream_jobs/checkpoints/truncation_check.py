@@ -13,7 +13,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.checkpoints.records import END
 from stream_jobs.kafka_client import LogChangedError, LogRecord
 
-__all__ = ["RecordReader", "fits", "read_on"]
+__all__ = ["RecordReader", "matches_log", "read_verified"]
 
 
 class RecordReader(Protocol):
@@ -24,7 +24,9 @@ class RecordReader(Protocol):
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]: ...
 
 
-def read_on(log: RecordReader, partition: int, following: int, last_crc: int | None, until: int) -> Iterator[LogRecord]:
+def read_verified(
+    log: RecordReader, partition: int, following: int, last_crc: int | None, until: int
+) -> Iterator[LogRecord]:
     """Yield the records of `edgewater.batches` from offset `following` up to, but excluding, `until` (which may be
     END).
 
@@ -50,7 +52,7 @@ def read_on(log: RecordReader, partition: int, following: int, last_crc: int | N
             )
 
 
-def fits(log: RecordReader, partition: int, offset: int, last_crc: int | None) -> bool:
+def matches_log(log: RecordReader, partition: int, offset: int, last_crc: int | None) -> bool:
     """Return True if the log reaches `offset` and the record before it has the checksum `last_crc`.
 
     The checksum cannot be compared if it is unknown or the record is deleted. For that reason, code that trims the log

@@ -12,15 +12,15 @@ import logging
 import signal
 from pathlib import Path
 
-from edgewater.settings.loading import add_options, flags_from, load
-from edgewater.system.gc_tuning import collect_seldom
+from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.text.escaping import log_to_stderr
 from stream_jobs.bridge.settings import BridgeSettings
 
-__all__ = ["add_options_to", "run"]
+__all__ = ["add_bridge_options", "run"]
 
 
-def add_options_to(parser: argparse.ArgumentParser) -> None:
+def add_bridge_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater bridge run`."""
     parser.add_argument(
         "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [bridge]"
@@ -35,9 +35,9 @@ def run(arguments: argparse.Namespace) -> int:
 
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
     flags = flags_from(arguments, BridgeSettings)
-    service = BridgeService(load(BridgeSettings, "bridge", file=arguments.config, flags=flags))
+    service = BridgeService(load_settings(BridgeSettings, "bridge", file=arguments.config, flags=flags))
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
-    collect_seldom()
+    tune_garbage_collector()
     service.run()
     return 0

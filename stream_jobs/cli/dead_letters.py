@@ -13,21 +13,21 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import SettingsError
-from edgewater.settings.loading import load
-from edgewater.text.escaping import escaped
-from lake.cli.dead_letters import add_choice, add_dead_letter_commands, add_limit, chosen
-from lake.cli.shared_options import add_command, opened_commits
+from edgewater.settings.loading import load_settings
+from edgewater.text.escaping import escape_text
+from lake.cli.dead_letters import add_dead_letter_commands, add_filter_options, add_limit_option, parse_filter_options
+from lake.cli.shared_options import add_command, open_selected_commits
 
 if TYPE_CHECKING:
-    from lake.transaction_log.log_state import ChainState
-    from stream_jobs.dead_letters.replay import Outcome
+    from lake.transaction_log.log_state import PositionState
+    from stream_jobs.dead_letters.replay import ReplayOutcome
 
 __all__ = ["add_commands"]
 
 LIMIT = 100_000
-LEFT_SHOWN = 20
+FAILURES_SHOWN_MAX = 20
 
-_WHAT = """\
+_DESCRIPTION = """\
 Use this after you have fixed a job's step or a mapping, or upgraded Edgewater. One transaction writes the rows and
 deletes the dead letter. Dead letters that still fail are left unchanged."""
 
@@ -38,17 +38,17 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     replay = add_command(
         commands,
         "replay",
-        _replay,
+        _run_replay,
         "reprocess dead letters after their cause is fixed",
         "  edgewater dead-letters replay edgewater.batches/0/1234\n"
         "  edgewater dead-letters replay --job alerts --jobs alerts.py\n"
         "  edgewater dead-letters replay --all --config edgewater.toml --dry-run\n",
-        _WHAT,
+        _DESCRIPTION,
     )
     replay.add_argument("ids", nargs="*", metavar="ID", help="from `edgewater dead-letters list`")
     replay.add_argument("--all", action="store_true", help="replay all dead letters")
-    add_choice(replay)
-    add_limit(replay, LIMIT)
+    add_filter_options(replay)
+    add_limit_option(replay, LIMIT)
     replay.add_argument(
         "--jobs",
         nargs="+",
@@ -67,47 +67,49 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     replay.add_argument("--dry-run", action="store_true", help="show what would be written, and change nothing")
 
 
-def _replay(arguments: argparse.Namespace) -> int:
+def _run_replay(arguments: argparse.Namespace) -> int:
     from lake.api import Lake
-    from lake.dead_letters.search import dead_letter, dead_letters
-    from stream_jobs.dead_letters.decode import Replay, Written
-    from stream_jobs.dead_letters.replay import replay
+    from lake.dead_letters.search import get_dead_letter, list_dead_letters
+    from stream_jobs.dead_letters.decode import DeadLetterConverter, IsBatchWritten
+    from stream_jobs.dead_letters.replay import replay_dead_letters
     from stream_jobs.jobs.loader import load_job
     from stream_jobs.mappings.config import load_mappings
     from stream_jobs.mappings.settings import MappingSettings
 
-    letter_filter = chosen(arguments)
+    letter_filter = parse_filter_options(arguments)
     has_filter = any(value is not None for value in (letter_filter.device, letter_filter.job, letter_filter.since))
     if bool(arguments.ids) + arguments.all + has_filter != 1:
         raise SettingsError("select dead letters in one way: by id, with --device, --job and --since, or with --all")
     jobs = [load_job(), *(load_job(file) for file in arguments.jobs)]
     mappings = [] if arguments.config is None else load_mappings(arguments.config)
-    settings = load(MappingSettings, "mapping", file=arguments.config)
-    commits = opened_commits(arguments)
+    settings = load_settings(MappingSettings, "mapping", file=arguments.config)
+    commits = open_selected_commits(arguments)
     lake = Lake(commits)
     snapshot = lake.snapshot()
     if arguments.ids:
-        letters = [_without_payload(dead_letter(snapshot, letter_id)) for letter_id in dict.fromkeys(arguments.ids)]
+        letters = [_strip_payload(get_dead_letter(snapshot, letter_id)) for letter_id in dict.fromkeys(arguments.ids)]
     else:
-        letters = dead_letters(snapshot, letter_filter, arguments.limit)[0][::-1]
+        letters = list_dead_letters(snapshot, letter_filter, arguments.limit)[0][::-1]
 
-    def create_converter(written: Written) -> Replay:
-        return Replay(jobs, mappings, settings.payload_bytes_max, lake.check, written)
+    def create_converter(written: IsBatchWritten) -> DeadLetterConverter:
+        return DeadLetterConverter(jobs, mappings, settings.payload_bytes_max, lake.check, written)
 
     with lake:
-        outcome = replay(lake, letters, create_converter, dry_run=arguments.dry_run)
-    _tell(outcome, dry_run=arguments.dry_run)
+        outcome = replay_dead_letters(lake, letters, create_converter, dry_run=arguments.dry_run)
+    _print_outcome(outcome, dry_run=arguments.dry_run)
     if outcome.written:
-        _tell_of_jobs(commits.chains(), [job.name for job in jobs], letters)
+        _warn_about_stale_jobs(commits.list_positions(), [job.name for job in jobs], letters)
     return 1 if outcome.left else 0
 
 
-def _tell_of_jobs(
-    positions: Mapping[tuple[str, int], ChainState], replayed_jobs: Sequence[str], letters: Sequence[Mapping[str, Any]]
+def _warn_about_stale_jobs(
+    positions: Mapping[tuple[str, int], PositionState],
+    replayed_jobs: Sequence[str],
+    letters: Sequence[Mapping[str, Any]],
 ) -> None:
     """Name the jobs whose tables do not pick up the replayed rows automatically."""
     from stream_jobs.jobs.job import DEFAULT_JOB
-    from stream_jobs.stateful.state_store import remembering
+    from stream_jobs.stateful.state_store import list_stateful_jobs
 
     omitted_jobs = sorted(
         {job for (job, _), position in positions.items() if position.topic_id}.difference(replayed_jobs)
@@ -115,7 +117,7 @@ def _tell_of_jobs(
     if omitted_jobs and any(letter["job"] is None for letter in letters):
         print(f"some of these were new to all jobs, but {', '.join(omitted_jobs)} did not get them: not in --jobs")
     # These jobs treat a row as new only if its seq is higher than any that they have seen.
-    stateful_jobs = remembering(job for job, _ in positions)
+    stateful_jobs = list_stateful_jobs(job for job, _ in positions)
     if stateful_jobs and any(letter["job"] in (None, DEFAULT_JOB) and letter["seq"] is not None for letter in letters):
         print(
             f"{', '.join(stateful_jobs)} may skip these rows: `edgewater jobs rerun` backfills stateful steps, and "
@@ -123,30 +125,32 @@ def _tell_of_jobs(
         )
 
 
-def _without_payload(letter: dict[str, Any]) -> dict[str, Any]:
+def _strip_payload(letter: dict[str, Any]) -> dict[str, Any]:
     return {**letter, "payload": None, "payload_bytes": len(letter["payload"] or b"")}
 
 
-def _tell(outcome: Outcome, *, dry_run: bool) -> None:
-    from stream_jobs.dead_letters.replay import Outcome
+def _print_outcome(outcome: ReplayOutcome, *, dry_run: bool) -> None:
+    from stream_jobs.dead_letters.replay import ReplayOutcome
 
-    if outcome == Outcome():
+    if outcome == ReplayOutcome():
         print("no dead letters match")
         return
     verb = "would be written" if dry_run else "written"
     tables = ", ".join(f"{rows:,} in {table}" for table, rows in sorted(outcome.tables.items()))
-    print(f"{_letters(outcome.written)} {verb}{f': {tables}' if tables else ''}")
+    print(f"{_format_letter_count(outcome.written)} {verb}{f': {tables}' if tables else ''}")
     if outcome.known:
-        print(f"{_letters(outcome.known)} already in the lake, {'would be deleted' if dry_run else 'deleted'}")
+        print(
+            f"{_format_letter_count(outcome.known)} already in the lake, {'would be deleted' if dry_run else 'deleted'}"
+        )
     if outcome.gone:
-        print(f"{_letters(outcome.gone)} replayed by another process in the meantime")
+        print(f"{_format_letter_count(outcome.gone)} replayed by another process in the meantime")
     if outcome.left:
-        print(f"{_letters(len(outcome.left))} could not be replayed:")
-    for identifier, reason in outcome.left[:LEFT_SHOWN]:
-        print(f"  {escaped(identifier)}  {escaped(reason.strip().partition(chr(10))[0])}")
-    if len(outcome.left) > LEFT_SHOWN:
-        print(f"  ... and {len(outcome.left) - LEFT_SHOWN:,} more")
+        print(f"{_format_letter_count(len(outcome.left))} could not be replayed:")
+    for identifier, reason in outcome.left[:FAILURES_SHOWN_MAX]:
+        print(f"  {escape_text(identifier)}  {escape_text(reason.strip().partition(chr(10))[0])}")
+    if len(outcome.left) > FAILURES_SHOWN_MAX:
+        print(f"  ... and {len(outcome.left) - FAILURES_SHOWN_MAX:,} more")
 
 
-def _letters(count: int) -> str:
+def _format_letter_count(count: int) -> str:
     return f"{count:,} dead letter{'s' * (count != 1)}"

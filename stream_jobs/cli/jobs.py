@@ -13,13 +13,13 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from edgewater.errors import RejectError, StopError, quoted
+from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_stream
-from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system.status_file import read_status
-from edgewater.text.tables import aligned
-from stream_jobs.cli.rerun import add_rerun
-from stream_jobs.jobs.template import JOB, TEST
+from edgewater.text.tables import align_columns
+from stream_jobs.cli.rerun import add_rerun_command
+from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
 from stream_jobs.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 __all__ = ["add_jobs_commands"]
 
 DIRECTORY_DEFAULT = "edgewater-data"
-_NOT_WITH_RUN = ("job", "lake")
+_SETTINGS_FROM_ARGUMENTS = ("job", "lake")
 
 
 def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
@@ -43,7 +43,7 @@ def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
     )
     new.add_argument("name", metavar="NAME", help="name of the job and of its file")
     new.add_argument("--dir", type=Path, default=Path(), metavar="DIR", help="where to write them (default: here)")
-    new.set_defaults(run=_new)
+    new.set_defaults(run=_run_new)
     check = commands.add_parser(
         "check",
         help="validate a job file and list its steps and tables",
@@ -52,7 +52,7 @@ def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
         epilog="examples:\n  edgewater jobs check alarms.py\n",
     )
     check.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
-    check.set_defaults(run=_check)
+    check.set_defaults(run=_run_check)
     run = commands.add_parser(
         "run",
         help="run a job alongside the default job",
@@ -72,14 +72,14 @@ def add_jobs_commands(parser: argparse.ArgumentParser) -> None:
     )
     run.add_argument("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]")
     add_options(run, _RunSettings)
-    run.set_defaults(run=_run)
-    add_rerun(commands, DIRECTORY_DEFAULT)
+    run.set_defaults(run=_run_job)
+    add_rerun_command(commands, DIRECTORY_DEFAULT)
 
 
 # new
 
 
-def _new(arguments: argparse.Namespace) -> int:
+def _run_new(arguments: argparse.Namespace) -> int:
     name: str = arguments.name
     try:
         check_stream(name)
@@ -87,14 +87,15 @@ def _new(arguments: argparse.Namespace) -> int:
         name = ""
     if not name.isidentifier() or keyword.iskeyword(name) or name in sys.stdlib_module_names or name == "readings":
         raise StopError(
-            f"a job cannot be named {quoted(arguments.name)}; use a letter and then letters, digits, '_', but not a "
+            f"a job cannot be named {quote_value(arguments.name)}; use a letter and then letters, digits, "
+            "'_', but not a "
             "Python keyword, the name of a standard module, or readings"
         )
     # Table names are in lower case.
     table = name.lower().lstrip("_") or "rows"
     files = {
-        arguments.dir / f"{name}.py": JOB.format(name=name, table=table),
-        arguments.dir / f"test_{name}.py": TEST.format(name=name, table=table),
+        arguments.dir / f"{name}.py": JOB_TEMPLATE.format(name=name, table=table),
+        arguments.dir / f"test_{name}.py": TEST_TEMPLATE.format(name=name, table=table),
     }
     for file in files:
         if file.exists():
@@ -114,38 +115,38 @@ def _new(arguments: argparse.Namespace) -> int:
 # check
 
 
-def _check(arguments: argparse.Namespace) -> int:
+def _run_check(arguments: argparse.Namespace) -> int:
     from stream_jobs.jobs.loader import load_job
 
     job = load_job(arguments.file)
-    print("\n".join(_described(job)))
+    print("\n".join(_describe_job(job)))
     return 0
 
 
-def _described(job: Job) -> list[str]:
+def _describe_job(job: Job) -> list[str]:
     rows = [("step", "stream", "tables", "line")]
     for step in job.steps:
         code = getattr(step.function, "__code__", None)
         rows.append((step.name, step.stream, ", ".join(step.tables), str(code.co_firstlineno) if code else "-"))
-    lines = [f"job {job.name}", *(f"  {line}" for line in aligned(rows) if job.steps)]
-    if job.keyed:
+    lines = [f"job {job.name}", *(f"  {line}" for line in align_columns(rows) if job.steps)]
+    if job.stateful_steps:
         stateful_rows = [("step", "stream", "tables", "state", "line")]
-        for definition in job.keyed:
+        for definition in job.stateful_steps:
             state = f"{', '.join(definition.state) or 'nothing'} by {', '.join(definition.key)}"
             line = str(definition.function.__code__.co_firstlineno)
             stateful_rows.append((definition.name, definition.stream, ", ".join(definition.tables), state, line))
-        lines += [f"  {line}" for line in aligned(stateful_rows)]
+        lines += [f"  {line}" for line in align_columns(stateful_rows)]
     if job.queries:
-        from lake.query.saved_queries import doubts_of, read_by
+        from lake.query.saved_queries import find_referenced_tables, lint_query
 
         queries = [("table", "a query of", "line")]
         queries += [
-            (name, ", ".join(read_by(name, definition.text)), str(definition.line))
+            (name, ", ".join(find_referenced_tables(name, definition.text)), str(definition.line))
             for name, definition in job.queries.items()
         ]
-        lines += [f"  {line}" for line in aligned(queries)]
+        lines += [f"  {line}" for line in align_columns(queries)]
         for name, query in job.queries.items():
-            lines += [f"warning: line {query.line}: {name}: {warning}" for warning in doubts_of(name, query.text)]
+            lines += [f"warning: line {query.line}: {name}: {warning}" for warning in lint_query(name, query.text)]
     for stream in dict.fromkeys(step.stream for step in job.steps):
         columns = job.streams.get(stream)
         schema = ", ".join(f"{name} {kind}" for name, kind in columns.items()) if columns else "as they are sent"
@@ -160,7 +161,7 @@ _RunSettings = dataclasses.make_dataclass(
     [
         (field.name, field.type, dataclasses.field(default=field.default, metadata=dict(field.metadata)))
         for field in dataclasses.fields(WorkerSettings)
-        if field.name not in _NOT_WITH_RUN
+        if field.name not in _SETTINGS_FROM_ARGUMENTS
     ],
     frozen=True,
     kw_only=True,
@@ -168,35 +169,37 @@ _RunSettings = dataclasses.make_dataclass(
 """The worker's settings without `job` and `lake`, which `jobs run` takes from its arguments."""
 
 
-def _run(arguments: argparse.Namespace) -> int:
-    from stream_jobs.cli.worker import run_settings
+def _run_job(arguments: argparse.Namespace) -> int:
+    from stream_jobs.cli.worker import run_worker_and_exit
 
     debug = getattr(arguments, "debug", False)
-    return run_settings(lambda: _settings_of(arguments), debug=debug, begins=_told, stays=False)
+    return run_worker_and_exit(
+        lambda: _build_worker_settings(arguments), debug=debug, begins=_print_startup_banner, stays=False
+    )
 
 
-def _told(job: Job, settings: WorkerSettings) -> None:
-    print("\n".join(_described(job)))
-    if not job.steps and not job.follows_the_lake:
+def _print_startup_banner(job: Job, settings: WorkerSettings) -> None:
+    print("\n".join(_describe_job(job)))
+    if not job.steps and not job.reads_from_lake:
         print(f"the lake {settings.lake} now has these views; no process needs to keep running", flush=True)
         return
     print(f"from the log at {settings.bootstrap_servers} into the lake {settings.lake}; Ctrl-C ends", flush=True)
 
 
-def _settings_of(arguments: argparse.Namespace) -> WorkerSettings:
+def _build_worker_settings(arguments: argparse.Namespace) -> WorkerSettings:
     directory: Path = arguments.dir
     flags = flags_from(arguments, _RunSettings)
-    flags |= {"job": str(arguments.file), "lake": str(_lake_in(directory))}
+    flags |= {"job": str(arguments.file), "lake": str(_find_lake(directory))}
     run_dir = directory / "run"
     if flags["run_dir"] is None and run_dir.is_dir():
         flags["run_dir"] = str(run_dir)
-    settings = load(WorkerSettings, "worker", file=arguments.config, flags=flags)
-    if settings.bootstrap_servers == WorkerSettings.bootstrap_servers and (address := _log_in(run_dir)):
+    settings = load_settings(WorkerSettings, "worker", file=arguments.config, flags=flags)
+    if settings.bootstrap_servers == WorkerSettings.bootstrap_servers and (address := _find_log_address(run_dir)):
         settings = dataclasses.replace(settings, bootstrap_servers=address)
     return settings
 
 
-def _lake_in(directory: Path) -> Path:
+def _find_lake(directory: Path) -> Path:
     """Return `directory` if it is a lake, or the lake inside it. Raise StopError if there is none."""
     for candidate in (directory, directory / "lake"):
         if (candidate / "lake.json").is_file():
@@ -207,7 +210,7 @@ def _lake_in(directory: Path) -> Path:
     )
 
 
-def _log_in(run_dir: Path) -> str:
+def _find_log_address(run_dir: Path) -> str:
     """Return host:port of the embedded log whose status file is in `run_dir`, or "" if there is none."""
     try:
         status = read_status(run_dir, "log") or {}

@@ -22,17 +22,17 @@ from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.protocol.streams import READINGS
-from edgewater.settings.loading import add_options, flags_from, load
-from edgewater.system.gc_tuning import collect_seldom
-from edgewater.text.escaping import escaped
+from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater.system.gc_tuning import tune_garbage_collector
+from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
-from edgewater.text.tables import aligned
+from edgewater.text.tables import align_columns
 from stream_jobs.mappings.config import KEYS, load_mappings
-from stream_jobs.mappings.decode import Decoder, Item
+from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.presets import PRESETS
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
 from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.topic_patterns import matches
+from stream_jobs.mappings.topic_patterns import topic_matches
 
 __all__ = ["add_commands"]
 
@@ -57,19 +57,19 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     raw = argparse.RawDescriptionHelpFormatter
     run_help = "convert the messages of third-party devices to rows, and write them to the log"
     run = commands.add_parser("run", help=run_help, description=run_help, epilog=_RUN_EXAMPLES, formatter_class=raw)
-    _add_config(run)
+    _add_config_option(run)
     add_options(run, MappingSettings)
-    run.set_defaults(run=_run)
+    run.set_defaults(run=_run_mappings)
     check_help = "check the settings, and show the rows that a message becomes"
     check = commands.add_parser(
         "check", help=check_help, description=check_help, epilog=_CHECK_EXAMPLES, formatter_class=raw
     )
-    _add_config(check)
+    _add_config_option(check)
     check.add_argument("--topic", help="the topic of a message")
     check.add_argument("--payload", help="its payload (default: standard input)")
     check.add_argument("--json", action="store_true", help="print one JSON object per row")
-    check.set_defaults(run=_check)
-    _add_learn(commands)
+    check.set_defaults(run=_run_check)
+    _add_learn_command(commands)
     presets_help = "list the preset mappings, and the keys of a [[mappings]] table"
     presets = commands.add_parser(
         "presets",
@@ -78,10 +78,10 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         epilog="examples:\n  edgewater mapping presets\n",
         formatter_class=raw,
     )
-    presets.set_defaults(run=_presets)
+    presets.set_defaults(run=_run_presets)
 
 
-def _add_learn(commands: Any) -> None:
+def _add_learn_command(commands: Any) -> None:
     summary = "listen to a broker, and propose mappings for the devices that publish there"
     learn = commands.add_parser(
         "learn",
@@ -100,31 +100,31 @@ def _add_learn(commands: Any) -> None:
     learn.add_argument(
         "--output", type=Path, metavar="FILE.toml", help="a new file for the mappings (default: print them)"
     )
-    learn.set_defaults(run=_learn)
+    learn.set_defaults(run=_run_learn)
 
 
-def _learn(arguments: argparse.Namespace) -> int:
-    from stream_jobs.mappings.inference import propose, toml_text
-    from stream_jobs.mappings.message_sampler import listen, recorded
+def _run_learn(arguments: argparse.Namespace) -> int:
+    from stream_jobs.mappings.inference import format_toml_string, propose_mappings
+    from stream_jobs.mappings.message_sampler import sample_broker, sample_file
 
     if arguments.output is not None and arguments.output.exists():
         raise SettingsError(f"{arguments.output} exists; give --output a new file")
     if arguments.recorded is not None:
-        messages = recorded(arguments.recorded)
+        messages = sample_file(arguments.recorded)
     else:
         stopped = threading.Event()
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: stopped.set())
         print(f"listening for {arguments.seconds:g} s; Ctrl-C ends it earlier", file=sys.stderr)
-        messages = listen(arguments.mqtt, arguments.topic, arguments.seconds, stopped.is_set)
+        messages = sample_broker(arguments.mqtt, arguments.topic, arguments.seconds, stopped.is_set)
     if not messages:
         print("no message was received; listen longer with --seconds, or check --topic", file=sys.stderr)
         return 1
-    proposal = propose(messages)
+    proposal = propose_mappings(messages)
     print(proposal.text, end="")
     if arguments.output is not None:
         # The URL may contain a password, so it is written to the file but not printed.
-        broker = f"[mapping]\nmqtt = {toml_text(arguments.mqtt)}\n\n" if arguments.mqtt else ""
+        broker = f"[mapping]\nmqtt = {format_toml_string(arguments.mqtt)}\n\n" if arguments.mqtt else ""
         with open(
             arguments.output, "x", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)
         ) as file:
@@ -133,55 +133,59 @@ def _learn(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _add_config(parser: argparse.ArgumentParser) -> None:
+def _add_config_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--config", type=Path, required=True, metavar="FILE.toml", help="file with [[mappings]] tables")
 
 
-def _run(arguments: argparse.Namespace) -> int:
+def _run_mappings(arguments: argparse.Namespace) -> int:
     from stream_jobs.mappings.service import MappingService
 
     mappings = load_mappings(arguments.config)
-    settings = load(MappingSettings, "mapping", file=arguments.config, flags=flags_from(arguments, MappingSettings))
+    settings = load_settings(
+        MappingSettings, "mapping", file=arguments.config, flags=flags_from(arguments, MappingSettings)
+    )
     service = MappingService(settings, mappings)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: service.stop())
-    collect_seldom()
+    tune_garbage_collector()
     service.run()
     return 0
 
 
-def _check(arguments: argparse.Namespace) -> int:
+def _run_check(arguments: argparse.Namespace) -> int:
     mappings = load_mappings(arguments.config)
-    settings = load(MappingSettings, "mapping", file=arguments.config)
+    settings = load_settings(MappingSettings, "mapping", file=arguments.config)
     if arguments.topic is None:
         if arguments.payload is not None:
             raise SettingsError("--payload needs its --topic, because the topic selects the mapping")
         for mapping in mappings:
             preset = f", preset {mapping.preset}" if mapping.preset else ""
-            print(escaped(f"{mapping.name}: {mapping.topic} -> {mapping.stream}{preset} ({mapping.place})"))
+            print(escape_text(f"{mapping.name}: {mapping.topic} -> {mapping.stream}{preset} ({mapping.place})"))
         return 0
     # Read one byte over the limit, plus a newline. That is enough for an oversized payload to be rejected.
     read_limit = settings.payload_bytes_max + 2
     payload = sys.stdin.buffer.read(read_limit) if arguments.payload is None else os.fsencode(arguments.payload)
     # A shell adds a trailing newline that a device would not send.
     payload = payload.removesuffix(b"\n")
-    matching = [mapping for mapping in mappings if matches(mapping.topic, arguments.topic)]
+    matching = [mapping for mapping in mappings if topic_matches(mapping.topic, arguments.topic)]
     if not matching:
         available = ", ".join(f"{mapping.name} ({mapping.topic})" for mapping in mappings)
         raise SettingsError(f"no mapping matches the topic {arguments.topic}; there are {available}")
     status = 0
     for mapping in matching:
-        status = max(status, _show(mapping, arguments.topic, payload, settings.payload_bytes_max, arguments.json))
+        status = max(
+            status, _print_mapped_rows(mapping, arguments.topic, payload, settings.payload_bytes_max, arguments.json)
+        )
     return status
 
 
-def _show(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, as_json: bool) -> int:
+def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, as_json: bool) -> int:
     try:
-        items = Decoder(mapping, payload_bytes_max).decode(topic, payload, time.time_ns() // 1000)
+        items = MessageDecoder(mapping, payload_bytes_max).decode(topic, payload, time.time_ns() // 1000)
     except DecodeError as error:
-        print(f"mapping {mapping.name}: a dead letter, {escaped(str(error))}", file=sys.stderr)
+        print(f"mapping {mapping.name}: a dead letter, {escape_text(str(error))}", file=sys.stderr)
         return 1
-    rows = [row for item in items for row in _rows(mapping, item)]
+    rows = [row for item in items for row in _item_to_rows(mapping, item)]
     if as_json:
         for row in rows:
             text = json.dumps(row, ensure_ascii=False)
@@ -193,10 +197,10 @@ def _show(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, 
         print(f"mapping {mapping.name}: no rows, {reason}")
         return 0
     print(f"mapping {mapping.name}: {count_of(len(rows), 'row')} of stream {mapping.stream}")
-    _table(
+    _print_rows(
         [
             {
-                escaped(name): "" if value is None else escaped(str(value))
+                escape_text(name): "" if value is None else escape_text(str(value))
                 for name, value in row.items()
                 if name != "stream"
             }
@@ -204,14 +208,14 @@ def _show(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, 
         ]
     )
     for reason in items[0].left_out:
-        print(f"left out: {escaped(reason)}")
+        print(f"left out: {escape_text(reason)}")
     if any(item.time_received for item in items):
         print("ts is the time of receipt: the message has no time that can be read")
     return 0
 
 
-def _rows(mapping: Mapping, item: Item) -> list[dict[str, object]]:
-    common: dict[str, object] = {"stream": mapping.stream, "device": item.device, "ts": _iso(item.time_us)}
+def _item_to_rows(mapping: Mapping, item: DecodedItem) -> list[dict[str, object]]:
+    common: dict[str, object] = {"stream": mapping.stream, "device": item.device, "ts": _format_iso_time(item.time_us)}
     if mapping.stream == READINGS:
         numeric_rows = [{**common, "name": name, "value": value} for name, value in item.readings.items()]
         texts = {**common, "stream": READINGS_TEXT}
@@ -222,29 +226,29 @@ def _rows(mapping: Mapping, item: Item) -> list[dict[str, object]]:
         {
             **common,
             **{
-                column.name: _iso(cell) if column.type == "timestamp" and isinstance(cell, int) else cell
+                column.name: _format_iso_time(cell) if column.type == "timestamp" and isinstance(cell, int) else cell
                 for column, cell in cells
             },
         }
     ]
 
 
-def _iso(time_us: int) -> str:
+def _format_iso_time(time_us: int) -> str:
     # fromtimestamp(time_us / 1e6) would lose microseconds to rounding.
     return (dt.datetime(1970, 1, 1, tzinfo=dt.UTC) + dt.timedelta(microseconds=time_us)).isoformat()
 
 
-def _table(rows: list[dict[str, str]]) -> None:
+def _print_rows(rows: list[dict[str, str]]) -> None:
     names = list(rows[0])
-    print(indent("\n".join(aligned([names, *([row[name] for name in names] for row in rows)])), "  "))
+    print(indent("\n".join(align_columns([names, *([row[name] for name in names] for row in rows)])), "  "))
 
 
-def _presets(_arguments: argparse.Namespace) -> int:
+def _run_presets(_arguments: argparse.Namespace) -> int:
     print("preset mappings (preset = ...):")
     presets = [
         (name, f"topic {preset.topic}", f"device {preset.device}", preset.help) for name, preset in PRESETS.items()
     ]
-    print(indent("\n".join(aligned(presets)), "  "))
+    print(indent("\n".join(align_columns(presets)), "  "))
     print("\nkeys of a [[mappings]] table:")
-    print(indent("\n".join(aligned([(name, *description) for name, description in KEYS.items()])), "  "))
+    print(indent("\n".join(align_columns([(name, *description) for name, description in KEYS.items()])), "  "))
     return 0

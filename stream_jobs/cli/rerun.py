@@ -13,15 +13,15 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import StopError
-from edgewater.text.tables import escaped
+from edgewater.text.tables import escape_text
 
-__all__ = ["add_rerun"]
+__all__ = ["add_rerun_command"]
 
-_SHOWN_MAX = 20
+_DIFF_ROWS_MAX = 20
 _BAR_CHARACTERS = 30
 
 
-def add_rerun(commands: Any, directory: str) -> None:
+def add_rerun_command(commands: Any, directory: str) -> None:
     """Add `rerun` to `edgewater jobs`. `directory` is the default of `--dir`."""
     rerun = commands.add_parser(
         "rerun",
@@ -41,73 +41,79 @@ def add_rerun(commands: Any, directory: str) -> None:
     )
     rerun.add_argument("--from", dest="since", metavar="TIME", help="keep the results of rows before this time")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
-    rerun.set_defaults(run=_rerun)
+    rerun.set_defaults(run=_run_backfill)
 
 
-def _rerun(arguments: argparse.Namespace) -> int:
-    from lake.cli.since_option import parsed_since
+def _run_backfill(arguments: argparse.Namespace) -> int:
+    from lake.cli.since_option import parse_since
     from lake.commits import open_commits
     from stream_jobs.jobs.loader import load_job
-    from stream_jobs.stateful.backfill import Past
+    from stream_jobs.stateful.backfill import Backfill
 
     job = load_job(arguments.file)
-    if not job.keyed:
+    if not job.stateful_steps:
         raise StopError(
             f"job {job.name} has no step with key=: SQL tables already include past rows, and stateless steps "
             "cannot be backfilled"
         )
-    since = parsed_since(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
+    since = parse_since(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
     journal = arguments.dir / f"rerun-{job.name}.notes"
     with open_commits(arguments.dir) as lake:
         snapshot = lake.snapshot()
-        total = sum(snapshot.rows(step.stream.lower()) for step in job.keyed if step.stream.lower() in snapshot.tables)
-        backfill = Past(lake, job, hashlib.sha256(arguments.file.read_bytes()).hexdigest(), journal, since)
+        total = sum(
+            snapshot.rows(step.stream.lower()) for step in job.stateful_steps if step.stream.lower() in snapshot.tables
+        )
+        backfill = Backfill(lake, job, hashlib.sha256(arguments.file.read_bytes()).hexdigest(), journal, since)
         if backfill.rows:
             print(f"resuming after {_format_row_count(backfill.rows)}")
-        backfill.compute(_Bar(total, backfill.rows))
+        backfill.compute(_ProgressBar(total, backfill.rows))
         if sys.stderr.isatty():
             print("\r\x1b[K", end="", file=sys.stderr)
         if backfill.failures:
-            print(f"{_format_row_count(len(backfill.failures))} failed; last error: {escaped(backfill.failures[-1])}")
-        print("\n".join(line for change in backfill.tables() for line in _differences(*change)) or "nothing changes")
+            print(
+                f"{_format_row_count(len(backfill.failures))} failed; last error: {escape_text(backfill.failures[-1])}"
+            )
+        print(
+            "\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes"
+        )
         if not arguments.diff:
-            print(f"replaced in transaction {backfill.replace()}")
+            print(f"replaced in transaction {backfill.commit()}")
     journal.unlink()
     return 0
 
 
-class _Bar:
+class _ProgressBar:
     """Draws a progress bar on standard error, if that is a terminal."""
 
     def __init__(self, total: int, before: int) -> None:
         self._total = total
-        self._before = before
-        self._began_s = time.monotonic()
+        self._initial_rows = before
+        self._started_s = time.monotonic()
 
     def __call__(self, rows: int) -> None:
         if sys.stderr.isatty():
             total = max(self._total, rows)
-            left_s = (time.monotonic() - self._began_s) * (total - rows) / (rows - self._before)
+            left_s = (time.monotonic() - self._started_s) * (total - rows) / (rows - self._initial_rows)
             bar = ("#" * (_BAR_CHARACTERS * rows // total)).ljust(_BAR_CHARACTERS)
             print(f"\r[{bar}] {rows / total:4.0%} of {total:,} rows, {left_s:,.0f} s left ", end="", file=sys.stderr)
 
 
-def _differences(table: str, old: Any, new: Any) -> Iterator[str]:
-    before, after = _texts(old), _texts(new)
+def _format_diff(table: str, old: Any, new: Any) -> Iterator[str]:
+    before, after = _count_formatted_rows(old), _count_formatted_rows(new)
     removed, added = before - after, after - before
     if removed or added:
         yield f"{table}: {_format_row_count(removed.total())} removed, {added.total():,} added"
     for sign, rows in (("-", removed), ("+", added)):
-        yield from (f"  {sign} {escaped(row)}" for row in sorted(rows.elements())[:_SHOWN_MAX])
-        if rows.total() > _SHOWN_MAX:
-            yield f"  {sign} and {rows.total() - _SHOWN_MAX:,} more"
+        yield from (f"  {sign} {escape_text(row)}" for row in sorted(rows.elements())[:_DIFF_ROWS_MAX])
+        if rows.total() > _DIFF_ROWS_MAX:
+            yield f"  {sign} and {rows.total() - _DIFF_ROWS_MAX:,} more"
 
 
 def _format_row_count(count: int) -> str:
     return f"{count:,} row{'s' * (count != 1)}"
 
 
-def _texts(rows: Any) -> Counter[str]:
+def _count_formatted_rows(rows: Any) -> Counter[str]:
     """Count the rows by their text form, which is used to compare results: sorted columns, without nulls."""
     return Counter(
         ", ".join(f"{name} {value}" for name, value in sorted(row.items()) if value is not None)

@@ -9,7 +9,8 @@ __all__ = ["add_bridge_commands", "add_worker_commands"]
 
 def add_bridge_commands(parser: argparse.ArgumentParser) -> None:
     """Add the subcommands of `edgewater bridge`."""
-    from stream_jobs.cli.bridge import add_options_to
+
+    from stream_jobs.cli.bridge import add_bridge_options
 
     commands = parser.add_subparsers(dest="bridge_command", metavar="COMMAND", required=True)
     run = commands.add_parser(
@@ -20,12 +21,13 @@ def add_bridge_commands(parser: argparse.ArgumentParser) -> None:
         epilog="examples:\n  edgewater bridge run --mqtt mqtt://127.0.0.1:1883 --bootstrap-servers 127.0.0.1:9092\n"
         "  edgewater bridge run --name bridge-2 --shards 128-255 --config edgewater.toml\n",
     )
-    add_options_to(run)
+    add_bridge_options(run)
 
 
 def add_worker_commands(parser: argparse.ArgumentParser) -> None:
     """Add the subcommands of `edgewater worker`."""
-    from stream_jobs.cli.worker import add_options_to
+
+    from stream_jobs.cli.worker import add_worker_options
 
     commands = parser.add_subparsers(dest="worker_command", metavar="COMMAND", required=True)
     run = commands.add_parser(
@@ -36,4 +38,4 @@ def add_worker_commands(parser: argparse.ArgumentParser) -> None:
         epilog="examples:\n  edgewater worker run --bootstrap-servers 127.0.0.1:9092 --lake lake\n"
         "  edgewater worker run --name worker-2 --config edgewater.toml\n",
     )
-    add_options_to(run)
+    add_worker_options(run)

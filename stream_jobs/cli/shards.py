@@ -19,21 +19,21 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from edgewater import limits
-from edgewater.errors import LimitError, RetryError, SettingsError, StopError, quoted
-from edgewater.protocol.shard_tables import PARTITIONS_MAX, Table, following, spread
+from edgewater.errors import LimitError, RetryError, SettingsError, StopError, quote_value
+from edgewater.protocol.shard_tables import PARTITIONS_MAX, ShardTable, next_shard_table, spread_to_new_partitions
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.text.escaping import escaped_lines
+from edgewater.text.escaping import escape_lines
 from edgewater.text.plurals import count_of
-from edgewater.text.tables import aligned
+from edgewater.text.tables import align_columns
 from stream_jobs.bridge.settings import parse_shards
-from stream_jobs.bridge.shards.rebalance_plan import RATIO_MAX, balanced, ratio
-from stream_jobs.log_address import add_log_options, servers_of
+from stream_jobs.bridge.shards.rebalance_plan import RATIO_MAX, compute_imbalance, plan_rebalance
+from stream_jobs.log_address import add_log_options, resolve_bootstrap_servers
 
 if TYPE_CHECKING:
-    from stream_jobs.bridge.shards.current_placement import Observed
+    from stream_jobs.bridge.shards.current_placement import CurrentPlacement
     from stream_jobs.kafka_client import LogClient, LogProducer
 
-__all__ = ["add_shards_commands", "shown_shards"]
+__all__ = ["add_shards_commands", "format_shard_ranges"]
 
 _POLL_S = 0.5
 _TIMEOUT_S = 300.0
@@ -42,38 +42,38 @@ _TIMEOUT_S = 300.0
 def add_shards_commands(parser: argparse.ArgumentParser) -> None:
     """Add the subcommands of `edgewater shards`."""
     commands = parser.add_subparsers(dest="shards_command", metavar="COMMAND", required=True)
-    _command(
+    _add_subcommand(
         commands,
         "status",
-        _status,
+        _run_status,
         "show each partition's shards and load",
         "Show the current shard table, pending moves, and each partition's load, sampled from its last records.",
         "edgewater shards status",
     )
-    add = _command(
+    add = _add_subcommand(
         commands,
         "add-partitions",
-        _add_partitions,
+        _run_add_partitions,
         "give the log more partitions",
         "Grow the log from n to N partitions. Consistent hashing moves about (N - n)/N of the shards to the new "
         "partitions, and no other shard moves. Partitions cannot be removed.",
         "edgewater shards add-partitions 6 --dry-run\n  edgewater shards add-partitions 6",
     )
     add.add_argument("partitions", type=int, metavar="N", help=f"total number of partitions, at most {PARTITIONS_MAX}")
-    move = _command(
+    move = _add_subcommand(
         commands,
         "move",
-        _move,
+        _run_move,
         "move some shards to a partition",
         "Move shards to a partition, whatever their load.",
         "edgewater shards move 17 --to 2\n  edgewater shards move 0-31,40 --to 5",
     )
     move.add_argument("shards", metavar="SHARD[-SHARD]", help="shards, for instance 17 or 0-31,40")
     move.add_argument("--to", type=int, required=True, metavar="PARTITION", help="the partition that gets them")
-    balance = _command(
+    balance = _add_subcommand(
         commands,
         "balance",
-        _balance,
+        _run_balance,
         "balance the load across partitions",
         "Move as few shards as needed to bring the busiest partition below --ratio-max, based on the current load.",
         "edgewater shards balance --dry-run\n  edgewater shards balance --weights 1,1,2,2",
@@ -88,10 +88,10 @@ def add_shards_commands(parser: argparse.ArgumentParser) -> None:
         metavar="R",
         help=f"maximum ratio of a partition's load to its fair share (default: {RATIO_MAX})",
     )
-    _command(
+    _add_subcommand(
         commands,
         "finish",
-        _finish,
+        _run_finish,
         "complete the moves that no running bridge handles",
         "Write the move markers for every shard that is not yet in its assigned partition. Bridges do this for the "
         "shards that they serve. Use this command for shards that no bridge currently serves.",
@@ -111,7 +111,7 @@ def add_shards_commands(parser: argparse.ArgumentParser) -> None:
         )
 
 
-def _command(
+def _add_subcommand(
     commands: argparse._SubParsersAction[argparse.ArgumentParser],
     name: str,
     run: Callable[[argparse.Namespace], int],
@@ -135,26 +135,26 @@ def _command(
 
 
 @contextmanager
-def _connected(arguments: argparse.Namespace) -> Iterator[tuple[LogClient, Observed]]:
+def _connect_to_log(arguments: argparse.Namespace) -> Iterator[tuple[LogClient, CurrentPlacement]]:
     """Yield a log client and the current placement of the shards."""
-    from stream_jobs.bridge.shards.current_placement import Observed
+    from stream_jobs.bridge.shards.current_placement import CurrentPlacement
     from stream_jobs.kafka_client import LogClient
 
-    servers = servers_of(arguments.bootstrap_servers, arguments.dir)
+    servers = resolve_bootstrap_servers(arguments.bootstrap_servers, arguments.dir)
     client = LogClient(servers, client_id="edgewater-shards", identity=arguments.identity)
     try:
-        placement = Observed(client)
-        placement.look()
+        placement = CurrentPlacement(client)
+        placement.refresh()
         yield client, placement
     finally:
         client.close()
 
 
 @contextmanager
-def _producing(arguments: argparse.Namespace) -> Iterator[LogProducer]:
+def _open_producer(arguments: argparse.Namespace) -> Iterator[LogProducer]:
     from stream_jobs.kafka_client import LogProducer
 
-    servers = servers_of(arguments.bootstrap_servers, arguments.dir)
+    servers = resolve_bootstrap_servers(arguments.bootstrap_servers, arguments.dir)
     producer = LogProducer(servers, client_id="edgewater-shards", identity=arguments.identity)
     try:
         yield producer
@@ -162,17 +162,17 @@ def _producing(arguments: argparse.Namespace) -> Iterator[LogProducer]:
         producer.close()
 
 
-def _loads(client: LogClient) -> dict[int, float]:
-    from stream_jobs.bridge.shards.load_sampling import rates, sampled
+def _sample_shard_loads(client: LogClient) -> dict[int, float]:
+    from stream_jobs.bridge.shards.load_sampling import compute_shard_rates, sample_partition
 
-    samples = (sampled(client, partition) for partition in range(client.partition_count(LOG_BATCHES)))
-    return rates([sample for sample in samples if sample is not None])
+    samples = (sample_partition(client, partition) for partition in range(client.partition_count(LOG_BATCHES)))
+    return compute_shard_rates([sample for sample in samples if sample is not None])
 
 
 # Showing shards
 
 
-def shown_shards(shards: Sequence[int]) -> str:
+def format_shard_ranges(shards: Sequence[int]) -> str:
     """Format shards as ranges: `0-3,7` for [0, 1, 2, 3, 7], and `-` for none."""
     parts: list[str] = []
     first = last = -1
@@ -184,48 +184,51 @@ def shown_shards(shards: Sequence[int]) -> str:
     return ",".join(parts) or "-"
 
 
-def _status(arguments: argparse.Namespace) -> int:
-    with _connected(arguments) as (client, placement):
+def _run_status(arguments: argparse.Namespace) -> int:
+    with _connect_to_log(arguments) as (client, placement):
         table = placement.table
-        pending = placement.pending()
-        loads = _loads(client)
+        pending = placement.pending_shards()
+        loads = _sample_shard_loads(client)
         count = len(placement.dedups)
     print(
         f"shard table {table.number}, {count_of(count, 'partition')}, "
-        f"{count_of(len(pending), 'shard')} to be moved: {shown_shards(pending)}"
+        f"{count_of(len(pending), 'shard')} to be moved: {format_shard_ranges(pending)}"
     )
     rows = [("PARTITION", "SHARDS", "BYTES/S", "WHICH")]
     for partition in range(count):
         shards = [shard for shard in range(limits.SHARDS) if table.partitions[shard] == partition]
         load = sum(loads.get(shard, 0.0) for shard in shards)
-        rows.append((str(partition), str(len(shards)), f"{load:.0f}", shown_shards(shards)))
-    print("\n".join(aligned(rows, (True, True, True))))
-    print(f"the heaviest partition has {ratio(table.partitions, loads, [1.0] * count):.2f} times the mean load")
+        rows.append((str(partition), str(len(shards)), f"{load:.0f}", format_shard_ranges(shards)))
+    print("\n".join(align_columns(rows, (True, True, True))))
+    print(
+        f"the heaviest partition has {compute_imbalance(table.partitions, loads, [1.0] * count):.2f} times "
+        "the mean load"
+    )
     return 0
 
 
 # Changing the shard table
 
 
-def _add_partitions(arguments: argparse.Namespace) -> int:
+def _run_add_partitions(arguments: argparse.Namespace) -> int:
     requested = arguments.partitions
     if requested > PARTITIONS_MAX:
         raise LimitError("partitions", requested, PARTITIONS_MAX, "run a second deployment beside this one")
-    with _connected(arguments) as (client, placement):
+    with _connect_to_log(arguments) as (client, placement):
         count = len(placement.dedups)
         in_table = max(placement.table.partitions) + 1
         if requested < count:
             raise StopError(f"the log has {count} partitions, more than {requested}; partitions cannot be removed")
         # An interrupted run may have created partitions that no shard table uses yet.
-        table = spread(placement.table, requested, min(in_table, count))
+        table = spread_to_new_partitions(placement.table, requested, min(in_table, count))
         if not arguments.dry_run and requested > count:
             client.add_partitions(requested)
-        return _write(arguments, client, placement, table)
+        return _apply_shard_table(arguments, client, placement, table)
 
 
-def _move(arguments: argparse.Namespace) -> int:
+def _run_move(arguments: argparse.Namespace) -> int:
     shards = parse_shards(arguments.shards)
-    with _connected(arguments) as (client, placement):
+    with _connect_to_log(arguments) as (client, placement):
         count = len(placement.dedups)
         if not 0 <= arguments.to < count:
             raise StopError(
@@ -233,40 +236,42 @@ def _move(arguments: argparse.Namespace) -> int:
                 "makes more"
             )
         current = placement.table.partitions
-        table = following(
+        table = next_shard_table(
             placement.table, [arguments.to if shard in shards else current[shard] for shard in range(len(current))]
         )
-        return _write(arguments, client, placement, table)
+        return _apply_shard_table(arguments, client, placement, table)
 
 
-def _balance(arguments: argparse.Namespace) -> int:
-    with _connected(arguments) as (client, placement):
-        weights = _weights(arguments.weights, len(placement.dedups))
-        loads = _loads(client)
+def _run_balance(arguments: argparse.Namespace) -> int:
+    with _connect_to_log(arguments) as (client, placement):
+        weights = _parse_weights(arguments.weights, len(placement.dedups))
+        loads = _sample_shard_loads(client)
         if not loads:
             raise StopError(
                 "the log has no batches yet, so there is no load to even out; `edgewater shards move` moves any"
             )
-        plan = balanced(placement.table.partitions, loads, weights, arguments.ratio_max)
+        plan = plan_rebalance(placement.table.partitions, loads, weights, arguments.ratio_max)
         print(f"heaviest partition over its share: {plan.ratio_before:.2f} now, {plan.ratio_after:.2f} then")
-        return _write(arguments, client, placement, following(placement.table, plan.partitions))
+        return _apply_shard_table(arguments, client, placement, next_shard_table(placement.table, plan.partitions))
 
 
-def _weights(text: str, count: int) -> list[float]:
+def _parse_weights(text: str, count: int) -> list[float]:
     if not text:
         return [1.0] * count
     try:
         weights = [float(part) for part in text.split(",")]
     except ValueError:
-        raise SettingsError(f"--weights is {quoted(text)}; write one number for each partition: 1,1,2") from None
+        raise SettingsError(f"--weights is {quote_value(text)}; write one number for each partition: 1,1,2") from None
     if len(weights) != count:
         raise SettingsError(f"--weights has {len(weights)} numbers, the log has {count} partitions; write one for each")
     return weights
 
 
-def _write(arguments: argparse.Namespace, client: LogClient, placement: Observed, table: Table) -> int:
+def _apply_shard_table(
+    arguments: argparse.Namespace, client: LogClient, placement: CurrentPlacement, table: ShardTable
+) -> int:
     """Print the moves that `table` requires. Unless this is a dry run, write it and wait for the bridges."""
-    from stream_jobs.bridge.shard_moves import missing
+    from stream_jobs.bridge.shard_moves import reconstruct_lost_tables
 
     before = placement.table.partitions
     moved = [shard for shard in range(limits.SHARDS) if before[shard] != table.partitions[shard]]
@@ -276,30 +281,30 @@ def _write(arguments: argparse.Namespace, client: LogClient, placement: Observed
     print(f"{len(moved)} of {limits.SHARDS} shards move ({100 * len(moved) / limits.SHARDS:.1f} %):")
     for pair in sorted({(before[shard], table.partitions[shard]) for shard in moved}):
         shards = [shard for shard in moved if (before[shard], table.partitions[shard]) == pair]
-        print(f"  partition {pair[0]} -> {pair[1]}: {shown_shards(shards)}")
+        print(f"  partition {pair[0]} -> {pair[1]}: {format_shard_ranges(shards)}")
     if arguments.dry_run:
         return 0
-    if missing(placement.tables, placement.dedups) != []:
+    if reconstruct_lost_tables(placement.tables, placement.dedups) != []:
         raise StopError(
             f"markers of tables after {placement.table.number} are in the log, so its shard tables were truncated; "
             "start a bridge (`edgewater bridge run`), which writes the missing ones again, then check the shards"
         )
-    with _producing(arguments) as producer:
+    with _open_producer(arguments) as producer:
         if not client.write_table(table, producer):
             raise StopError(f"somebody else wrote shard table {table.number} just now; review it and try again")
     print(f"shard table {table.number} is written", flush=True)
-    return 0 if arguments.no_wait else _wait(placement, arguments.timeout_s)
+    return 0 if arguments.no_wait else _wait_for_moves(placement, arguments.timeout_s)
 
 
-def _wait(placement: Observed, timeout_s: float) -> int:
+def _wait_for_moves(placement: CurrentPlacement, timeout_s: float) -> int:
     deadline_s = time.monotonic() + timeout_s
     last = -1
     while True:
         try:
-            placement.look()
-            remaining = len(placement.pending())
+            placement.refresh()
+            remaining = len(placement.pending_shards())
         except RetryError as error:
-            print(f"edgewater: {escaped_lines(str(error))}", file=sys.stderr)
+            print(f"edgewater: {escape_lines(str(error))}", file=sys.stderr)
         else:
             if remaining != last:
                 progress = f"{count_of(remaining, 'shard')} still to be moved"
@@ -315,9 +320,9 @@ def _wait(placement: Observed, timeout_s: float) -> int:
         time.sleep(_POLL_S)
 
 
-def _finish(arguments: argparse.Namespace) -> int:
-    with _connected(arguments) as (_, placement), _producing(arguments) as producer:
-        placement.finish(
+def _run_finish(arguments: argparse.Namespace) -> int:
+    with _connect_to_log(arguments) as (_, placement), _open_producer(arguments) as producer:
+        placement.finish_moves(
             producer, lambda remaining: print(f"{count_of(remaining, 'shard')} still to be moved", flush=True)
         )
     print("every shard is where it belongs")

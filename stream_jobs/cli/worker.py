@@ -16,23 +16,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
-from edgewater.settings.loading import add_options, flags_from, load
+from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system import tracing
-from edgewater.text.escaping import escaped_lines, log_to_stderr
-from stream_jobs.worker.library_logs import quieten
+from edgewater.text.escaping import escape_lines, log_to_stderr
+from stream_jobs.worker.library_logs import quiet_library_loggers
 from stream_jobs.worker.process import EXIT_FAILED, run_worker
 from stream_jobs.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job
 
-__all__ = ["add_options_to", "run", "run_settings"]
+__all__ = ["add_worker_options", "run", "run_worker_and_exit"]
 
-_NEEDED = ("faust", "deltalake", "pyarrow")
+_REQUIRED_PACKAGES = ("faust", "deltalake", "pyarrow")
 """These are checked at startup, because they are not imported until the log has its topics."""
 
 
-def add_options_to(parser: argparse.ArgumentParser) -> None:
+def add_worker_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater worker run`."""
     parser.add_argument(
         "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]"
@@ -44,13 +44,15 @@ def add_options_to(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Run one worker until it receives a signal."""
     debug = getattr(arguments, "debug", False)
-    return run_settings(
-        lambda: load(WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)),
+    return run_worker_and_exit(
+        lambda: load_settings(
+            WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)
+        ),
         debug=debug,
     )
 
 
-def run_settings(
+def run_worker_and_exit(
     settings: Callable[[], WorkerSettings],
     *,
     debug: bool,
@@ -63,19 +65,19 @@ def run_settings(
     """
     # This has no effect if the `edgewater` command has already set up logging.
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
-    quieten()
-    for name in _NEEDED:
+    quiet_library_loggers()
+    for name in _REQUIRED_PACKAGES:
         if find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
-    from lake.lazy_imports.deferred_pandas import pandas_later
+    from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-    pandas_later()
+    defer_pandas_import()
     try:
         status = run_worker(settings(), begins, stays=stays)
     except EdgewaterError as error:
         if debug:
             raise
-        print(f"edgewater: {escaped_lines(str(error))}", file=sys.stderr)
+        print(f"edgewater: {escape_lines(str(error))}", file=sys.stderr)
         status = EXIT_FAILED
     # Exit without joining Faust's threads, which may be blocked on an unavailable log. The lake has all durable state.
     tracing.close()

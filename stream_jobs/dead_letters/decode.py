@@ -16,32 +16,32 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from edgewater.errors import DecodeError, RejectError, quoted
+from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.protocol.dedup import Outcome, Verdict
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, decode_header, encode_batch
-from stream_jobs.jobs.append_buffer import Appends, Check, joined
-from stream_jobs.jobs.job import KNOWN_STREAMS, Job, failed_step
-from stream_jobs.mappings.batch_rows import Rows
-from stream_jobs.mappings.decode import Decoder, Item
+from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
+from stream_jobs.jobs.job import KNOWN_STREAMS, Job, parse_failed_step
+from stream_jobs.mappings.batch_rows import BatchColumns
+from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.rules import READINGS_TEXT, Mapping
 from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
-from stream_jobs.worker.decoding import Accepted, Deduplicated
-from stream_jobs.worker.record_buffer import Record
-from stream_jobs.worker.step import Phases, run_deduplicated
+from stream_jobs.worker.decoding import AcceptedRecord, DeduplicationResult
+from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.step import PhaseTimer, process_deduplicated
 
-__all__ = ["Letter", "Replay", "Written"]
+__all__ = ["DeadLetterConverter", "IsBatchWritten", "StoredDeadLetter"]
 
-Written = Callable[[str, Header], bool]
+IsBatchWritten = Callable[[str, Header], bool]
 """A function that takes a table name and a batch's header, and returns True if the table has rows of that batch."""
 
 _BATCH_ROWS = 5000
-_MAPPING = re.compile(r"mapping (\S+): ")
+_MAPPING_REASON_PATTERN = re.compile(r"mapping (\S+): ")
 """Matches the prefix that the mapping service gives to the reasons of its dead letters."""
 
 
-class Letter(NamedTuple):
+class StoredDeadLetter(NamedTuple):
     """A row of `dead_letters`. `partition` and `offset` are None if the device itself rejected the input."""
 
     payload: bytes
@@ -53,59 +53,68 @@ class Letter(NamedTuple):
     job: str | None
 
 
-class Replay:
+class DeadLetterConverter:
     """Converts dead letters one by one, and collects the rows for one transaction in `appends`."""
 
     def __init__(
-        self, jobs: Sequence[Job], mappings: Sequence[Mapping], payload_bytes_max: int, check: Check, written: Written
+        self,
+        jobs: Sequence[Job],
+        mappings: Sequence[Mapping],
+        payload_bytes_max: int,
+        check: SchemaCheck,
+        written: IsBatchWritten,
     ) -> None:
         """Create a converter.
 
         `jobs` has the default job, and any other jobs whose dead letters or rows are to be processed. `check` and
         `written` query the lake. `payload_bytes_max` is the mapping service's setting.
         """
-        self.appends = Appends()
+        self.appends = AppendBuffer()
         self._jobs = {job.name: job for job in jobs}
         self._mappings = mappings
         self._payload_bytes_max = payload_bytes_max
         self._check = check
         self._written = written
-        self._taken: set[tuple[str, int, int]] = set()
+        self._added_batches: set[tuple[str, int, int]] = set()
 
-    def add(self, letter: Letter) -> int:
+    def add(self, letter: StoredDeadLetter) -> int:
         """Convert `letter` and append its rows. Return the number of input rows, or 0 if the lake already has them.
 
         Raise RejectError, and append nothing, if the dead letter still cannot be processed.
         """
-        appends = Appends()
+        appends = AppendBuffer()
         added = set()
         rows = 0
-        for record in self._records(letter):
+        for record in self._rebuild_records(letter):
             try:
                 header, body = decode_header(record.value)
             except DecodeError as error:
                 raise RejectError(f"it cannot be decoded: {error}") from None
             if header.kind is not Kind.BATCH:
                 raise RejectError("it is a gap record, which has no rows; the gap is in the table skipped")
-            failed_job = self._job_that_failed(letter, header)
+            failed_job = self._find_failed_job(letter, header)
             if failed_job is None and letter.topic == LOG_BATCHES:
                 # An old copy of a spool can resend batches that were written before their epoch was forgotten.
                 batch_id = header.device, header.epoch, header.seq_last
-                if batch_id in self._taken or self._written(header.stream.lower(), header):
+                if batch_id in self._added_batches or self._written(header.stream.lower(), header):
                     continue
                 added.add(batch_id)
-            accepted = Accepted(record, header, body, Verdict(Outcome.ACCEPTED, header.seq_first, header.seq_last))
+            accepted = AcceptedRecord(
+                record, header, body, Verdict(Outcome.ACCEPTED, header.seq_first, header.seq_last)
+            )
             for job in self._jobs.values() if failed_job is None else [failed_job]:
-                result = run_deduplicated(job, Deduplicated([accepted]), Phases(), Appends(self._check))
+                result = process_deduplicated(
+                    job, DeduplicationResult([accepted]), PhaseTimer(), AppendBuffer(self._check)
+                )
                 if result.dead_letters:
                     raise RejectError(result.appends[DEAD_LETTERS]["reason"][-1].as_py())
                 appends.add(result.appends)
             rows += header.rows
-        self.appends.add({table: joined(parts) for table, parts in appends.tables.items()})
-        self._taken |= added
+        self.appends.add({table: concat_chunks(parts) for table, parts in appends.tables.items()})
+        self._added_batches |= added
         return rows
 
-    def _job_that_failed(self, letter: Letter, header: Header) -> Job | None:
+    def _find_failed_job(self, letter: StoredDeadLetter, header: Header) -> Job | None:
         """Return the job that rejected the batch, reduced to the failed step, or None if no job has processed it.
 
         Raise RejectError if that job was not given or no longer has the step.
@@ -113,11 +122,11 @@ class Replay:
         if letter.job is None:
             return None
         job = self._jobs.get(letter.job)
-        step = failed_step(letter.reason)
+        step = parse_failed_step(letter.reason)
         if job is None:
             raise RejectError(f"job {letter.job} rejected it; name its file with --jobs")
         if step:
-            job = job.only(step)
+            job = job.isolate_step(step)
             if job is None:
                 raise RejectError(f"step {step} of job {letter.job} rejected it, and the job has no such step now")
         elif job.is_default and header.stream in KNOWN_STREAMS:
@@ -125,23 +134,23 @@ class Replay:
             return None
         return job
 
-    def _records(self, letter: Letter) -> Iterator[Record]:
+    def _rebuild_records(self, letter: StoredDeadLetter) -> Iterator[ConsumedRecord]:
         """Yield the records that the log would have had for this dead letter. Raise RejectError if there are none."""
         if letter.partition is None or letter.offset is None:
             raise RejectError(
-                f"the device itself rejected it, from {quoted(letter.topic)}; put the corrected row into a file "
+                f"the device itself rejected it, from {quote_value(letter.topic)}; put the corrected row into a file "
                 "of its own, and give that to `edgewater agent replay`"
             )
-        values = [letter.payload] if letter.topic == LOG_BATCHES else self._mapped(letter)
+        values = [letter.payload] if letter.topic == LOG_BATCHES else self._apply_mapping(letter)
         for value in values:
-            yield Record(letter.partition, letter.offset, letter.received_at_us // 1000, value)
+            yield ConsumedRecord(letter.partition, letter.offset, letter.received_at_us // 1000, value)
 
-    def _mapped(self, letter: Letter) -> Iterator[bytes]:
+    def _apply_mapping(self, letter: StoredDeadLetter) -> Iterator[bytes]:
         """Yield the encoded batches for a third-party message, at least one for each device in it.
 
         Raise RejectError if the mapping is unavailable or still produces no rows.
         """
-        match = _MAPPING.match(letter.reason)
+        match = _MAPPING_REASON_PATTERN.match(letter.reason)
         if match is None:
             raise RejectError(
                 "a bridge rejected it when it arrived over MQTT; an agent keeps its unacknowledged batches"
@@ -150,7 +159,7 @@ class Replay:
         if mapping is None:
             raise RejectError(f"mapping {match[1]} rejected it; name the file that has it with --config")
         try:
-            items = Decoder(mapping, self._payload_bytes_max).decode(
+            items = MessageDecoder(mapping, self._payload_bytes_max).decode(
                 letter.topic, letter.payload, letter.received_at_us
             )
         except DecodeError as error:
@@ -159,9 +168,9 @@ class Replay:
             raise RejectError(f"mapping {mapping.name} now produces no rows for it")
         position_hash = zlib.crc32(f"{letter.partition}/{letter.offset}".encode())
         epoch = new_epoch(letter.received_at_us, position_hash, 0)
-        for seq, (device, rows) in enumerate(_batches(mapping, items), 1):
+        for seq, (device, rows) in enumerate(_group_into_batches(mapping, items), 1):
             yield encode_batch(
-                rows.body(),
+                rows.encode_body(),
                 device=device,
                 epoch=epoch,
                 seq=seq,
@@ -171,13 +180,13 @@ class Replay:
             )
 
 
-def _batches(mapping: Mapping, items: Iterable[Item]) -> Iterator[tuple[str, Rows]]:
-    open_batches: dict[tuple[str, str], Rows] = {}
+def _group_into_batches(mapping: Mapping, items: Iterable[DecodedItem]) -> Iterator[tuple[str, BatchColumns]]:
+    open_batches: dict[tuple[str, str], BatchColumns] = {}
     for item in items:
         streams = [mapping.stream] if item.readings or item.row else []
         for stream in [*streams, READINGS_TEXT] if item.texts else streams:
             key = item.device, stream
-            rows = open_batches.setdefault(key, Rows(mapping, stream))
+            rows = open_batches.setdefault(key, BatchColumns(mapping, stream))
             if rows.add(item, _BATCH_ROWS):
                 yield item.device, open_batches.pop(key)
     for (device, _), rows in open_batches.items():

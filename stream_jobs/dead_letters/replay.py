@@ -18,33 +18,33 @@ from edgewater.errors import RejectError
 from edgewater.limits import MIB
 from edgewater.protocol.wire import Header
 from lake.api import Lake
-from lake.dead_letters.search import PLACE_IN_LOG
+from lake.dead_letters.search import LOG_POSITION_SQL
 from lake.query.result import Result
 from lake.user_transactions.transaction import Transaction
-from stream_jobs.jobs.append_buffer import joined
+from stream_jobs.jobs.append_buffer import concat_chunks
 from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
 
-from .decode import Letter, Replay, Written
+from .decode import DeadLetterConverter, IsBatchWritten, StoredDeadLetter
 
-__all__ = ["Begin", "Outcome", "replay"]
+__all__ = ["ConverterFactory", "ReplayOutcome", "replay_dead_letters"]
 
 LETTERS_MAX = 1000
 BYTES_MAX = 32 * MIB
 
-Begin = Callable[[Written], Replay]
+ConverterFactory = Callable[[IsBatchWritten], DeadLetterConverter]
 """Creates the converter for one transaction."""
-_KEY = f"md5(concat_ws('/', {PLACE_IN_LOG}, coalesce(device, ''), coalesce(job, ''), reason))"
+_STABLE_KEY_SQL = f"md5(concat_ws('/', {LOG_POSITION_SQL}, coalesce(device, ''), coalesce(job, ''), reason))"
 """Distinguishes dead letters with the same location. Their ids cannot, because #2 and #3 shift when one is deleted."""
 
 
-class _Reader(Protocol):
+class _Queryable(Protocol):
     """A snapshot or a transaction."""
 
     def query(self, sql: str, parameters: Sequence[object] | None = None) -> Result: ...
 
 
 @dataclass(slots=True)
-class Outcome:
+class ReplayOutcome:
     """The result of a replay.
 
     Attributes:
@@ -61,7 +61,7 @@ class Outcome:
     left: list[tuple[str, str]] = field(default_factory=list)
     tables: Counter[str] = field(default_factory=Counter)
 
-    def add(self, other: Outcome) -> None:
+    def add(self, other: ReplayOutcome) -> None:
         """Add the outcome of another transaction."""
         self.written += other.written
         self.known += other.known
@@ -70,21 +70,21 @@ class Outcome:
         self.tables += other.tables
 
 
-def replay(
-    lake: Lake, letters: Sequence[Mapping[str, Any]], create_converter: Begin, *, dry_run: bool = False
-) -> Outcome:
+def replay_dead_letters(
+    lake: Lake, letters: Sequence[Mapping[str, Any]], create_converter: ConverterFactory, *, dry_run: bool = False
+) -> ReplayOutcome:
     """Replay `letters`, as listed by `lake.dead_letters.search`. With `dry_run`, only compute the outcome."""
-    total = Outcome()
-    for chunk in _parts(letters):
+    total = ReplayOutcome()
+    for chunk in _split_into_chunks(letters):
         total.add(
-            _become(lake, lake.snapshot(), chunk, create_converter)[0]
+            _convert_chunk(lake, lake.snapshot(), chunk, create_converter)[0]
             if dry_run
-            else _write(lake, chunk, create_converter)
+            else _commit_chunk(lake, chunk, create_converter)
         )
     return total
 
 
-def _parts(letters: Sequence[Mapping[str, Any]]) -> Iterator[list[Mapping[str, Any]]]:
+def _split_into_chunks(letters: Sequence[Mapping[str, Any]]) -> Iterator[list[Mapping[str, Any]]]:
     chunk: list[Mapping[str, Any]] = []
     size = 0
     for letter in letters:
@@ -98,24 +98,26 @@ def _parts(letters: Sequence[Mapping[str, Any]]) -> Iterator[list[Mapping[str, A
         yield chunk
 
 
-def _write(lake: Lake, letters: Sequence[Mapping[str, Any]], create_converter: Begin) -> Outcome:
-    outcome = Outcome()
+def _commit_chunk(
+    lake: Lake, letters: Sequence[Mapping[str, Any]], create_converter: ConverterFactory
+) -> ReplayOutcome:
+    outcome = ReplayOutcome()
 
     def work(transaction: Transaction) -> None:
         nonlocal outcome
-        outcome, converter, keys = _become(lake, transaction, letters, create_converter)
+        outcome, converter, keys = _convert_chunk(lake, transaction, letters, create_converter)
         for table, parts in converter.appends.tables.items():
-            transaction.append(table, joined(parts))
+            transaction.append(table, concat_chunks(parts))
         if keys:
-            transaction.delete(DEAD_LETTERS, f"list_contains(?, {_KEY})", [keys])
+            transaction.delete(DEAD_LETTERS, f"list_contains(?, {_STABLE_KEY_SQL})", [keys])
 
     lake.transact(work)
     return outcome
 
 
-def _become(
-    lake: Lake, reader: _Reader, letters: Sequence[Mapping[str, Any]], create_converter: Begin
-) -> tuple[Outcome, Replay, list[str]]:
+def _convert_chunk(
+    lake: Lake, reader: _Queryable, letters: Sequence[Mapping[str, Any]], create_converter: ConverterFactory
+) -> tuple[ReplayOutcome, DeadLetterConverter, list[str]]:
     """Return the outcome, the converter that holds the rows, and the keys of the dead letters to delete."""
     tables = lake.snapshot().tables
 
@@ -125,12 +127,12 @@ def _become(
         sql = f'SELECT 1 FROM "{table}" WHERE device = ? AND epoch = ? AND seq = ? LIMIT 1'  # noqa: S608 - a checked name
         return len(reader.query(sql, [header.device, header.epoch, header.seq_last])) > 0
 
-    outcome = Outcome()
+    outcome = ReplayOutcome()
     converter = create_converter(written)
     keys = []
-    remaining = _read(reader, letters)
+    remaining = _fetch_remaining(reader, letters)
     for listed in letters:
-        if (stored := remaining.get(_name(listed))) is None:
+        if (stored := remaining.get(_get_identity(listed))) is None:
             outcome.gone += 1
             continue
         key, letter = stored
@@ -147,22 +149,24 @@ def _become(
     return outcome, converter, keys
 
 
-def _name(letter: Mapping[str, Any]) -> tuple[Any, ...]:
+def _get_identity(letter: Mapping[str, Any]) -> tuple[Any, ...]:
     return tuple(letter[name] for name in ("topic", "partition", "offset", "device", "job", "reason"))
 
 
-def _read(reader: _Reader, letters: Sequence[Mapping[str, Any]]) -> dict[tuple[Any, ...], tuple[str, Letter]]:
+def _fetch_remaining(
+    reader: _Queryable, letters: Sequence[Mapping[str, Any]]
+) -> dict[tuple[Any, ...], tuple[str, StoredDeadLetter]]:
     """Return those of the dead letters that still exist, each with its stable key and its payload."""
-    locations = ["/".join(str(part) for part in _name(letter)[:3] if part is not None) for letter in letters]
+    locations = ["/".join(str(part) for part in _get_identity(letter)[:3] if part is not None) for letter in letters]
     rows = reader.query(
-        f'SELECT {_KEY} AS key, payload, reason, topic, "partition", "offset", device, job, '  # noqa: S608 - constants
-        f"epoch_us(received_at) AS received_at_us FROM dead_letters WHERE list_contains(?, {PLACE_IN_LOG})",
+        f'SELECT {_STABLE_KEY_SQL} AS key, payload, reason, topic, "partition", "offset", device, job, '  # noqa: S608 - constants
+        f"epoch_us(received_at) AS received_at_us FROM dead_letters WHERE list_contains(?, {LOG_POSITION_SQL})",
         [locations],
     )
     remaining = {}
     for row in rows.arrow().to_pylist():
         key, payload = row.pop("key"), row.pop("payload")
-        identity = _name(row)
+        identity = _get_identity(row)
         del row["device"]
-        remaining[identity] = key, Letter(payload=payload or b"", **row)
+        remaining[identity] = key, StoredDeadLetter(payload=payload or b"", **row)
     return remaining

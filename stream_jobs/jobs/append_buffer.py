@@ -13,14 +13,14 @@ from typing import Any
 
 import pyarrow as pa
 
-from edgewater.errors import RejectError, quoted
-from lake.tables.type_promotion import common_type, exactly
+from edgewater.errors import RejectError, quote_value
+from lake.tables.type_promotion import cast_exactly, common_type
 
-__all__ = ["Appends", "Check", "Rows", "joined"]
+__all__ = ["AppendBuffer", "Rows", "SchemaCheck", "concat_chunks"]
 
 Rows = Any
 """A pyarrow Table."""
-Check = Callable[[str, Rows], Rows]
+SchemaCheck = Callable[[str, Rows], Rows]
 """A function that takes a table name and rows, and returns the rows conformed to the table's schema.
 
 It raises an EdgewaterError if the table does not accept the rows. For rows without columns it returns the table's own
@@ -30,50 +30,50 @@ _Types = dict[str, Any]
 """Maps column names to Arrow types. A dictionary column has the type of its values."""
 
 
-class Appends:
+class AppendBuffer:
     """The rows to append in one transaction. `tables` maps each table name to a list of chunks."""
 
-    def __init__(self, check: Check | None = None) -> None:
+    def __init__(self, check: SchemaCheck | None = None) -> None:
         self.tables: dict[str, list[Rows]] = {}
         self.check = check
         self._types: dict[str, _Types] = {}
-        self._last: dict[str, Any] = {}
+        self._last_schemas: dict[str, Any] = {}
 
     def add(self, rows_by_table: Mapping[str, Rows]) -> None:
         """Append to all the given tables. If any of them rejects its rows, raise RejectError and append nothing."""
-        conformed = {table: self._fitted(table, rows) for table, rows in rows_by_table.items()}
+        conformed = {table: self._conform(table, rows) for table, rows in rows_by_table.items()}
         for table, (rows, earlier_parts) in conformed.items():
             if rows.num_rows:
                 if earlier_parts is not None:
                     self.tables[table] = earlier_parts
-                self.put(table, rows)
+                self.add_unchecked(table, rows)
 
-    def put(self, table: str, rows: Rows) -> None:
+    def add_unchecked(self, table: str, rows: Rows) -> None:
         """Append rows that are already known to match the table."""
         self.tables.setdefault(table, []).append(rows)
-        if self._last.get(table) != rows.schema:
-            self._last[table] = rows.schema
-            self._types.setdefault(table, {}).update(_types(rows.schema))
+        if self._last_schemas.get(table) != rows.schema:
+            self._last_schemas[table] = rows.schema
+            self._types.setdefault(table, {}).update(_get_value_types(rows.schema))
 
-    def _fitted(self, table: str, rows: Rows) -> tuple[Rows, list[Rows] | None]:
+    def _conform(self, table: str, rows: Rows) -> tuple[Rows, list[Rows] | None]:
         """Return `rows` in types that agree with the earlier chunks, and those chunks if they had to be widened.
 
         Raise RejectError if there are no such types.
         """
         if self.check is not None:
             rows = self.check(table, rows)
-        if table not in self._last or self._last[table] == rows.schema:
+        if table not in self._last_schemas or self._last_schemas[table] == rows.schema:
             return rows, None
-        wider_types = _common(table, rows, self._types[table])
+        wider_types = _find_wider_types(table, rows, self._types[table])
         if not wider_types:
             return rows, None
-        rows = _widened(table, rows, wider_types)
+        rows = _widen_columns(table, rows, wider_types)
         parts = self.tables[table]
-        earlier_parts = [_widened(table, part, wider_types) for part in parts]
+        earlier_parts = [_widen_columns(table, part, wider_types) for part in parts]
         return rows, None if all(new is old for new, old in zip(earlier_parts, parts, strict=True)) else earlier_parts
 
 
-def joined(parts: list[Rows]) -> Rows:
+def concat_chunks(parts: list[Rows]) -> Rows:
     """Concatenate tables. A column that one of them lacks is filled with nulls."""
     if len(parts) == 1:
         return parts[0]
@@ -84,20 +84,20 @@ def joined(parts: list[Rows]) -> Rows:
     for part in parts:
         for field in part.schema:
             kind = types.setdefault(field.name, field.type)
-            types[field.name] = kind if kind == field.type else _value_type(field.type)
+            types[field.name] = kind if kind == field.type else _get_value_type(field.type)
     plain = [part.cast(pa.schema([field.with_type(types[field.name]) for field in part.schema])) for part in parts]
     return pa.concat_tables(plain, promote_options="default")
 
 
-def _value_type(kind: Any) -> Any:
+def _get_value_type(kind: Any) -> Any:
     return kind.value_type if pa.types.is_dictionary(kind) else kind
 
 
-def _types(schema: Any) -> _Types:
-    return {field.name: _value_type(field.type) for field in schema}
+def _get_value_types(schema: Any) -> _Types:
+    return {field.name: _get_value_type(field.type) for field in schema}
 
 
-def _common(table: str, rows: Rows, types: _Types) -> _Types:
+def _find_wider_types(table: str, rows: Rows, types: _Types) -> _Types:
     """Return the common type of each column whose type in `rows` differs from its type in `types`.
 
     Raise RejectError if there is no common type, or if two column names differ only in case.
@@ -110,21 +110,22 @@ def _common(table: str, rows: Rows, types: _Types) -> _Types:
             continue
         if earlier_name != field.name:
             raise RejectError(
-                f"column {quoted(field.name)} of table {table} was {quoted(earlier_name)} in rows just before, "
+                f"column {quote_value(field.name)} of table {table} was {quote_value(earlier_name)} in "
+                "rows just before, "
                 "and upper and lower case do not differ; rename it"
             )
-        if _value_type(field.type) != types[earlier_name]:
-            common = common_type(types[earlier_name], _value_type(field.type))
+        if _get_value_type(field.type) != types[earlier_name]:
+            common = common_type(types[earlier_name], _get_value_type(field.type))
             if common is None:
                 raise RejectError(
-                    f"column {quoted(field.name)} of table {table} was {types[earlier_name]} in rows just before, "
+                    f"column {quote_value(field.name)} of table {table} was {types[earlier_name]} in rows just before, "
                     f"these have {field.type}; send one type"
                 )
             wider_types[earlier_name] = common
     return wider_types
 
 
-def _widened(table: str, rows: Rows, types: _Types) -> Rows:
+def _widen_columns(table: str, rows: Rows, types: _Types) -> Rows:
     """Cast columns to `types`, and return the same object if no cast is needed.
 
     Raise RejectError if a value is not exactly representable in its new type.
@@ -133,10 +134,10 @@ def _widened(table: str, rows: Rows, types: _Types) -> Rows:
         index = rows.schema.get_field_index(name)
         if index < 0 or rows.schema.field(index).type == kind:
             continue
-        widened = exactly(rows.column(index), kind)
+        widened = cast_exactly(rows.column(index), kind)
         if widened is None:
             raise RejectError(
-                f"column {quoted(name)} of table {table} is {kind} in one of the rows that came together, and has "
+                f"column {quote_value(name)} of table {table} is {kind} in one of the rows that came together, and has "
                 f"values of {rows.schema.field(index).type} in others that have no exact {kind}; send one type"
             )
         rows = rows.set_column(index, rows.schema.field(index).with_type(kind), widened)

@@ -33,20 +33,20 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater import limits
-from edgewater.errors import DecodeError, RejectError, quoted
-from edgewater.protocol.columns import TYPES, Column, dictionary
+from edgewater.errors import DecodeError, RejectError, quote_value
+from edgewater.protocol.columns import TYPES, Column, dictionary_column
 from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
-from edgewater.protocol.wire import SHARED, Header
+from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Header
 
 __all__ = [
     "PROVENANCE",
-    "Batch",
+    "DecodedBatch",
     "StreamColumns",
-    "arrow_table",
-    "arrow_type",
-    "batch_of",
+    "build_arrow_table",
+    "build_batch",
     "check_stream_columns",
-    "fitting",
+    "get_arrow_type",
+    "match_declared_columns",
 ]
 
 StreamColumns = Mapping[str, str]
@@ -54,7 +54,7 @@ StreamColumns = Mapping[str, str]
 
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 _DICTIONARY = pa.dictionary(pa.int32(), pa.string())
-_ARROW = {
+_ARROW_TYPES = {
     "timestamp": _TIMESTAMP,
     "float64": pa.float64(),
     "int64": pa.int64(),
@@ -62,9 +62,9 @@ _ARROW = {
     "string": pa.string(),
     "dictionary": _DICTIONARY,
 }
-_CODES = {1: pa.uint8(), 2: pa.int16(), 4: pa.int32()}
-_JOINABLE = ("timestamp", "float64", "int64")
-_TEXT = ("string", "dictionary")
+_CODE_TYPES_BY_WIDTH = {1: pa.uint8(), 2: pa.int16(), 4: pa.int32()}
+_FIXED_WIDTH_TYPES = ("timestamp", "float64", "int64")
+_STRING_TYPES = ("string", "dictionary")
 _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _INT64, _INT32 = struct.Struct("<q"), struct.Struct("<i")
 _ROW_NUMBERS = b"".join(map(_INT32.pack, range(limits.BATCH_ROWS_MAX)))
@@ -82,7 +82,7 @@ PROVENANCE = (
 )
 
 
-class Batch(NamedTuple):
+class DecodedBatch(NamedTuple):
     """One accepted batch.
 
     Attributes:
@@ -99,62 +99,63 @@ class Batch(NamedTuple):
     devices: Column | None = None
 
 
-def arrow_type(name: str) -> Any:
+def get_arrow_type(name: str) -> Any:
     """Return the Arrow type for a type name of the wire format. Raise RejectError if the name is unknown."""
-    if name not in _ARROW:
-        raise RejectError(f"column type {quoted(name)} is not known; use one of {', '.join(TYPES)}")
-    return _ARROW[name]
+    if name not in _ARROW_TYPES:
+        raise RejectError(f"column type {quote_value(name)} is not known; use one of {', '.join(TYPES)}")
+    return _ARROW_TYPES[name]
 
 
 def check_stream_columns(stream: str, columns: StreamColumns) -> None:
     """Raise RejectError if `columns` is empty, has an unknown type, or uses the name of a provenance column."""
     for name, type_name in columns.items():
-        arrow_type(type_name)
+        get_arrow_type(type_name)
         if name in PROVENANCE:
             raise RejectError(f"stream {stream} has a column {name}, which every table has by itself; rename it")
     if not columns:
         raise RejectError(f"stream {stream} has no columns")
 
 
-def batch_of(header: Header, columns: list[Column], received_at_us: int) -> Batch:
+def build_batch(header: Header, columns: list[Column], received_at_us: int) -> DecodedBatch:
     """Separate the stream's own columns, in the order sent, from the device and clock columns that Edgewater adds.
 
     Raise DecodeError if an added column is invalid or missing.
     """
-    reserved = dict.fromkeys((UNSET_CLOCK, DEVICE) if header.body_version == SHARED else (UNSET_CLOCK,))
+    reserved = dict.fromkeys((UNSET_CLOCK, DEVICE) if header.body_version == MULTI_DEVICE_VERSION else (UNSET_CLOCK,))
     for column in columns:
         if column.name in reserved:
-            if column.type not in _TEXT:
+            if column.type not in _STRING_TYPES:
                 raise DecodeError(f"column {column.name} has type {column.type}; it is text that Edgewater adds itself")
             reserved[column.name] = column
     devices = reserved.get(DEVICE)
-    if header.body_version == SHARED and (devices is None or devices.validity is not None):
+    if header.body_version == MULTI_DEVICE_VERSION and (devices is None or devices.validity is not None):
         raise DecodeError("a batch of several devices does not say whose each row is")
     if any(reserved.values()):
         columns = [column for column in columns if column.name not in reserved]
-    return Batch(header, columns, received_at_us, reserved[UNSET_CLOCK], devices)
+    return DecodedBatch(header, columns, received_at_us, reserved[UNSET_CLOCK], devices)
 
 
-def fitting(columns: list[Column], declared: StreamColumns) -> list[Column]:
+def match_declared_columns(columns: list[Column], declared: StreamColumns) -> list[Column]:
     """Return `columns` in the order of `declared`. Raise DecodeError if their names or types differ."""
     if [(column.name, column.type) for column in columns] == list(declared.items()):
         return columns
     by_name = {column.name: column for column in columns}
     if by_name.keys() != declared.keys():
         raise DecodeError(
-            f"columns {quoted(sorted(by_name))} are not the columns {quoted(sorted(declared))} of the stream; "
+            f"columns {quote_value(sorted(by_name))} are not the columns {quote_value(sorted(declared))} "
+            "of the stream; "
             "declare them in the job, or fix the function"
         )
     for name, type_name in declared.items():
         sent_type = by_name[name].type
-        if sent_type != type_name and not (sent_type in _TEXT and type_name in _TEXT):
+        if sent_type != type_name and not (sent_type in _STRING_TYPES and type_name in _STRING_TYPES):
             raise DecodeError(
-                f"column {quoted(name)} has type {sent_type}, the stream's is {type_name}; fix the function"
+                f"column {quote_value(name)} has type {sent_type}, the stream's is {type_name}; fix the function"
             )
     return [by_name[name] for name in declared]
 
 
-def arrow_table(batches: Sequence[Batch], columns: StreamColumns) -> Any:
+def build_arrow_table(batches: Sequence[DecodedBatch], columns: StreamColumns) -> Any:
     """Return all rows of `batches` as one table, in order. Raise DecodeError if a buffer is invalid.
 
     There must be at least one batch, and each must have the stream's columns in order (see `match_declared_columns`).
@@ -163,54 +164,54 @@ def arrow_table(batches: Sequence[Batch], columns: StreamColumns) -> Any:
     name = ""
     try:
         for position, (name, type_name) in enumerate(columns.items()):
-            arrays[name] = _column([batch.columns[position] for batch in batches], type_name)
+            arrays[name] = _build_column([batch.columns[position] for batch in batches], type_name)
         name = UNSET_CLOCK
-        marks = _marks(batches)
+        marks = _build_unset_clock_column(batches)
         name = DEVICE
-        provenance = _provenance(batches)
+        provenance = _build_provenance_columns(batches)
     except (pa.ArrowException, DecodeError, UnicodeDecodeError, OverflowError) as error:
-        raise DecodeError(f"column {quoted(name)}: {str(error)[:200]}") from None
+        raise DecodeError(f"column {quote_value(name)}: {str(error)[:200]}") from None
     return pa.table({**arrays, **provenance, UNSET_CLOCK: marks})
 
 
-def _marks(batches: Sequence[Batch]) -> Any:
+def _build_unset_clock_column(batches: Sequence[DecodedBatch]) -> Any:
     """Build the column `unset_clock`, with a fast path for the usual case that no batch has one."""
     if all(batch.unset_clock is None for batch in batches):
         return pa.nulls(sum(batch.header.rows for batch in batches), _DICTIONARY)
-    parts = [batch.unset_clock or dictionary(UNSET_CLOCK, [None] * batch.header.rows, ()) for batch in batches]
-    return _text(parts, "dictionary")
+    parts = [batch.unset_clock or dictionary_column(UNSET_CLOCK, [None] * batch.header.rows, ()) for batch in batches]
+    return _build_string_column(parts, "dictionary")
 
 
-def _column(parts: list[Column], type_name: str) -> Any:
-    if type_name in _JOINABLE and all(part.validity is None for part in parts):
+def _build_column(parts: list[Column], type_name: str) -> Any:
+    if type_name in _FIXED_WIDTH_TYPES and all(part.validity is None for part in parts):
         rows = sum(part.rows for part in parts)
-        return _from_buffers(_ARROW[type_name], rows, [None, b"".join(part.buffers[0] for part in parts)])
-    if type_name in _TEXT:
-        return _text(parts, type_name)
-    return _concatenated(
-        [_from_buffers(_ARROW[type_name], chunk.rows, [chunk.validity, chunk.buffers[0]]) for chunk in parts]
+        return _wrap_buffers(_ARROW_TYPES[type_name], rows, [None, b"".join(part.buffers[0] for part in parts)])
+    if type_name in _STRING_TYPES:
+        return _build_string_column(parts, type_name)
+    return _concat_arrays(
+        [_wrap_buffers(_ARROW_TYPES[type_name], chunk.rows, [chunk.validity, chunk.buffers[0]]) for chunk in parts]
     )
 
 
-def _from_buffers(type_: Any, rows: int, buffers: list[bytes | None]) -> Any:
+def _wrap_buffers(type_: Any, rows: int, buffers: list[bytes | None]) -> Any:
     return pa.Array.from_buffers(type_, rows, [None if data is None else pa.py_buffer(data) for data in buffers])
 
 
-def _concatenated(arrays: list[Any]) -> Any:
+def _concat_arrays(arrays: list[Any]) -> Any:
     return arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays)
 
 
 # String columns: the dictionaries of all batches are merged into one, and Arrow renumbers the codes.
 
 
-class _Entries:
+class _DictionaryBuilder:
     """Builds a merged dictionary. `codes` maps each string to its code."""
 
     def __init__(self) -> None:
         self.codes: dict[str, int] = {}
         self._mappings: dict[tuple[str, ...], Any] = {}
 
-    def mapping(self, names: tuple[str, ...]) -> Any:
+    def add_entries(self, names: tuple[str, ...]) -> Any:
         """Add `names`, and return an int32 array that maps their old codes to the new ones, or None if none change."""
         if names not in self._mappings:
             codes = self.codes
@@ -219,14 +220,14 @@ class _Entries:
             self._mappings[names] = None if is_unchanged else pa.array(numbers, pa.int32())
         return self._mappings[names]
 
-    def array(self, codes: Any) -> Any:
+    def build_array(self, codes: Any) -> Any:
         return pa.DictionaryArray.from_arrays(codes, pa.array(list(self.codes), pa.string()), safe=False)
 
 
-def _text(parts: list[Column], type_name: str) -> Any:
+def _build_string_column(parts: list[Column], type_name: str) -> Any:
     if type_name == "string" and all(part.type == "string" for part in parts):
-        return _concatenated([_strings(part) for part in parts])
-    entries = _Entries()
+        return _concat_arrays([_build_validated_strings(part) for part in parts])
+    entries = _DictionaryBuilder()
     arrays: list[Any] = []
     # Most traffic is consecutive batches with the same dictionary (one function on many devices). Their codes are
     # joined into one buffer.
@@ -235,36 +236,36 @@ def _text(parts: list[Column], type_name: str) -> Any:
     ):
         run = list(group)
         if is_string:
-            arrays += [_renumbered_strings(part, entries) for part in run]
+            arrays += [_encode_strings(part, entries) for part in run]
         elif nullable:
-            arrays += [_renumbered(_codes([part], part.validity), names, entries) for part in run]
+            arrays += [_renumber_codes(_join_codes([part], part.validity), names, entries) for part in run]
         else:
-            assert width in _CODES
-            arrays.append(_renumbered(_codes(run, None), names, entries))
-    merged = entries.array(_concatenated(arrays))
+            assert width in _CODE_TYPES_BY_WIDTH
+            arrays.append(_renumber_codes(_join_codes(run, None), names, entries))
+    merged = entries.build_array(_concat_arrays(arrays))
     return merged if type_name == "dictionary" else merged.cast(pa.string())
 
 
-def _strings(part: Column) -> Any:
-    array = _from_buffers(pa.string(), part.rows, [part.validity, *part.buffers])
+def _build_validated_strings(part: Column) -> Any:
+    array = _wrap_buffers(pa.string(), part.rows, [part.validity, *part.buffers])
     array.validate(full=True)
     return array
 
 
-def _renumbered_strings(part: Column, entries: _Entries) -> Any:
-    encoded = _strings(part).dictionary_encode()
-    mapping = entries.mapping(tuple(encoded.dictionary.to_pylist()))
+def _encode_strings(part: Column, entries: _DictionaryBuilder) -> Any:
+    encoded = _build_validated_strings(part).dictionary_encode()
+    mapping = entries.add_entries(tuple(encoded.dictionary.to_pylist()))
     return encoded.indices if mapping is None else mapping.take(encoded.indices)
 
 
-def _codes(run: list[Column], validity: bytes | None) -> Any:
+def _join_codes(run: list[Column], validity: bytes | None) -> Any:
     rows = sum(part.rows for part in run)
     data = run[0].buffers[0] if len(run) == 1 else b"".join(part.buffers[0] for part in run)
-    return _from_buffers(_CODES[run[0].width], rows, [validity, data])
+    return _wrap_buffers(_CODE_TYPES_BY_WIDTH[run[0].width], rows, [validity, data])
 
 
-def _renumbered(codes: Any, names: tuple[str, ...], entries: _Entries) -> Any:
-    mapping = entries.mapping(names)
+def _renumber_codes(codes: Any, names: tuple[str, ...], entries: _DictionaryBuilder) -> Any:
+    mapping = entries.add_entries(names)
     if mapping is not None:
         return pc.take(mapping, codes)  # `take` checks the bounds.
     lowest, highest = pc.min_max(codes).values()
@@ -276,44 +277,49 @@ def _renumbered(codes: Any, names: tuple[str, ...], entries: _Entries) -> Any:
 # Provenance columns: values that are constant within a batch, repeated for each of its rows.
 
 
-def _provenance(batches: Sequence[Batch]) -> dict[str, Any]:
+def _build_provenance_columns(batches: Sequence[DecodedBatch]) -> dict[str, Any]:
     headers = [batch.header for batch in batches]
     rows = sum(header.rows for header in headers)
     row_numbers = b"".join(_ROW_NUMBERS[: 4 * header.rows] for header in headers)
     return {
-        DEVICE: _devices(batches, rows),
-        "epoch": _repeated(pa.int64(), rows, ((header.epoch, header.rows) for header in headers)),
-        "seq": _repeated(pa.int64(), rows, ((header.seq_first, header.rows) for header in headers)),
-        "row": _from_buffers(pa.int32(), rows, [None, row_numbers]),
-        "function": _repeated_text(headers, rows, lambda header: header.function or None),
-        "function_version": _repeated_text(headers, rows, _version),
-        "received_at": _repeated(_TIMESTAMP, rows, ((batch.received_at_us, batch.header.rows) for batch in batches)),
-        "trace": _repeated_text(headers, rows, _trace),
+        DEVICE: _build_device_column(batches, rows),
+        "epoch": _repeat_integers(pa.int64(), rows, ((header.epoch, header.rows) for header in headers)),
+        "seq": _repeat_integers(pa.int64(), rows, ((header.seq_first, header.rows) for header in headers)),
+        "row": _wrap_buffers(pa.int32(), rows, [None, row_numbers]),
+        "function": _repeat_strings(headers, rows, lambda header: header.function or None),
+        "function_version": _repeat_strings(headers, rows, _format_function_version),
+        "received_at": _repeat_integers(
+            _TIMESTAMP, rows, ((batch.received_at_us, batch.header.rows) for batch in batches)
+        ),
+        "trace": _repeat_strings(headers, rows, _format_trace),
     }
 
 
-def _devices(batches: Sequence[Batch], rows: int) -> Any:
+def _build_device_column(batches: Sequence[DecodedBatch], rows: int) -> Any:
     if all(batch.devices is None for batch in batches):
-        return _repeated_text([batch.header for batch in batches], rows, lambda header: header.device)
-    return _text(
-        [batch.devices or dictionary(DEVICE, [0] * batch.header.rows, (batch.header.device,)) for batch in batches],
+        return _repeat_strings([batch.header for batch in batches], rows, lambda header: header.device)
+    return _build_string_column(
+        [
+            batch.devices or dictionary_column(DEVICE, [0] * batch.header.rows, (batch.header.device,))
+            for batch in batches
+        ],
         "dictionary",
     )
 
 
-def _version(header: Header) -> str | None:
+def _format_function_version(header: Header) -> str | None:
     return None if header.function_version == _NO_VERSION else header.function_version.hex()
 
 
-def _trace(header: Header) -> str | None:
+def _format_trace(header: Header) -> str | None:
     return f"{header.trace[:16].hex()}-{header.trace[16:].hex()}" if header.trace else None
 
 
-def _repeated(type_: Any, rows: int, values: Iterable[tuple[int, int]]) -> Any:
-    return _from_buffers(type_, rows, [None, b"".join(_INT64.pack(value) * count for value, count in values)])
+def _repeat_integers(type_: Any, rows: int, values: Iterable[tuple[int, int]]) -> Any:
+    return _wrap_buffers(type_, rows, [None, b"".join(_INT64.pack(value) * count for value, count in values)])
 
 
-def _repeated_text(headers: Sequence[Header], rows: int, get_value: Callable[[Header], str | None]) -> Any:
+def _repeat_strings(headers: Sequence[Header], rows: int, get_value: Callable[[Header], str | None]) -> Any:
     codes: dict[str, int] = {}
     chunks = []
     has_nulls = False
@@ -321,7 +327,7 @@ def _repeated_text(headers: Sequence[Header], rows: int, get_value: Callable[[He
         value = get_value(header)
         has_nulls = has_nulls or value is None
         chunks.append(_INT32.pack(-1 if value is None else codes.setdefault(value, len(codes))) * header.rows)
-    numbers = _from_buffers(pa.int32(), rows, [None, b"".join(chunks)])
+    numbers = _wrap_buffers(pa.int32(), rows, [None, b"".join(chunks)])
     if has_nulls:
         numbers = pc.if_else(pc.less(numbers, 0), pa.scalar(None, pa.int32()), numbers)
     return pa.DictionaryArray.from_arrays(numbers, pa.array(list(codes), pa.string()), safe=False)

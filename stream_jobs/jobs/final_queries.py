@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 
 from .windows import WindowedQuery, time_literal
 
@@ -29,7 +29,7 @@ class FinalQuery(WindowedQuery):
     @property
     def late(self) -> str:
         """The rows that do not count."""
-        return f"FROM {identifier(self.stream)} WHERE {self._counts} IS NOT TRUE"
+        return f"FROM {quote_identifier(self.stream)} WHERE {self._counts} IS NOT TRUE"
 
     def closed(self, landed: datetime) -> str:
         """One value: the time before which results are final, when all received before `landed` is there."""

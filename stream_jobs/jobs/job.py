@@ -26,29 +26,29 @@ from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
 
-from edgewater.errors import EdgewaterError, RejectError, quoted
+from edgewater.errors import EdgewaterError, RejectError, quote_value
 from edgewater.protocol import streams
 from edgewater.protocol.names import check_stream
-from edgewater.text.editor_encodings import decoded
+from edgewater.text.editor_encodings import decode_edited_file
 from lake.snapshot import WIDE
 from lake.stores.paths import check_table_name
-from lake.tables.schema import JOB_MEMORY, JOB_TABLES, KNOWN_TABLES
+from lake.tables.schema import BUILTIN_TABLES, JOB_MEMORY, JOB_TABLES
 
-from .append_buffer import Appends, Check, Rows
+from .append_buffer import AppendBuffer, Rows, SchemaCheck
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
-from .keyed_state import KeyedStep, seconds_of
-from .step_watchdog import watched
+from .keyed_state import StatefulStep, parse_duration_seconds
+from .step_watchdog import call_with_watchdog
 
 __all__ = [
     "DEFAULT_JOB",
     "KNOWN_STREAMS",
     "READINGS",
-    "Failure",
     "Job",
-    "Output",
-    "Query",
+    "JobQuery",
     "Step",
-    "failed_step",
+    "StepFailure",
+    "StepsOutput",
+    "parse_failed_step",
     "run_steps",
 ]
 
@@ -62,18 +62,18 @@ KNOWN_STREAMS: Mapping[str, StreamColumns] = {
     streams.CLOCK_CORRECTIONS: streams.CLOCK_CORRECTION_COLUMNS,
 }
 """The streams that every deployment has, with their columns."""
-NO_STREAM = "skipped"
+RESERVED_STREAM_NAME = "skipped"
 """The worker writes gap records to a table of this name, so no stream may use it."""
 
-_OWN = (JOB_TABLES, JOB_MEMORY, WIDE)
+_INTERNAL_TABLES = (JOB_TABLES, JOB_MEMORY, WIDE)
 """Names of built-in tables that no built-in stream writes to."""
-_AS_IT_IS = "land"
+_PASSTHROUGH_STEP = "land"
 """The name of the default job's step for a stream that none of its other steps reads."""
 
 STEPS_MAX = 100
 QUERIES_MAX = 100
 REASON_CHARACTERS_MAX = 4000
-_FAILED = re.compile(r"step (\S+)(?:: | raised\n)")
+_STEP_FAILURE_PATTERN = re.compile(r"step (\S+)(?:: | raised\n)")
 
 StepFunction = Callable[..., Any]
 F = TypeVar("F", bound=StepFunction)
@@ -90,7 +90,7 @@ class Step:
 
     def run(self, rows: Rows) -> dict[str, Rows]:
         """Call the function and return its rows by table. Raise RejectError if it returns anything undeclared."""
-        result = watched(self.function, rows)
+        result = call_with_watchdog(self.function, rows)
         if result is None:
             return {}
         if isinstance(result, pa.Table) and len(self.tables) == 1:
@@ -101,7 +101,8 @@ class Step:
         for table, table_rows in result.items():
             if table not in self.tables:
                 raise RejectError(
-                    f"it returned rows for table {quoted(table)}; it declares {', '.join(self.tables)}: return rows "
+                    f"it returned rows for table {quote_value(table)}; "
+                    f"it declares {', '.join(self.tables)}: return rows "
                     "for those, or declare the table too"
                 )
             if not isinstance(table_rows, pa.Table):
@@ -109,7 +110,7 @@ class Step:
         return dict(result)
 
 
-class Query(NamedTuple):
+class JobQuery(NamedTuple):
     """The arguments of one call of `Job.sql()`, and the line of that call in the job file."""
 
     text: str
@@ -118,7 +119,7 @@ class Query(NamedTuple):
     stored: bool = False
 
     @property
-    def has_files(self) -> bool:
+    def is_materialized(self) -> bool:
         """Whether the results are stored in the lake instead of being computed on every read."""
         return self.stored or self.final_s is not None
 
@@ -161,10 +162,10 @@ class Job:
             )
         self.streams: dict[str, StreamColumns] = {**KNOWN_STREAMS, **(streams or {})}
         self.steps: list[Step] = []
-        self.queries: dict[str, Query] = {}
-        self.keyed: list[KeyedStep] = []
+        self.queries: dict[str, JobQuery] = {}
+        self.stateful_steps: list[StatefulStep] = []
         """Stateful steps read their rows from the lake, not from the message log."""
-        self._by_stream: dict[str, list[Step]] = {}
+        self._steps_by_stream: dict[str, list[Step]] = {}
         for stream, columns in self.streams.items():
             check_stream_columns(check_stream(stream), columns)
 
@@ -223,13 +224,15 @@ class Job:
             [20.0, 25.0]
         """
         targets = (table,) if table else tuple(tables)
-        if check_stream(stream) == NO_STREAM:
-            raise RejectError(f"no stream may be named {NO_STREAM}, which is a built-in table; choose another name")
+        if check_stream(stream) == RESERVED_STREAM_NAME:
+            raise RejectError(
+                f"no stream may be named {RESERVED_STREAM_NAME}, which is a built-in table; choose another name"
+            )
         if not targets:
             raise RejectError(f"a step of job {self.name} needs table=... or tables=(...)")
         for target in targets:
             check_table_name(target)
-            if (target in KNOWN_TABLES or target in _OWN) and not self.is_default:
+            if (target in BUILTIN_TABLES or target in _INTERNAL_TABLES) and not self.is_default:
                 raise RejectError(
                     f"table {target} is written by Edgewater's own job; give the rows of job {self.name} a table of "
                     f"another name, as {self.name.lower()}_{target}"
@@ -249,23 +252,25 @@ class Job:
             and (unknown_columns := {*keys} - {*self.streams[stream], *PROVENANCE, "ts"})
         ):
             raise RejectError(
-                f"job {self.name}: stream {stream} has no column {quoted(min(unknown_columns))} for a key"
+                f"job {self.name}: stream {stream} has no column {quote_value(min(unknown_columns))} for a key"
             )
 
         def register(function: F) -> F:
             name = getattr(function, "__name__", "step")
             _check_signature(name, function, 2 if keys else 1)
-            if name in [*(step.name for step in self.steps), *(step.name for step in self.keyed)]:
+            if name in [*(step.name for step in self.steps), *(step.name for step in self.stateful_steps)]:
                 raise RejectError(f"job {self.name} has two steps {name}; rename one")
             if len(self.steps) == STEPS_MAX:
                 raise RejectError(f"job {self.name} has more than {STEPS_MAX} steps; make it several jobs")
             if keys:
-                forget_s = None if forget is None else seconds_of(forget)
-                self.keyed.append(KeyedStep(name, stream, targets, function, keys, dict(state or {}), forget_s))
+                forget_s = None if forget is None else parse_duration_seconds(forget)
+                self.stateful_steps.append(
+                    StatefulStep(name, stream, targets, function, keys, dict(state or {}), forget_s)
+                )
                 return function
             step = Step(name, stream, targets, function)
             self.steps.append(step)
-            self._by_stream.setdefault(stream, []).append(step)
+            self._steps_by_stream.setdefault(stream, []).append(step)
             return function
 
         return register
@@ -300,7 +305,7 @@ class Job:
         name = check_table_name(table)
         if stored and final is not None:
             raise RejectError(f"table {name} has final=, which never changes, and stored=, which does; choose one")
-        if name in KNOWN_TABLES or name in _OWN:
+        if name in BUILTIN_TABLES or name in _INTERNAL_TABLES:
             raise RejectError(f"table {name} is Edgewater's own; give the query's table another name")
         if name in self.tables:
             raise RejectError(f"job {self.name} has two tables {name}; rename one")
@@ -308,27 +313,29 @@ class Job:
             raise RejectError(f"job {self.name} has more than {QUERIES_MAX} queries; make it several jobs")
         frame = inspect.currentframe()
         line = frame.f_back.f_lineno if frame is not None and frame.f_back is not None else 0
-        text = decoded(query, query.read_bytes()) if isinstance(query, Path) else query
-        self.queries[name] = Query(text.strip().rstrip(";"), line, None if final is None else seconds_of(final), stored)
+        text = decode_edited_file(query, query.read_bytes()) if isinstance(query, Path) else query
+        self.queries[name] = JobQuery(
+            text.strip().rstrip(";"), line, None if final is None else parse_duration_seconds(final), stored
+        )
 
     @property
-    def follows_the_lake(self) -> bool:
+    def reads_from_lake(self) -> bool:
         """Whether the job has stateful steps or materialized views, which get their rows from the lake."""
-        return bool(self.keyed) or any(query.has_files for query in self.queries.values())
+        return bool(self.stateful_steps) or any(query.is_materialized for query in self.queries.values())
 
-    def reads(self, stream: str) -> bool:
+    def reads_stream(self, stream: str) -> bool:
         """Return True if this job consumes `stream` from the message log."""
-        return stream in self._by_stream or self.is_default
+        return stream in self._steps_by_stream or self.is_default
 
-    def steps_of(self, stream: str) -> Sequence[Step]:
+    def get_steps(self, stream: str) -> Sequence[Step]:
         """Return the stateless steps that read `stream`. The default job falls back to a passthrough step."""
-        return self._by_stream.get(stream) or ((_unchanged(stream),) if self.is_default else ())
+        return self._steps_by_stream.get(stream) or ((_build_passthrough_step(stream),) if self.is_default else ())
 
-    def only(self, name: str) -> Job | None:
+    def isolate_step(self, name: str) -> Job | None:
         """Return a job that runs only the step called `name`, or None if there is no such step."""
         match = next((step for step in self.steps if step.name == name), None)
         if match is None:
-            return self if self.is_default and name == _AS_IT_IS else None
+            return self if self.is_default and name == _PASSTHROUGH_STEP else None
         job = Job(self.name, {stream: self.streams[stream] for stream in self.streams if stream not in KNOWN_STREAMS})
         job.step(stream=match.stream, tables=match.tables)(match.function)
         return job
@@ -336,7 +343,11 @@ class Job:
     @property
     def tables(self) -> list[str]:
         """The names of the job's tables, without duplicates: first those of its steps, then those of its queries."""
-        written = [*(step.tables for step in self.steps), *(step.tables for step in self.keyed), tuple(self.queries)]
+        written = [
+            *(step.tables for step in self.steps),
+            *(step.tables for step in self.stateful_steps),
+            tuple(self.queries),
+        ]
         return list(dict.fromkeys(chain.from_iterable(written)))
 
 
@@ -359,22 +370,22 @@ def _check_signature(name: str, function: Callable[..., Any], arguments: int) ->
         ) from None
 
 
-def _unchanged(stream: str) -> Step:
+def _build_passthrough_step(stream: str) -> Step:
     """Return a step that writes the rows of `stream` unchanged to the table of the same name in lower case."""
     table = stream.lower()
 
     def unchanged(rows: Rows) -> Rows:
-        if table in KNOWN_TABLES:
+        if table in BUILTIN_TABLES:
             raise RejectError(
                 f"stream {stream} would go to table {table}, which is written by Edgewater's own job; rename the stream"
             )
         return rows
 
-    return Step(_AS_IT_IS, stream, (table,), unchanged)
+    return Step(_PASSTHROUGH_STEP, stream, (table,), unchanged)
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class StepFailure:
     """The failure of a step for one batch.
 
     `batch` is the batch's index in the input. `reason` is the full message, which ends with the exception. `text` is
@@ -388,20 +399,20 @@ class Failure:
 
 
 @dataclass(slots=True)
-class Output:
+class StepsOutput:
     """The outcome of `run_steps()`: the appended chunks by table, the failures, and the CPU seconds of each step."""
 
     appends: dict[str, list[Rows]] = field(default_factory=dict)
-    failures: list[Failure] = field(default_factory=list)
+    failures: list[StepFailure] = field(default_factory=list)
     seconds: dict[str, float] = field(default_factory=dict)
 
 
-class _Batches(NamedTuple):
+class _MicroBatch(NamedTuple):
     """The input rows and the buffer for results. `starts` has each batch's first row, then the total row count."""
 
     rows: Rows
     starts: list[int]
-    into: Appends
+    into: AppendBuffer
 
 
 def run_steps(
@@ -409,10 +420,10 @@ def run_steps(
     stream: str,
     rows: Rows,
     batch_rows: Sequence[int],
-    check: Check | None = None,
+    check: SchemaCheck | None = None,
     *,
-    into: Appends | None = None,
-) -> Output:
+    into: AppendBuffer | None = None,
+) -> StepsOutput:
     """Run every stateless step of `stream` on `rows`, which consist of batches with the sizes in `batch_rows`.
 
     `check` conforms results to their table or rejects them. If `into` is given, results are added to that buffer, and
@@ -421,17 +432,17 @@ def run_steps(
     starts = [0]
     for count in batch_rows:
         starts.append(starts[-1] + count)
-    into = Appends(check) if into is None else into
-    batches = _Batches(rows, starts, into)
-    output = Output(into.tables)
-    for step in job.steps_of(stream):
+    into = AppendBuffer(check) if into is None else into
+    batches = _MicroBatch(rows, starts, into)
+    output = StepsOutput(into.tables)
+    for step in job.get_steps(stream):
         started = time.thread_time()
-        _run(step, batches, 0, len(batch_rows), output)
+        _run_with_bisection(step, batches, 0, len(batch_rows), output)
         output.seconds[step.name] = time.thread_time() - started
     return output
 
 
-def _run(step: Step, batches: _Batches, first: int, after: int, output: Output) -> None:
+def _run_with_bisection(step: Step, batches: _MicroBatch, first: int, after: int, output: StepsOutput) -> None:
     """Run `step` on the batches in `range(first, after)`. If it fails, run it on each half separately."""
     failure: BaseException
     try:
@@ -446,38 +457,38 @@ def _run(step: Step, batches: _Batches, first: int, after: int, output: Output) 
         else:
             return
     if after - first == 1:
-        reason = _reason(step, failure)
+        reason = _format_failure_reason(step, failure)
         last_line = reason.rstrip().rpartition("\n")[2]
-        output.failures.append(Failure(step.name, first, reason, last_line + _place(step, failure)))
+        output.failures.append(StepFailure(step.name, first, reason, last_line + _format_error_location(step, failure)))
         return
     middle = (first + after) // 2
-    _run(step, batches, first, middle, output)
-    _run(step, batches, middle, after, output)
+    _run_with_bisection(step, batches, first, middle, output)
+    _run_with_bisection(step, batches, middle, after, output)
 
 
-def failed_step(reason: str) -> str:
+def parse_failed_step(reason: str) -> str:
     """Return the name of the step that a failure's `reason` refers to, or "" if it refers to none."""
-    match = _FAILED.match(reason)
+    match = _STEP_FAILURE_PATTERN.match(reason)
     return match[1] if match else ""
 
 
-def _reason(step: Step, error: BaseException) -> str:
+def _format_failure_reason(step: Step, error: BaseException) -> str:
     if isinstance(error, EdgewaterError):
         return f"step {step.name}: {error}"[:REASON_CHARACTERS_MAX]
-    lines = traceback.format_exception(type(error), error, _of_the_step(error.__traceback__))
+    lines = traceback.format_exception(type(error), error, _skip_internal_frames(error.__traceback__))
     return f"step {step.name} raised\n{''.join(lines)[-(REASON_CHARACTERS_MAX - 100) :]}"
 
 
-def _place(step: Step, error: BaseException) -> str:
+def _format_error_location(step: Step, error: BaseException) -> str:
     """Return ` (file:line)` for the innermost frame in the step's file, or "" if the step has no file."""
     code = getattr(step.function, "__code__", None)
-    if code is None or step.name == _AS_IT_IS:
+    if code is None or step.name == _PASSTHROUGH_STEP:
         return ""
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == code.co_filename]
     return f" ({code.co_filename}:{lines[-1] if lines else code.co_firstlineno})"
 
 
-def _of_the_step(trace: TracebackType | None) -> TracebackType | None:
+def _skip_internal_frames(trace: TracebackType | None) -> TracebackType | None:
     """Drop this module's frames from the start of a traceback, since the step's author does not need them."""
     inner = trace
     while inner is not None and inner.tb_frame.f_code.co_filename == __file__:

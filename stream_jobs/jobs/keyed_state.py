@@ -22,33 +22,33 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError, quoted
+from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import KIB
 
-from .step_watchdog import watched
+from .step_watchdog import call_with_watchdog
 
 __all__ = [
-    "EARLIER_MAX",
-    "OF_ROW",
+    "ROW_TS_COLUMN",
     "STATE_BYTES_MAX",
-    "Found",
+    "STATE_HISTORY_MAX",
     "Key",
-    "KeyedStep",
-    "Memory",
+    "KeyedStateMachine",
     "Row",
-    "seconds_of",
-    "table_of",
+    "StatefulOutput",
+    "StatefulStep",
+    "build_results_table",
+    "parse_duration_seconds",
 ]
 
 STATE_BYTES_MAX = 64 * KIB
-EARLIER_MAX = 8
-OF_ROW = "row_ts"
+STATE_HISTORY_MAX = 8
+ROW_TS_COLUMN = "row_ts"
 """The result column that holds the timestamp of the input row."""
-_PLACE = ("device", "epoch", "seq", "row")
-_PLAIN = frozenset({type(None), bool, int, float, str, bytes})
-_SCALARS = _PLAIN | {datetime}
-_EARLIER_S = 60.0
-_UNITS = {
+_TIE_BREAK_COLUMNS = ("device", "epoch", "seq", "row")
+_PRIMITIVE_TYPES = frozenset({type(None), bool, int, float, str, bytes})
+_SCALAR_TYPES = _PRIMITIVE_TYPES | {datetime}
+_HISTORY_INTERVAL_S = 60.0
+_SECONDS_BY_UNIT = {
     "ms": 0.001,
     "s": 1,
     "sec": 1,
@@ -68,18 +68,18 @@ Key = tuple[Any, ...]
 Row = Mapping[str, Any]
 
 
-def seconds_of(duration: str | timedelta) -> float:
+def parse_duration_seconds(duration: str | timedelta) -> float:
     """Convert a timedelta or a string like "90 days" to seconds. Raise RejectError if the string is invalid."""
     if isinstance(duration, timedelta):
         return duration.total_seconds()
     match = _DURATION.fullmatch(duration.strip())
-    if match is None or match[2].lower() not in _UNITS:
-        raise RejectError(f"{quoted(duration)} is not a duration; write it like '90 days' or '10 min'")
-    return float(match[1]) * _UNITS[match[2].lower()]
+    if match is None or match[2].lower() not in _SECONDS_BY_UNIT:
+        raise RejectError(f"{quote_value(duration)} is not a duration; write it like '90 days' or '10 min'")
+    return float(match[1]) * _SECONDS_BY_UNIT[match[2].lower()]
 
 
 @dataclass(frozen=True, slots=True)
-class KeyedStep:
+class StatefulStep:
     """The definition of a stateful step.
 
     `key` names the key columns, and `state` is the initial state of a key. A key's state is reset after `forget_s`
@@ -96,7 +96,7 @@ class KeyedStep:
 
 
 @dataclass(slots=True)
-class _Entry:
+class _KeyState:
     """The state of one key.
 
     `place` is the sort position of the key's last row. `earlier` is the history: each item is a time and the state
@@ -109,7 +109,7 @@ class _Entry:
 
 
 @dataclass(slots=True)
-class Found:
+class StatefulOutput:
     """The outcome of feeding rows to a stateful step.
 
     Attributes:
@@ -124,49 +124,53 @@ class Found:
     waiting: list[Row] = field(default_factory=list)
     failures: list[tuple[Row, str]] = field(default_factory=list)
 
-    def add(self, other: Found) -> None:
+    def merge(self, other: StatefulOutput) -> None:
         """Add the results and failures of `other`."""
         for table, rows in other.results.items():
             self.results.setdefault(table, []).extend(rows)
         self.failures += other.failures
 
 
-def table_of(results: Sequence[Row]) -> pa.Table:
+def build_results_table(results: Sequence[Row]) -> pa.Table:
     """Build a table from result rows, with every column that has a value in at least one of them."""
     names = dict.fromkeys(name for row in results for name in row)
     rows = pa.table({name: [row.get(name) for row in results] for name in names})
     return rows.select([column.name for column in rows.schema if not pa.types.is_null(column.type)])
 
 
-class Memory:
+class KeyedStateMachine:
     """Runs one stateful step and holds the state of its keys.
 
     `stored` has entries that `pop_changes()` returned earlier. A key's entry is decoded when the key gets its first
     row.
     """
 
-    def __init__(self, step: KeyedStep, stored: dict[str, bytes] | None = None) -> None:
+    def __init__(self, step: StatefulStep, stored: dict[str, bytes] | None = None) -> None:
         self.step = step
         self._stored = stored or {}
-        self.entries: dict[Key, _Entry] = {}
+        self.entries: dict[Key, _KeyState] = {}
         self.changed: set[Key] = set()
 
     def __len__(self) -> int:
         return len(self.entries) + len(self._stored)
 
-    def _find(self, row: Row) -> tuple[Key, tuple[Any, ...], _Entry | None]:
+    def _look_up(self, row: Row) -> tuple[Key, tuple[Any, ...], _KeyState | None]:
         """Return the row's key, its sort position, and the key's state if there is one."""
         key = tuple([row[name] for name in self.step.key])
-        if self._stored and key not in self.entries and (encoded := self._stored.pop(_entry_name(key), None)):
+        if self._stored and key not in self.entries and (encoded := self._stored.pop(_format_entry_name(key), None)):
             self.restore(key, encoded)
-        return key, (row["ts"], *[(row[name] is not None, row[name]) for name in _PLACE]), self.entries.get(key)
+        return (
+            key,
+            (row["ts"], *[(row[name] is not None, row[name]) for name in _TIE_BREAK_COLUMNS]),
+            self.entries.get(key),
+        )
 
     def is_new(self, row: Row) -> bool:
         """Return True if `row` sorts after every row that its key has processed."""
-        _, position, entry = self._find(row)
+        _, position, entry = self._look_up(row)
         return row["ts"] is not None and (entry is None or position > entry.place)
 
-    def feed(self, rows: Iterable[Row], output: Found) -> None:
+    def feed(self, rows: Iterable[Row], output: StatefulOutput) -> None:
         """Process `rows`, which must be sorted, and add the outcome to `output`.
 
         From a late row on, the rows of its key are put in `output.waiting` instead. See `rewind()`.
@@ -174,56 +178,58 @@ class Memory:
         for row in rows:
             if row["ts"] is None:
                 continue
-            key, position, entry = self._find(row)
+            key, position, entry = self._look_up(row)
             if key in output.late or (entry is not None and position <= entry.place):
                 output.late[key] = min(output.late.get(key, row["ts"]), row["ts"])
                 output.waiting.append(row)
             else:
-                self._take(key, position, row, entry, output)
+                self._process_row(key, position, row, entry, output)
 
-    def _take(self, key: Key, position: tuple[Any, ...], row: Row, entry: _Entry | None, output: Found) -> None:
+    def _process_row(
+        self, key: Key, position: tuple[Any, ...], row: Row, entry: _KeyState | None, output: StatefulOutput
+    ) -> None:
         forget_s = self.step.forget_s
         if entry is None:
-            entry = self.entries[key] = _Entry(position, self._new())
+            entry = self.entries[key] = _KeyState(position, self._create_initial_state())
         elif position[0] > entry.place[0]:
-            self._keep(entry)
+            self._record_history(entry)
             if forget_s is not None and (position[0] - entry.place[0]).total_seconds() > forget_s:
-                entry.state = self._new()
+                entry.state = self._create_initial_state()
         entry.place = position
         self.changed.add(key)
-        previous_state = _copied(entry.state)
+        previous_state = _copy_state(entry.state)
         try:
-            results = self._results(row, watched(self.step.function, row, entry.state))
-            entry.state = self._as_stored(entry.state)
+            results = self._normalize_result(row, call_with_watchdog(self.step.function, row, entry.state))
+            entry.state = self._normalize_state(entry.state)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's function may raise anything
             entry.state = previous_state
-            output.failures.append((row, _told(self.step, error)))
+            output.failures.append((row, _format_step_error(self.step, error)))
         else:
             for table, result_rows in results.items():
                 if result_rows:
                     output.results.setdefault(table, []).extend(result_rows)
 
-    def _new(self) -> dict[str, Any]:
-        return _copied(self.step.state)
+    def _create_initial_state(self) -> dict[str, Any]:
+        return _copy_state(self.step.state)
 
     @staticmethod
-    def _keep(entry: _Entry) -> None:
+    def _record_history(entry: _KeyState) -> None:
         """Add the current state to the key's history, at most once per _HISTORY_INTERVAL_S of row time.
 
         A full history is thinned out so that older states are further apart.
         """
         state_time = entry.place[0]
-        if entry.earlier and (state_time - entry.earlier[-1][0]).total_seconds() < _EARLIER_S:
+        if entry.earlier and (state_time - entry.earlier[-1][0]).total_seconds() < _HISTORY_INTERVAL_S:
             return
-        entry.earlier.append((state_time, _copied(entry.state)))
-        if len(entry.earlier) > EARLIER_MAX:
+        entry.earlier.append((state_time, _copy_state(entry.state)))
+        if len(entry.earlier) > STATE_HISTORY_MAX:
             spans = [
                 (after[0] - before[0]) / (state_time - before[0] + timedelta(seconds=1))
                 for before, after in zip(entry.earlier[:-2], entry.earlier[2:], strict=True)
             ]
             del entry.earlier[1 + spans.index(min(spans))]
 
-    def again(self, key: Key, late: datetime) -> datetime | None:
+    def rewind(self, key: Key, late: datetime) -> datetime | None:
         """Rewind `key` to its newest recorded state from before the time `late`.
 
         Return the time after which the key's rows must be fed again, or None if all of them must be.
@@ -234,10 +240,10 @@ class Memory:
             return None
         state_time, state = earlier[-1]
         # Rows with exactly this timestamp are not fed again, so the position must sort after all of them.
-        self.entries[key] = _Entry((state_time, (True, "\U0010ffff")), copy.deepcopy(state), earlier)
+        self.entries[key] = _KeyState((state_time, (True, "\U0010ffff")), copy.deepcopy(state), earlier)
         return state_time
 
-    def _results(self, row: Row, result: Any) -> dict[str, list[dict[str, Any]]]:
+    def _normalize_result(self, row: Row, result: Any) -> dict[str, list[dict[str, Any]]]:
         """Convert the function's return value to lists of rows by table. Raise RejectError if it has the wrong form."""
         if result is None:
             return {}
@@ -245,7 +251,7 @@ class Memory:
         by_table = {tables[0]: result} if len(tables) == 1 else result
         if not isinstance(by_table, Mapping) or not by_table.keys() <= {*tables}:
             raise RejectError(
-                f"it returned {quoted(result)}; return a mapping with any of {', '.join(tables)}, or None"
+                f"it returned {quote_value(result)}; return a mapping with any of {', '.join(tables)}, or None"
             )
         key_columns = {"ts": row["ts"], **{name: row[name] for name in self.step.key}}
         results = {}
@@ -254,34 +260,36 @@ class Memory:
             if not isinstance(result_rows, Sequence) or not all(
                 isinstance(result_row, Mapping) for result_row in result_rows
             ):
-                raise RejectError(f"it returned {quoted(rows)} for {table}; return a dict column -> value, or a list")
-            results[table] = [{**key_columns, **result_row, OF_ROW: row["ts"]} for result_row in result_rows]
+                raise RejectError(
+                    f"it returned {quote_value(rows)} for {table}; return a dict column -> value, or a list"
+                )
+            results[table] = [{**key_columns, **result_row, ROW_TS_COLUMN: row["ts"]} for result_row in result_rows]
         return results
 
-    def _as_stored(self, state: dict[str, Any]) -> dict[str, Any]:
+    def _normalize_state(self, state: dict[str, Any]) -> dict[str, Any]:
         """Return `state` as it would be after a restart (tuples become lists), so that results never depend on one.
 
         Raise RejectError if the state has other fields than declared, cannot be stored, or is too large.
         """
         if state.keys() != self.step.state.keys():
             mismatch = min(state.keys() ^ self.step.state.keys())
-            raise RejectError(f"state has no field {quoted(mismatch)}; it declares {', '.join(self.step.state)}")
+            raise RejectError(f"state has no field {quote_value(mismatch)}; it declares {', '.join(self.step.state)}")
         encoded = msgspec.msgpack.encode(state)
         if len(encoded) > STATE_BYTES_MAX:
             raise LimitError(
                 "bytes of a key's state", len(encoded), STATE_BYTES_MAX, "keep less state: a sum, not the rows"
             )
-        is_flat = _PLAIN.issuperset(map(type, state.values())) or _check_values(state)
+        is_flat = _PRIMITIVE_TYPES.issuperset(map(type, state.values())) or _check_values(state)
         return state if is_flat else msgspec.msgpack.decode(encoded)
 
     # Persistence
 
-    def changes(self) -> dict[str, bytes]:
+    def pop_changes(self) -> dict[str, bytes]:
         """Return the encoded entries of the keys that have changed since the last call."""
         changed, self.changed = self.changed, set()
-        return {_entry_name(key): self.kept(key) for key in changed}
+        return {_format_entry_name(key): self.encode_state(key) for key in changed}
 
-    def kept(self, key: Key) -> bytes:
+    def encode_state(self, key: Key) -> bytes:
         entry = self.entries[key]
         return msgspec.msgpack.encode([entry.place, entry.state])
 
@@ -289,12 +297,12 @@ class Memory:
         """Load a state from `encode_state()`. New fields get their initial values, and removed fields are dropped."""
         position, state = msgspec.msgpack.decode(encoded)
         position = (position[0], *(tuple(part) for part in position[1:]))
-        self.entries[key] = _Entry(
-            position, {**self._new(), **{k: v for k, v in state.items() if k in self.step.state}}
+        self.entries[key] = _KeyState(
+            position, {**self._create_initial_state(), **{k: v for k, v in state.items() if k in self.step.state}}
         )
 
 
-def _entry_name(key: Key) -> str:
+def _format_entry_name(key: Key) -> str:
     return f"key {msgspec.json.encode(key).decode()}"
 
 
@@ -308,7 +316,7 @@ def _check_values(state: Mapping[str, Any]) -> bool:
             if isinstance(item, (list, tuple, dict)):
                 pending += [*item, *item.values()] if isinstance(item, dict) else item
                 is_flat = False
-            elif type(item) not in _SCALARS or (type(item) is datetime and item.tzinfo is None):
+            elif type(item) not in _SCALAR_TYPES or (type(item) is datetime and item.tzinfo is None):
                 kind = "time without a zone" if type(item) is datetime else type(item).__name__
                 raise RejectError(
                     f"state[{name!r}] has a {kind}, which cannot be stored; use numbers, strings, times with a zone, "
@@ -317,11 +325,11 @@ def _check_values(state: Mapping[str, Any]) -> bool:
     return is_flat
 
 
-def _copied(state: Mapping[str, Any]) -> dict[str, Any]:
-    return dict(state) if _SCALARS.issuperset(map(type, state.values())) else copy.deepcopy(dict(state))
+def _copy_state(state: Mapping[str, Any]) -> dict[str, Any]:
+    return dict(state) if _SCALAR_TYPES.issuperset(map(type, state.values())) else copy.deepcopy(dict(state))
 
 
-def _told(step: KeyedStep, error: BaseException) -> str:
+def _format_step_error(step: StatefulStep, error: BaseException) -> str:
     """Return a message like `step hot: KeyError: 'x' (alarms.py:9)`."""
     if isinstance(error, RejectError):
         return f"step {step.name}: {error}"

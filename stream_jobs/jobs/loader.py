@@ -20,17 +20,17 @@ from pathlib import Path
 from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.limits import MIB
 from edgewater.system.last_good_files import compile_source, locate
-from edgewater.text.editor_encodings import decoded
+from edgewater.text.editor_encodings import decode_edited_file
 from lake.stores.paths import check_table_name
 
 from .job import DEFAULT_JOB, Job
-from .queries import QueryError, check_queries
+from .queries import JobQueryError, check_queries
 
 __all__ = ["FILE_BYTES_MAX", "load_job", "load_module"]
 
 FILE_BYTES_MAX = 4 * MIB
-_FOREIGN = ("edge_agent", "edgewater", "lake", "pyarrow", "stream_jobs")
-_NEXT = "fix the file, then start again"
+_RESERVED_MODULES = ("edge_agent", "edgewater", "lake", "pyarrow", "stream_jobs")
+_FIX_HINT = "fix the file, then start again"
 
 
 def load_job(path: Path | str = "") -> Job:
@@ -43,33 +43,33 @@ def load_job(path: Path | str = "") -> Job:
 
         return job
     file = Path(path)
-    source = _read(file)
+    source = _read_source(file)
     if file.suffix.lower() == ".sql":
-        job, line = _of_query(file, source), None
+        job, line = _build_sql_job(file, source), None
     else:
-        name, job = _only_job(file, source, _executed(file, source))
-        line = _lines(source).get(name)
+        name, job = _find_single_job(file, source, _execute_module(file, source))
+        line = _find_assignment_lines(source).get(name)
     location = f"{file}:{line}" if line else str(file)
     if job.name == DEFAULT_JOB:
         raise StopError(f"{location}: the job is named {DEFAULT_JOB}, as Edgewater's own job; give it another name")
-    if not job.steps and not job.queries and not job.keyed:
+    if not job.steps and not job.queries and not job.stateful_steps:
         raise StopError(
             f"{location}: job {job.name} has nothing to do; put @job.step(stream=..., table=...) above a function, or "
             "give it a query: job.sql(table, query)"
         )
     try:
         check_queries(job)
-    except QueryError as error:
+    except JobQueryError as error:
         raise StopError(f"{file}:{job.queries[error.table].line}: {error}") from None
     return job
 
 
 def load_module(file: Path) -> types.ModuleType:
     """Execute a Python file and return it as a module. Raise StopError if it cannot be read or fails."""
-    return _executed(file, _read(file))
+    return _execute_module(file, _read_source(file))
 
 
-def _read(file: Path) -> bytes:
+def _read_source(file: Path) -> bytes:
     source = locate(file)
     try:
         size = source.stat().st_size
@@ -84,8 +84,8 @@ def _read(file: Path) -> bytes:
         raise StopError(f"job file {file} cannot be read: {error.strerror}; check the path") from None
 
 
-def _of_query(file: Path, source: bytes) -> Job:
-    text = decoded(file, source)
+def _build_sql_job(file: Path, source: bytes) -> Job:
+    text = decode_edited_file(file, source)
     try:
         job = Job(name := check_table_name(file.stem.lower()))
         job.sql(name, text)
@@ -95,10 +95,10 @@ def _of_query(file: Path, source: bytes) -> Job:
     return job
 
 
-def _executed(file: Path, source: bytes) -> types.ModuleType:
+def _execute_module(file: Path, source: bytes) -> types.ModuleType:
     if file.suffix != ".py":
         raise StopError(f"job file {file} is not a Python file; give one that ends in .py")
-    if file.stem in sys.stdlib_module_names or file.stem in _FOREIGN:
+    if file.stem in sys.stdlib_module_names or file.stem in _RESERVED_MODULES:
         raise StopError(f"job file {file} has the name of a module that others import; rename it, as my_{file.name}")
     folder = str(file.resolve().parent)
     if folder not in sys.path:
@@ -109,14 +109,14 @@ def _executed(file: Path, source: bytes) -> types.ModuleType:
     try:
         exec(compile_source(source, file), vars(module))  # noqa: S102 - the user's file
     except (Exception, SystemExit) as error:
-        raise StopError(_said(file, error)) from error
+        raise StopError(_format_load_error(file, error)) from error
     return module
 
 
-def _said(file: Path, error: BaseException) -> str:
+def _format_load_error(file: Path, error: BaseException) -> str:
     if isinstance(error, SyntaxError):
         location = f"{error.filename or file}:{error.lineno}" if error.lineno else str(file)
-        return f"{location}: {type(error).__name__}: {error.msg}; {_NEXT}"
+        return f"{location}: {type(error).__name__}: {error.msg}; {_FIX_HINT}"
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(file)]
     location = f"{file}:{lines[-1]}" if lines else str(file)
     if isinstance(error, EdgewaterError):
@@ -124,10 +124,10 @@ def _said(file: Path, error: BaseException) -> str:
     if isinstance(error, ImportError):
         text = f"{location}: {type(error).__name__}: {error}; "
         return text + "install it where the job runs, or put it beside the file"
-    return f"{location}: {type(error).__name__}: {error}; {_NEXT}"
+    return f"{location}: {type(error).__name__}: {error}; {_FIX_HINT}"
 
 
-def _only_job(file: Path, source: bytes, module: types.ModuleType) -> tuple[str, Job]:
+def _find_single_job(file: Path, source: bytes, module: types.ModuleType) -> tuple[str, Job]:
     jobs = {id(value): (name, value) for name, value in vars(module).items() if isinstance(value, Job)}
     if len(jobs) == 1:
         return next(iter(jobs.values()))
@@ -136,12 +136,12 @@ def _only_job(file: Path, source: bytes, module: types.ModuleType) -> tuple[str,
             f'{file} declares no job; write `from edgewater import Job` and `job = Job("{file.stem}")`, or see '
             "`edgewater jobs new`"
         )
-    lines = _lines(source)
+    lines = _find_assignment_lines(source)
     names = ", ".join(f"{name} (line {lines.get(name, '?')})" for name, _ in jobs.values())
     raise StopError(f"{file} declares {len(jobs)} jobs: {names}; a file has one, put the others in files of their own")
 
 
-def _lines(source: bytes) -> dict[str, int]:
+def _find_assignment_lines(source: bytes) -> dict[str, int]:
     """Return the line of the first module-level assignment to each name."""
     lines: dict[str, int] = {}
     for node in ast.parse(source).body:

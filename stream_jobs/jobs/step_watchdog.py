@@ -18,58 +18,64 @@ from typing import Any
 
 from edgewater.errors import RejectError
 
-__all__ = ["watch_steps", "watched"]
+__all__ = ["call_with_watchdog", "start_step_watchdog"]
 
-_LOOK_S = 0.25
+_POLL_INTERVAL_S = 0.25
 _lock = threading.Lock()
-_began_s: dict[int, float] = {}
+_call_started_s: dict[int, float] = {}
 """The start time of the call in progress, by thread id."""
-_why: dict[int, str] = {}
+_interrupt_reasons: dict[int, str] = {}
 
 
-class _Ended(BaseException):
+class _StepInterrupted(BaseException):
     """Derives from BaseException so that a retry loop in the step does not catch it with `except Exception`."""
 
 
-def watched(function: Callable[..., Any], *arguments: Any) -> Any:
+def call_with_watchdog(function: Callable[..., Any], *arguments: Any) -> Any:
     """Call a user's function. Raise RejectError if the watchdog interrupts it."""
     thread = threading.get_ident()
     try:
         try:
-            _began_s[thread] = time.monotonic()
+            _call_started_s[thread] = time.monotonic()
             return function(*arguments)
         finally:
             with _lock:
-                if _began_s.pop(thread, None) is None:
-                    _raise_in(thread, None)  # Cancel the interrupt, in case the function returned just before it.
-    except _Ended:
-        raise RejectError(_why[thread]) from None
+                if _call_started_s.pop(thread, None) is None:
+                    _raise_in_thread(
+                        thread, None
+                    )  # Cancel the interrupt, in case the function returned just before it.
+    except _StepInterrupted:
+        raise RejectError(_interrupt_reasons[thread]) from None
 
 
-def watch_steps(timeout_s: float, bytes_max: int) -> None:
+def start_step_watchdog(timeout_s: float, bytes_max: int) -> None:
     """Limit the time and added memory of each call from now on. Job tests do not use this, so that users can debug."""
-    threading.Thread(target=_watch, args=(timeout_s, bytes_max), name="runaway", daemon=True).start()
+    threading.Thread(target=_run_watchdog, args=(timeout_s, bytes_max), name="runaway", daemon=True).start()
 
 
-def _watch(timeout_s: float, bytes_max: int) -> None:
+def _run_watchdog(timeout_s: float, bytes_max: int) -> None:
     resident_at_start: dict[tuple[int, float], int] = {}
     while True:
-        time.sleep(_LOOK_S)
-        if not _began_s:
+        time.sleep(_POLL_INTERVAL_S)
+        if not _call_started_s:
             continue
         resident = int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
         with _lock:
-            resident_at_start = {call: resident_at_start.get(call, resident) for call in _began_s.copy().items()}
+            resident_at_start = {call: resident_at_start.get(call, resident) for call in _call_started_s.copy().items()}
             for (thread, started_s), start_bytes in resident_at_start.items():
                 if time.monotonic() > started_s + timeout_s:
-                    _why[thread] = f"it ran for more than {timeout_s:g} s; fix it, or raise step_timeout_s"
+                    _interrupt_reasons[thread] = (
+                        f"it ran for more than {timeout_s:g} s; fix it, or raise step_timeout_s"
+                    )
                 elif resident > start_bytes + bytes_max:
-                    _why[thread] = f"it took more than {bytes_max:,} bytes; fix it, or raise step_memory_bytes_max"
+                    _interrupt_reasons[thread] = (
+                        f"it took more than {bytes_max:,} bytes; fix it, or raise step_memory_bytes_max"
+                    )
                 else:
                     continue
-                del _began_s[thread]
-                _raise_in(thread, ctypes.py_object(_Ended))
+                del _call_started_s[thread]
+                _raise_in_thread(thread, ctypes.py_object(_StepInterrupted))
 
 
-def _raise_in(thread: int, error: object) -> None:
+def _raise_in_thread(thread: int, error: object) -> None:
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), error)

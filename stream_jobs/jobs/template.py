@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-__all__ = ["JOB", "TEST"]
+__all__ = ["JOB_TEMPLATE", "TEST_TEMPLATE"]
 
-JOB = '''"""Job {name}: compute 15-minute means, and collect the readings above a limit."""
+JOB_TEMPLATE = '''"""Job {name}: compute 15-minute means, and collect the readings above a limit."""
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -38,7 +38,7 @@ def above_limit(rows: pa.Table) -> pa.Table:
 # Rows arrive in batches of any size, so a step must not depend on where a batch ends. See docs/jobs.md.
 '''
 
-TEST = '''"""Tests of job {name}. They need no running service: python -m pytest test_{name}.py"""
+TEST_TEMPLATE = '''"""Tests of job {name}. They need no running service: python -m pytest test_{name}.py"""
 
 from datetime import datetime
 from pathlib import Path

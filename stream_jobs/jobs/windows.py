@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import Any
 
 from edgewater.errors import RejectError
-from lake.query.saved_queries import read_by, tree_of
-from lake.query.syntax_tree import nodes_of
-from lake.tables.sql_quoting import identifier, literal
+from lake.query.saved_queries import find_referenced_tables, parse_query
+from lake.query.syntax_tree import walk_syntax_tree
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = ["StoredQuery", "WindowedQuery", "time_literal"]
 
@@ -20,9 +20,9 @@ class WindowedQuery:
         self.table = table
         self.text = text
         self.option = option
-        select = tree_of(table, text)["statements"][0]["node"]
-        kinds = [kind for node in nodes_of(select) for kind in (node.get("class"), node.get("type"))]
-        reads = read_by(table, text)
+        select = parse_query(table, text)["statements"][0]["node"]
+        kinds = [kind for node in walk_syntax_tree(select) for kind in (node.get("class"), node.get("type"))]
+        reads = find_referenced_tables(table, text)
         alone = kinds.count("SELECT_NODE") == 1 and 0 < len(reads) == kinds.count("BASE_TABLE")
         if not alone or "WINDOW" in kinds or "TABLE_FUNCTION" in kinds or select["modifiers"]:
             raise RejectError(
@@ -62,7 +62,7 @@ class WindowedQuery:
 
     def over(self, where: str) -> str:
         """The query, of those rows of its stream."""
-        stream = identifier(self.stream)
+        stream = quote_identifier(self.stream)
         return f"WITH {stream} AS (FROM main.{stream} WHERE {where})\n{self.text}"
 
 
@@ -73,7 +73,7 @@ class StoredQuery(WindowedQuery):
         super().__init__(table, text, "stored=")
         if self._around is None or not self.column:
             raise self.never_ends()
-        if len(read_by(table, text)) > 1:
+        if len(find_referenced_tables(table, text)) > 1:
             raise RejectError("stored= is for a query without JOIN; let a second query read this one and join")
         self._length = self._around[0].partition("(")[2].rpartition(",")[0]
 
@@ -91,4 +91,4 @@ class StoredQuery(WindowedQuery):
 
 def time_literal(at: datetime) -> str:
     """As SQL."""
-    return f"{literal(at.isoformat())}::TIMESTAMPTZ"
+    return f"{quote_literal(at.isoformat())}::TIMESTAMPTZ"

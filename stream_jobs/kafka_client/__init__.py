@@ -13,28 +13,28 @@ CHECKPOINT_BYTES_MAX. The caller must limit the appends in flight, because kafka
 
 from __future__ import annotations
 
-from .acls import BRIDGES
-from .client import LogClient, LogRecord, ensure_topics, record_crc32, stamped_crc32
+from .acls import BRIDGE_GROUP
+from .client import LogClient, LogRecord, add_time_to_crc32, ensure_topics, record_crc32
 from .kafka_python import LogChangedError
-from .membership import Member, MemberSettings
-from .producer import Done, LogProducer, Producer
-from .topic_reader import NOTE_BYTES_MAX, Position, TopicReader, TopicRecord
+from .membership import GroupMembership, MemberSettings
+from .producer import AppendCallback, LogProducer, Producer
+from .topic_reader import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 
 __all__ = [
-    "BRIDGES",
-    "NOTE_BYTES_MAX",
-    "Done",
+    "BRIDGE_GROUP",
+    "OFFSET_METADATA_BYTES_MAX",
+    "AppendCallback",
+    "GroupMembership",
     "LogChangedError",
     "LogClient",
     "LogProducer",
     "LogRecord",
-    "Member",
     "MemberSettings",
-    "Position",
     "Producer",
+    "SourceOffset",
     "TopicReader",
     "TopicRecord",
+    "add_time_to_crc32",
     "ensure_topics",
     "record_crc32",
-    "stamped_crc32",
 ]

@@ -26,20 +26,20 @@ from .kafka_python import (
     KafkaAdminClient,
     ResourcePattern,
     ResourceType,
-    connected,
-    mapped,
+    create_client,
+    translating_errors,
 )
-from .topic_checks import READER, WRITER
+from .topic_checks import READER_OPERATIONS, WRITER_OPERATIONS
 
-__all__ = ["BRIDGES", "SUPER_USERS", "Right", "grant", "rights"]
+__all__ = ["BRIDGE_GROUP", "SUPER_USERS", "KafkaAclRule", "create_acls", "list_acl_rules"]
 
 SUPER_USERS = ("service:log", "service:operator")
 """The principals of the Kafka nodes and of operators."""
-BRIDGES = "edgewater-bridges"
+BRIDGE_GROUP = "edgewater-bridges"
 """The consumer group in which bridges divide the shards among themselves."""
 
 
-class Right(NamedTuple):
+class KafkaAclRule(NamedTuple):
     """Allows `service` an `operation` on the TOPIC or GROUP (`kind`) called `name`, or denies it if not `allowed`.
 
     With `prefix`, the rule applies to all names that start with `name`.
@@ -53,28 +53,30 @@ class Right(NamedTuple):
     allowed: bool = True
 
 
-def _topics(service: str, needed: Mapping[str, tuple[str, ...]]) -> Iterator[Right]:
+def _topic_rules(service: str, needed: Mapping[str, tuple[str, ...]]) -> Iterator[KafkaAclRule]:
     for topic, operations in needed.items():
         for operation in operations:
-            yield Right(service, operation, "TOPIC", topic)
+            yield KafkaAclRule(service, operation, "TOPIC", topic)
 
 
-def rights() -> list[Right]:
+def list_acl_rules() -> list[KafkaAclRule]:
     """Return the ACL rules of all services."""
-    rules: list[Right] = []
+    rules: list[KafkaAclRule] = []
     for service in ("service:bridge", "service:mapping"):
-        rules += _topics(service, WRITER)
+        rules += _topic_rules(service, WRITER_OPERATIONS)
         # The first service to start creates the topics, and adds checkpoint partitions to match the batch partitions.
-        rules += _topics(service, dict.fromkeys(WRITER, ("Create",)) | {LOG_CHECKPOINTS: ("Create", "Alter")})
-    rules.append(Right("service:bridge", "Read", "GROUP", BRIDGES))
-    rules.append(Right("service:mapping", "Read", "GROUP", "edgewater-mapping-", prefix=True))
-    rules += _topics("service:worker", READER)
+        rules += _topic_rules(
+            service, dict.fromkeys(WRITER_OPERATIONS, ("Create",)) | {LOG_CHECKPOINTS: ("Create", "Alter")}
+        )
+    rules.append(KafkaAclRule("service:bridge", "Read", "GROUP", BRIDGE_GROUP))
+    rules.append(KafkaAclRule("service:mapping", "Read", "GROUP", "edgewater-mapping-", prefix=True))
+    rules += _topic_rules("service:worker", READER_OPERATIONS)
     # A worker deletes the records that every job and group has consumed and that the bridges' checkpoints cover.
-    rules += _topics("service:worker", {LOG_BATCHES: ("Delete",), LOG_CHECKPOINTS: ("Describe", "Read")})
+    rules += _topic_rules("service:worker", {LOG_BATCHES: ("Delete",), LOG_CHECKPOINTS: ("Describe", "Read")})
     rules += [
-        Right("service:worker", "Describe", "GROUP", "*"),
-        Right("service:worker", "Read", "GROUP", "edgewater-", prefix=True),
-        Right("service:worker", "Read", "GROUP", BRIDGES, allowed=False),
+        KafkaAclRule("service:worker", "Describe", "GROUP", "*"),
+        KafkaAclRule("service:worker", "Read", "GROUP", "edgewater-", prefix=True),
+        KafkaAclRule("service:worker", "Read", "GROUP", BRIDGE_GROUP, allowed=False),
     ]
     assert {rule.name for rule in rules if rule.kind == "TOPIC"} == {
         LOG_BATCHES,
@@ -85,19 +87,19 @@ def rights() -> list[Right]:
     return rules
 
 
-def grant(bootstrap_servers: str, identity: str) -> None:
+def create_acls(bootstrap_servers: str, identity: str) -> None:
     """Create the ACLs of all services. `identity` must belong to one of SUPER_USERS.
 
     Raise RetryError if the log is unavailable, and StopError if it rejects the request.
     """
-    admin = connected(KafkaAdminClient, identity=identity, bootstrap_servers=bootstrap_servers)
-    with contextlib.closing(admin), mapped("creating the services' ACLs"):
-        failed = admin.create_acls([_entry(rule) for rule in rights()])["failed"]
+    admin = create_client(KafkaAdminClient, identity=identity, bootstrap_servers=bootstrap_servers)
+    with contextlib.closing(admin), translating_errors("creating the services' ACLs"):
+        failed = admin.create_acls([_to_kafka_acl(rule) for rule in list_acl_rules()])["failed"]
     if failed:
         raise StopError(f"the services' ACLs could not be created: {failed[0].__name__}; see the nodes' logs")
 
 
-def _entry(rule: Right) -> ACL:
+def _to_kafka_acl(rule: KafkaAclRule) -> ACL:
     patterns, permissions = ACLResourcePatternType, ACLPermissionType
     operation = {"DescribeConfigs": "DESCRIBE_CONFIGS"}.get(rule.operation, rule.operation.upper())
     return ACL(

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from edgewater import limits
 from edgewater.errors import RetryError, StopError
-from edgewater.protocol.shard_tables import Table, counting, encode_table, first_table
+from edgewater.protocol.shard_tables import ShardTable, decode_valid_tables, encode_table, first_table
 from edgewater.protocol.topics import LOG_TABLES
 from edgewater.system.crash_points import crash_point
 
@@ -26,9 +26,9 @@ from .kafka_python import (
     OffsetSpec,
     OffsetTimestamp,
     TopicPartition,
-    connected,
+    create_client,
     kafka_errors,
-    mapped,
+    translating_errors,
 )
 from .producer import Producer
 
@@ -57,10 +57,10 @@ def record_crc32(append_time_ms: int, value: bytes) -> int:
     same body and length have the same checksum, whatever their seqs. Markers and gap records have no body at all. And a
     device may send the same batch twice.
     """
-    return stamped_crc32(append_time_ms, zlib.crc32(value))
+    return add_time_to_crc32(append_time_ms, zlib.crc32(value))
 
 
-def stamped_crc32(append_time_ms: int, value_crc32: int) -> int:
+def add_time_to_crc32(append_time_ms: int, value_crc32: int) -> int:
     """Compute `record_crc32()` from the checksum of the value, when the value itself is no longer available."""
     return zlib.crc32(append_time_ms.to_bytes(8, "little", signed=True), value_crc32)
 
@@ -83,12 +83,12 @@ class LogClient:
         self._client_id = client_id
         self._timeout_s = timeout_s
         self._consumer: Any = None
-        self._read_at: tuple[TopicPartition, int] | None = None
+        self._consumer_position: tuple[TopicPartition, int] | None = None
         self.connections = 0
         """The number of connections opened so far. While it stays the same, no node of the log has restarted."""
-        self._admin = connected(
+        self._admin = create_client(
             KafkaAdminClient,
-            self._begun,
+            self._count_connection,
             identity=identity,
             bootstrap_servers=bootstrap_servers,
             client_id=client_id,
@@ -96,7 +96,7 @@ class LogClient:
             reconnect_backoff_max_ms=RECONNECT_BACKOFF_MAX_MS,
         )
 
-    def _begun(self) -> None:
+    def _count_connection(self) -> None:
         self.connections += 1
 
     def close(self) -> None:
@@ -113,7 +113,7 @@ class LogClient:
 
         Raise StopError if a topic has unsafe settings or too few replicas, or if a permission is missing.
         """
-        topic_setup.ensure(self._admin, partitions, self._timeout_s)
+        topic_setup.ensure_topics(self._admin, partitions, self._timeout_s)
 
     def check_topics(self) -> None:
         """Check the topics that a worker reads.
@@ -121,7 +121,7 @@ class LogClient:
         Raise RetryError if one is missing, and StopError if its settings or replicas are unsafe or a permission is
         missing.
         """
-        topic_setup.check(self._admin)
+        topic_setup.check_worker_topics(self._admin)
 
     def partition_count(self, topic: str) -> int:
         return topic_setup.partition_count(self._admin, topic)
@@ -130,12 +130,12 @@ class LogClient:
         """Return the topic's id in hexadecimal. A recreated topic has a different id."""
         return topic_setup.topic_id(self._admin, topic)
 
-    def tables(self) -> tuple[Table, Table] | None:
+    def tables(self) -> tuple[ShardTable, ShardTable] | None:
         """Return (shard table 1, the current shard table), or None if there is none yet."""
         tables = self.all_tables()
         return (tables[0], tables[-1]) if tables else None
 
-    def all_tables(self) -> list[Table]:
+    def all_tables(self) -> list[ShardTable]:
         """Return all valid shard tables in order."""
         start, end = self.offsets(LOG_TABLES, 0)
         if end - start > _TABLES_MAX:
@@ -143,9 +143,9 @@ class LogClient:
                 f"log topic {LOG_TABLES} has {end - start} records, more than {_TABLES_MAX}; "
                 "does another application write to it?"
             )
-        return counting(record.value for record in self.read(LOG_TABLES, 0, start, end))
+        return decode_valid_tables(record.value for record in self.read(LOG_TABLES, 0, start, end))
 
-    def write_table(self, table: Table, producer: Producer) -> bool:
+    def write_table(self, table: ShardTable, producer: Producer) -> bool:
         """Append a shard table. Return False if another process wrote a different table with that number first."""
         crash_point("shards.table.before")
         producer.append_now(LOG_TABLES, 0, None, encode_table(table))
@@ -159,7 +159,7 @@ class LogClient:
         """Grow the batch and checkpoint topics to `count` partitions each, unless they already have that many."""
         topic_setup.add_partitions(self._admin, count, self._timeout_s)
 
-    def ensure_tables(self, partitions: int, producer: Producer) -> tuple[Table, Table]:
+    def ensure_tables(self, partitions: int, producer: Producer) -> tuple[ShardTable, ShardTable]:
         """Return (shard table 1, the current shard table), first writing table 1 for `partitions` if there is none.
 
         Several processes may write it at once. The first one wins, so the result is always read back from the log.
@@ -180,7 +180,7 @@ class LogClient:
         """Return the partitions of `topic` that are assigned to no member of `group`, or none unless the group is
         stable.
         """
-        with mapped(f"asking about group {group}"):
+        with translating_errors(f"asking about group {group}"):
             described: dict[str, Any] = self._admin.describe_groups([group])[group]
         if described.get("group_state") != "Stable":
             return set()
@@ -196,7 +196,7 @@ class LogClient:
 
     def committed_offsets(self, topic: str) -> dict[str, dict[int, int]]:
         """Return the committed offsets of `topic`, by group and partition."""
-        with mapped("asking for the groups' offsets"):
+        with translating_errors("asking for the groups' offsets"):
             names = sorted(group["group_id"] for group in self._admin.list_groups())
             offsets: dict[str, dict[int, int]] = {}
             for name in names:
@@ -211,21 +211,21 @@ class LogClient:
         """Return the offset of the first durable record appended at or after `time_ms` (Unix time), or else the end
         offset.
         """
-        offset = self._offset(topic, partition, OffsetTimestamp(time_ms))
+        offset = self._list_offset(topic, partition, OffsetTimestamp(time_ms))
         return self.end(topic, partition) if offset < 0 else offset
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
         """Return (the offset of the first retained record, the offset after the last durable record)."""
-        return self._offset(topic, partition, OffsetSpec.EARLIEST), self.end(topic, partition)
+        return self._list_offset(topic, partition, OffsetSpec.EARLIEST), self.end(topic, partition)
 
     def end(self, topic: str, partition: int) -> int:
         """Return the offset after the last durable record."""
-        return self._offset(topic, partition, OffsetSpec.LATEST)
+        return self._list_offset(topic, partition, OffsetSpec.LATEST)
 
-    def _offset(self, topic: str, partition: int, spec: Any) -> int:
+    def _list_offset(self, topic: str, partition: int, spec: Any) -> int:
         key = TopicPartition(topic, partition)
         timeout_ms = round(self._timeout_s * 1000)
-        with mapped(f"asking for the offsets of {topic}/{partition}"):
+        with translating_errors(f"asking for the offsets of {topic}/{partition}"):
             return int(self._admin.list_partition_offsets({key: spec}, timeout_ms=timeout_ms)[key].offset)
 
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]:
@@ -242,17 +242,17 @@ class LogClient:
         deadline = time.monotonic() + self._timeout_s
         while position < end:
             try:
-                with mapped(f"reading {topic}/{partition} from {position}"):
-                    consumer = self._positioned(key, position)
+                with translating_errors(f"reading {topic}/{partition} from {position}"):
+                    consumer = self._get_consumer_at(key, position)
                     records = consumer.poll(timeout_ms=_POLL_MS, max_records=1000).get(key, [])
                     next_position = consumer.position(key, timeout_ms=1000)
             except RetryError as error:
-                self._read_at = None
+                self._consumer_position = None
                 if isinstance(error.__cause__, kafka_errors.OffsetOutOfRangeError):
-                    self._raise_changed(key, position, end)
+                    self._raise_if_changed(key, position, end)
                 raise
             if records and records[0].offset > position:
-                self._raise_changed(key, position, end, only_deleted=True)
+                self._raise_if_changed(key, position, end, only_deleted=True)
             for record in records:
                 if record.offset >= end:
                     break
@@ -260,12 +260,12 @@ class LogClient:
             if next_position is not None and next_position > position:
                 position = next_position
                 deadline = time.monotonic() + self._timeout_s
-                self._read_at = (key, position)
+                self._consumer_position = (key, position)
             elif time.monotonic() > deadline:
-                self._raise_changed(key, position, end)
+                self._raise_if_changed(key, position, end)
                 raise RetryError(f"no record of {topic}/{partition} from {position} within {self._timeout_s:g} s")
 
-    def _raise_changed(self, key: TopicPartition, position: int, end: int, only_deleted: bool = False) -> None:
+    def _raise_if_changed(self, key: TopicPartition, position: int, end: int, only_deleted: bool = False) -> None:
         start, log_end = self.offsets(key.topic, key.partition)
         if start > position:
             raise LogChangedError(f"{key.topic}/{key.partition}: records {position} to {start - 1} are deleted already")
@@ -274,11 +274,11 @@ class LogClient:
                 f"{key.topic}/{key.partition} ends at {log_end}, before the {end} it had: it was rewound"
             )
 
-    def _positioned(self, key: TopicPartition, position: int) -> Any:
+    def _get_consumer_at(self, key: TopicPartition, position: int) -> Any:
         if self._consumer is None:
-            self._consumer = connected(
+            self._consumer = create_client(
                 KafkaConsumer,
-                self._begun,
+                self._count_connection,
                 identity=self._identity,
                 bootstrap_servers=self._bootstrap_servers,
                 client_id=self._client_id,
@@ -292,16 +292,16 @@ class LogClient:
                 max_partition_fetch_bytes=4 * limits.MIB,
                 metrics_enabled=False,
             )
-        if self._read_at != (key, position):
+        if self._consumer_position != (key, position):
             if self._consumer.assignment() != {key}:
                 self._consumer.assign([key])
             self._consumer.seek(key, position)
-            self._read_at = (key, position)
+            self._consumer_position = (key, position)
         return self._consumer
 
     def delete_records(self, topic: str, partition: int, before: int) -> None:
         """Delete the records below offset `before`."""
-        with mapped(f"deleting records of {topic}/{partition} below {before}"):
+        with translating_errors(f"deleting records of {topic}/{partition} below {before}"):
             self._admin.delete_records(
                 {TopicPartition(topic, partition): before}, timeout_ms=round(self._timeout_s * 1000)
             )

@@ -12,13 +12,20 @@ from typing import Any
 
 from edgewater.errors import RetryError, StopError
 
-from .kafka_python import ConfigResource, ConfigResourceType, KafkaAdminClient, connected, kafka_errors, mapped
+from .kafka_python import (
+    ConfigResource,
+    ConfigResourceType,
+    KafkaAdminClient,
+    create_client,
+    kafka_errors,
+    translating_errors,
+)
 
-__all__ = ["ClusterClient", "Group", "GroupMember", "Node", "PartitionState", "Quorum", "Voter"]
+__all__ = ["BrokerNode", "ClusterClient", "ConsumerGroupState", "GroupMember", "PartitionState", "Quorum", "Voter"]
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class BrokerNode:
     """A Kafka broker. A fenced broker is registered but currently takes no part in the cluster."""
 
     id: int
@@ -72,7 +79,7 @@ class GroupMember:
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class ConsumerGroupState:
     """A consumer group. `state` is Stable, PreparingRebalance, CompletingRebalance, Empty or Dead (does not exist)."""
 
     name: str
@@ -80,7 +87,7 @@ class Group:
     members: tuple[GroupMember, ...]
 
 
-def _at_s(timestamp_ms: int | None) -> float | None:
+def _to_seconds(timestamp_ms: int | None) -> float | None:
     return timestamp_ms / 1000 if timestamp_ms is not None and timestamp_ms >= 0 else None
 
 
@@ -96,7 +103,7 @@ class ClusterClient:
         identity: str = "",
     ) -> None:
         """Connect, using TLS if `identity` names a folder. Raise RetryError if no server responds within 5 s."""
-        self._admin = connected(
+        self._admin = create_client(
             KafkaAdminClient,
             identity=identity,
             bootstrap_servers=bootstrap_servers,
@@ -108,19 +115,19 @@ class ClusterClient:
         with contextlib.suppress(kafka_errors.KafkaError, OSError):
             self._admin.close()
 
-    def nodes(self) -> tuple[Node, ...]:
+    def list_nodes(self) -> tuple[BrokerNode, ...]:
         """Return the registered brokers, sorted by id."""
-        with mapped("asking for the cluster's nodes"):
+        with translating_errors("asking for the cluster's nodes"):
             brokers = self._admin.describe_cluster()["brokers"]
         return tuple(
-            Node(broker["broker_id"], f"{broker['host']}:{broker['port']}", bool(broker.get("is_fenced")))
+            BrokerNode(broker["broker_id"], f"{broker['host']}:{broker['port']}", bool(broker.get("is_fenced")))
             for broker in sorted(brokers, key=lambda broker: broker["broker_id"])
         )
 
-    def quorum(self) -> Quorum | None:
+    def describe_quorum(self) -> Quorum | None:
         """Return the controller quorum, or None if the log does not have one."""
         try:
-            with mapped("asking for the quorum"):
+            with translating_errors("asking for the quorum"):
                 quorum = self._admin.describe_metadata_quorum()["topics"][0]["partitions"][0]
         except (RetryError, StopError) as error:
             if isinstance(error.__cause__, kafka_errors.UnsupportedVersionError):
@@ -136,21 +143,21 @@ class ClusterClient:
                 Voter(
                     voter["replica_id"],
                     max(0, end - voter["log_end_offset"]) if voter["log_end_offset"] >= 0 else end,
-                    _at_s(voter["last_fetch_timestamp"]),
-                    _at_s(voter["last_caught_up_timestamp"]),
+                    _to_seconds(voter["last_fetch_timestamp"]),
+                    _to_seconds(voter["last_caught_up_timestamp"]),
                 )
                 for voter in sorted(quorum["current_voters"], key=lambda voter: voter["replica_id"])
             ),
         )
 
-    def partitions(self, topics: Sequence[str]) -> list[PartitionState]:
+    def describe_partitions(self, topics: Sequence[str]) -> list[PartitionState]:
         """Return the partitions of `topics` in order, skipping topics that do not exist."""
-        with mapped("asking for the log's topics"):
+        with translating_errors("asking for the log's topics"):
             described: list[dict[str, Any]] = [
                 topic for topic in self._admin.describe_topics() if topic["name"] in topics and not topic["error_code"]
             ]
             names = sorted(topic["name"] for topic in described)
-            in_sync_min = self._in_sync_min(names) if names else {}
+            in_sync_min = self._read_min_in_sync(names) if names else {}
         return [
             PartitionState(
                 topic["name"],
@@ -164,32 +171,37 @@ class ClusterClient:
             for partition in sorted(topic["partitions"], key=lambda partition: partition["partition_index"])
         ]
 
-    def _in_sync_min(self, names: Sequence[str]) -> dict[str, int]:
+    def _read_min_in_sync(self, names: Sequence[str]) -> dict[str, int]:
         configs = self._admin.describe_configs(
             [ConfigResource(ConfigResourceType.TOPIC, name) for name in names], config_filter="all"
         )["topic"]
         return {name: int(configs.get(name, {}).get("min.insync.replicas", {}).get("value", 1)) for name in names}
 
-    def group_names(self) -> list[str]:
-        with mapped("asking for the groups"):
+    def list_group_names(self) -> list[str]:
+        with translating_errors("asking for the groups"):
             return sorted(group["group_id"] for group in self._admin.list_groups())
 
-    def groups(self, names: Sequence[str]) -> list[Group]:
+    def describe_groups(self, names: Sequence[str]) -> list[ConsumerGroupState]:
         """Return the named groups in order. A group that does not exist has the state Dead."""
         # Looking up the coordinator of a nonexistent group would make Kafka create its offsets topic.
-        all_names = set(self.group_names())
+        all_names = set(self.list_group_names())
         existing = [name for name in names if name in all_names]
-        with mapped(f"asking about groups {', '.join(existing)}"):
+        with translating_errors(f"asking about groups {', '.join(existing)}"):
             described = self._admin.describe_groups(existing) if existing else {}
-        return [_group(name, described[name]) if name in described else Group(name, "Dead", ()) for name in names]
+        return [
+            _parse_group(name, described[name]) if name in described else ConsumerGroupState(name, "Dead", ())
+            for name in names
+        ]
 
 
-def _group(name: str, described: dict[str, Any]) -> Group:
-    members = [_member(member) for member in described["members"]]
-    return Group(name, str(described["group_state"]), tuple(sorted(members, key=lambda member: member.name)))
+def _parse_group(name: str, described: dict[str, Any]) -> ConsumerGroupState:
+    members = [_parse_member(member) for member in described["members"]]
+    return ConsumerGroupState(
+        name, str(described["group_state"]), tuple(sorted(members, key=lambda member: member.name))
+    )
 
 
-def _member(described: dict[str, Any]) -> GroupMember:
+def _parse_member(described: dict[str, Any]) -> GroupMember:
     assignment = described["member_assignment"] or {}
     share = assignment.get("user_data") or b""
     return GroupMember(

@@ -9,10 +9,10 @@ import itertools
 from collections.abc import Iterator
 from typing import Any
 
-__all__ = ["unpack_quickly"]
+__all__ = ["install_fast_decoder"]
 
 
-class _FirstRecord:
+class _FirstRecordOnly:
     """Wraps a record batch so that iterating over it yields only the first record."""
 
     def __init__(self, batch: Any) -> None:
@@ -25,7 +25,7 @@ class _FirstRecord:
         return itertools.islice(self._batch, 1)
 
 
-class _Batches:
+class _FetchedBatches:
     """The record batches of one fetch.
 
     `whole` has the bytes of the last batch returned if that was reduced to its first record, and is otherwise empty.
@@ -41,10 +41,10 @@ class _Batches:
             self.whole = b""
             return batch
         self.whole = bytes(batch._buffer)  # noqa: SLF001 - there is no public way
-        return _FirstRecord(batch)
+        return _FirstRecordOnly(batch)
 
 
-def unpack_quickly(consumer: Any) -> None:
+def install_fast_decoder(consumer: Any) -> None:
     """Patch the consumer to use the fast reader. Its records may then have only offset, timestamp, key and value."""
     # Imported here because bridges do not need it.
     from aiokafka.record.default_records import DefaultRecordBatch  # type: ignore[import-untyped,unused-ignore]
@@ -55,7 +55,7 @@ def unpack_quickly(consumer: Any) -> None:
         """The records of one partition in a fetch."""
 
         def _unpack_records(self, partition: Any, fetched: Any, *deserializers: Any) -> Iterator[Any]:
-            batches = _Batches(fetched)
+            batches = _FetchedBatches(fetched)
             for first in super()._unpack_records(partition, batches, *deserializers):
                 for record in DefaultRecordBatch(batches.whole) if batches.whole else (first,):
                     self.next_fetch_offset = record.offset + 1

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from edgewater.errors import FencedError, RetryError, StopError
-from edgewater.tls.service_context import context_of
+from edgewater.tls.service_context import get_service_context
 
-from .reachability import greet, speaks_tls
+from .reachability import probe_servers, server_uses_tls
 
 with warnings.catch_warnings():
     # kafka-python 3.0 reads its schemas through a function that Python 3.11 and 3.12 call deprecated.
@@ -69,10 +69,10 @@ __all__ = [
     "ResourcePattern",
     "ResourceType",
     "TopicPartition",
-    "connected",
+    "create_client",
     "kafka_errors",
-    "mapped",
-    "named",
+    "translate_error",
+    "translating_errors",
 ]
 
 BOOTSTRAP_TIMEOUT_MS = 5_000
@@ -87,7 +87,7 @@ class LogChangedError(FencedError):
     """Records that the caller relies on are deleted, or the log ends before them. Discard the state and restore it."""
 
 
-_STOP = (
+_FATAL_ERRORS = (
     kafka_errors.InvalidConfigurationError,
     kafka_errors.InvalidPartitionsError,
     kafka_errors.InvalidReplicationFactorError,
@@ -99,31 +99,31 @@ _STOP = (
 )
 
 
-def named(error: Exception, action: str) -> RetryError | StopError:
+def translate_error(error: Exception, action: str) -> RetryError | StopError:
     """Convert a kafka-python exception to a RetryError or StopError. `action` describes what was attempted."""
     text = f"{action}: {type(error).__name__} {error}".rstrip()
     # An unauthorized producer fails with an error that mentions the real cause only in its text.
     if isinstance(error, kafka_errors.AuthorizationError) or "AuthorizationFailed" in text:
         return StopError(f"{text}; not authorized; grant access with kafka-acls")
-    if isinstance(error, _STOP):
+    if isinstance(error, _FATAL_ERRORS):
         return StopError(f"{text}; check the log's permissions and settings")
     return RetryError(f"{text}; the log at bootstrap_servers does not answer as it should, trying again")
 
 
 @contextlib.contextmanager
-def mapped(action: str) -> Iterator[None]:
+def translating_errors(action: str) -> Iterator[None]:
     """Reraise kafka-python's exceptions and OSError as RetryError or StopError."""
     try:
         yield
     except (kafka_errors.KafkaError, OSError) as error:
-        raise named(error, action) from error
+        raise translate_error(error, action) from error
 
 
-class _Connections(KafkaConnectionManager):  # type: ignore[misc]
+class _NotifyingConnectionManager(KafkaConnectionManager):  # type: ignore[misc]
     """Calls a callback for each new connection before it is used. kafka-python itself reconnects silently."""
 
     def __init__(self, net: Any, on_connection: Callable[[], None], **configs: Any) -> None:
-        self._begun = on_connection
+        self._on_connection = on_connection
         self._last: dict[Any, Any] = {}
         super().__init__(net, **configs)
 
@@ -131,11 +131,11 @@ class _Connections(KafkaConnectionManager):  # type: ignore[misc]
         connection = super().get_connection(node_id, *args, **kwargs)
         if connection is not self._last.get(node_id):
             self._last[node_id] = connection
-            self._begun()
+            self._on_connection()
         return connection
 
 
-def connected(
+def create_client(
     client_class: Callable[..., Any],
     on_connection: Callable[[], None] = lambda: None,
     *,
@@ -148,23 +148,25 @@ def connected(
     log would leak its thread and sockets, so they are closed here.
     """
     net_clients: list[Any] = []
-    servers, context = configs["bootstrap_servers"], context_of(identity)
+    servers, context = configs["bootstrap_servers"], get_service_context(identity)
     if context is not None:
         configs |= {"security_protocol": "SSL", "ssl_context": context}
 
     def create_net_client(**kwargs: Any) -> Any:
         net = NetworkSelector(**kwargs)
-        net_clients.append(KafkaNetClient(net=net, manager=_Connections(net, on_connection, **kwargs), **kwargs))
+        net_clients.append(
+            KafkaNetClient(net=net, manager=_NotifyingConnectionManager(net, on_connection, **kwargs), **kwargs)
+        )
         return net_clients[-1]
 
-    with mapped(f"connecting to the log at {servers}"):
-        greet(servers, context)
+    with translating_errors(f"connecting to the log at {servers}"):
+        probe_servers(servers, context)
         try:
             return client_class(kafka_client=create_net_client, bootstrap_timeout_ms=BOOTSTRAP_TIMEOUT_MS, **configs)
         except kafka_errors.KafkaError:
             for client in net_clients:
                 client.close()
-            if context is None and speaks_tls(servers):
+            if context is None and server_uses_tls(servers):
                 raise RetryError(
                     f"the log at {servers} requires TLS; set identity to the folder with a certificate"
                 ) from None

@@ -39,25 +39,25 @@ from .kafka_python import (
     MemberToRemove,
     OffsetAndMetadata,
     TopicPartition,
-    connected,
+    create_client,
     kafka_errors,
-    mapped,
+    translating_errors,
 )
 
-__all__ = ["CLOSE_TIMEOUT_S", "Assign", "Member", "MemberSettings"]
+__all__ = ["CLOSE_TIMEOUT_S", "AssignFunction", "GroupMembership", "MemberSettings"]
 
 _log = logging.getLogger(__name__)
 
 CLOSE_TIMEOUT_S = 3.0
 _POLL_MS = 100
-_REST_S = 0.5
-_SPUN_S = 0.03
-_PAUSE_S = 1.0
+_IDLE_WAIT_S = 0.5
+_SPIN_CPU_S = 0.03
+_SPIN_BACKOFF_S = 1.0
 """The delay after a poll that used more CPU than _SPIN_CPU_S. kafka-python 3.0.12 spins while the log is frozen."""
 _RETRY_S = (0.1, 5.0)
-_HEARTBEATS_A_SESSION = 4
+_HEARTBEATS_PER_SESSION = 4
 
-Assign = Callable[[Mapping[str, bytes]], Mapping[str, bytes]]
+AssignFunction = Callable[[Mapping[str, bytes]], Mapping[str, bytes]]
 """Maps each member's name and metadata to its assignment. It must give the same result on every member."""
 
 
@@ -80,10 +80,12 @@ class _Assignor(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
 
     name = "edgewater"
 
-    def __init__(self, settings: MemberSettings, assign: Assign, assigned: Callable[[int, bytes], None]) -> None:
+    def __init__(
+        self, settings: MemberSettings, assign: AssignFunction, assigned: Callable[[int, bytes], None]
+    ) -> None:
         self._settings = settings
         self._assign = assign
-        self._assigned = assigned
+        self._on_assigned = assigned
 
     def metadata(self, topics: Any) -> Any:
         """Return the subscription and metadata that this member sends when it joins."""
@@ -103,15 +105,15 @@ class _Assignor(AbstractPartitionAssignor):  # type: ignore[misc,unused-ignore]
 
     def on_assignment(self, assignment: Any, generation: int) -> None:
         """Receive this member's assignment, in kafka-python's thread."""
-        self._assigned(int(generation), bytes(assignment.user_data or b""))
+        self._on_assigned(int(generation), bytes(assignment.user_data or b""))
 
 
-class Member:
+class GroupMembership:
     """Stays in the group from `start()` to `close()`. `changed` is called from another thread on each new assignment or
     failure.
     """
 
-    def __init__(self, settings: MemberSettings, assign: Assign, changed: Callable[[], None]) -> None:
+    def __init__(self, settings: MemberSettings, assign: AssignFunction, changed: Callable[[], None]) -> None:
         self._settings = settings
         self._assign = assign
         self._changed = changed
@@ -137,7 +139,7 @@ class Member:
         if self._thread.ident is not None:
             self._thread.join(CLOSE_TIMEOUT_S)
 
-    def _assigned(self, generation: int, assignment: bytes) -> None:
+    def _on_assigned(self, generation: int, assignment: bytes) -> None:
         self._latest = (generation, assignment)
         self.state = "joined"
         self._changed()
@@ -147,7 +149,7 @@ class Member:
         while not self._stopping.is_set():
             started_s = time.monotonic()
             try:
-                self._follow()
+                self._stay_in_group()
             except StopError as error:
                 self._fail(error)
                 return
@@ -165,22 +167,22 @@ class Member:
         self.failure = error
         self._changed()
 
-    def _follow(self) -> None:
+    def _stay_in_group(self) -> None:
         """Join the group and poll until `close()`. Raise RetryError on failure, and StopError if the name is taken
         over.
         """
         settings = self._settings
         session_ms = round(settings.session_timeout_s * 1000)
-        consumer = connected(
+        consumer = create_client(
             KafkaConsumer,
             identity=settings.identity,
             bootstrap_servers=settings.bootstrap_servers,
             client_id=settings.client_id,
             group_id=settings.group,
             group_instance_id=settings.name,
-            partition_assignment_strategy=[_Assignor(settings, self._assign, self._assigned)],
+            partition_assignment_strategy=[_Assignor(settings, self._assign, self._on_assigned)],
             session_timeout_ms=session_ms,
-            heartbeat_interval_ms=session_ms // _HEARTBEATS_A_SESSION,
+            heartbeat_interval_ms=session_ms // _HEARTBEATS_PER_SESSION,
             max_poll_interval_ms=max(10 * session_ms, 60_000),
             reconnect_backoff_max_ms=RECONNECT_BACKOFF_MAX_MS,
             enable_auto_commit=False,
@@ -188,21 +190,21 @@ class Member:
             allow_auto_create_topics=False,
             metrics_enabled=False,
         )
-        with contextlib.closing(_Quiet(consumer)):
+        with contextlib.closing(_QuietCloser(consumer)):
             consumer.subscribe([settings.topic])
             check_at_s = time.monotonic() + settings.session_timeout_s
             while not self._stopping.is_set():
                 cpu_before_s = time.thread_time()
-                with mapped(f"group {settings.group}"):
+                with translating_errors(f"group {settings.group}"):
                     consumer.poll(timeout_ms=_POLL_MS)
-                if time.thread_time() - cpu_before_s > _SPUN_S:
-                    self._stopping.wait(_PAUSE_S)
+                if time.thread_time() - cpu_before_s > _SPIN_CPU_S:
+                    self._stopping.wait(_SPIN_BACKOFF_S)
                 # There is nothing to fetch. Also, while kafka-python spins, each iteration attaches an error and its
                 # stack frames to any fetch in flight, which leaks 100 MB in 15 s.
                 consumer.pause(*consumer.assignment())
-                if not _goes_on_joining(consumer) and self.state == "joined":
+                if not _continue_join(consumer) and self.state == "joined":
                     # Heartbeats run in the background, and they are the only way to learn of a rebalance.
-                    self._stopping.wait(min(_REST_S, settings.session_timeout_s / 10))
+                    self._stopping.wait(min(_IDLE_WAIT_S, settings.session_timeout_s / 10))
                 if time.monotonic() >= check_at_s:
                     check_at_s = time.monotonic() + settings.session_timeout_s
                     self._check_not_replaced(consumer)
@@ -230,20 +232,20 @@ class Member:
     def _leave(self) -> None:
         settings = self._settings
         try:
-            admin = connected(
+            admin = create_client(
                 KafkaAdminClient,
                 identity=settings.identity,
                 bootstrap_servers=settings.bootstrap_servers,
                 client_id=settings.client_id,
                 request_timeout_ms=round(CLOSE_TIMEOUT_S * 1000),
             )
-            with contextlib.closing(admin), mapped(f"leaving group {settings.group}"):
+            with contextlib.closing(admin), translating_errors(f"leaving group {settings.group}"):
                 admin.remove_group_members(settings.group, [MemberToRemove(group_instance_id=settings.name)])
         except (RetryError, StopError) as error:
             _log.warning("%s; the group will rebalance when this member's session times out", error)
 
 
-def _goes_on_joining(consumer: Any) -> bool:
+def _continue_join(consumer: Any) -> bool:
     """Return True if the last poll ended in the middle of a join. The next poll must then follow immediately.
 
     kafka-python 3.0.12 starts over if a join completes between two polls. It also leaves a join unfinished forever,
@@ -256,7 +258,7 @@ def _goes_on_joining(consumer: Any) -> bool:
     return bool(coordinator.rejoining)
 
 
-class _Quiet:
+class _QuietCloser:
     """Closes a consumer and ignores any error."""
 
     def __init__(self, consumer: Any) -> None:

@@ -13,19 +13,19 @@ from typing import Any, Protocol
 
 from edgewater import limits
 
-from .fast_encode import Done, pack
+from .fast_encode import AppendCallback, append_to_open_batch
 from .kafka_python import (
     BOOTSTRAP_TIMEOUT_MS,
     RECONNECT_BACKOFF_MAX_MS,
     KafkaProducer,
-    connected,
+    create_client,
     kafka_errors,
-    mapped,
-    named,
+    translate_error,
+    translating_errors,
 )
 from .topic_setup import FRAME_BYTES
 
-__all__ = ["Done", "LogProducer", "Producer"]
+__all__ = ["AppendCallback", "LogProducer", "Producer"]
 
 _PRODUCER_BATCH_BYTES = 512 * limits.KIB
 
@@ -36,7 +36,7 @@ class Producer(Protocol):
     @property
     def connections(self) -> int: ...
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: Done) -> None: ...
+    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None: ...
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int: ...
 
@@ -57,9 +57,9 @@ class LogProducer:
     ) -> None:
         """Connect, or raise RetryError if no server responds within 5 s. An append fails after `delivery_timeout_s`."""
         self._connections = 0
-        self._producer = connected(
+        self._producer = create_client(
             KafkaProducer,
-            self._begun,
+            self._count_connection,
             identity=identity,
             bootstrap_servers=bootstrap_servers,
             client_id=client_id,
@@ -77,7 +77,7 @@ class LogProducer:
         )
         self._delivery_timeout_s = delivery_timeout_s
 
-    def _begun(self) -> None:
+    def _count_connection(self) -> None:
         self._connections += 1
 
     @property
@@ -88,31 +88,33 @@ class LogProducer:
         """
         return self._connections
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: Done) -> None:
+    def append(
+        self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: AppendCallback
+    ) -> None:
         """Queue one record, and call `done` with its result later.
 
         Raise RetryError or StopError if the record cannot be queued. In that case `done` is not called.
         """
-        if pack(self._producer, (topic, partition), key, value, done):
+        if append_to_open_batch(self._producer, (topic, partition), key, value, done):
             return
         try:
             # The log sets the timestamp (LogAppendTime). Sending 0 reveals a response that lacks that timestamp.
             future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)
         except (kafka_errors.KafkaError, OSError) as error:
-            raise named(error, f"appending to {topic}/{partition}") from error
+            raise translate_error(error, f"appending to {topic}/{partition}") from error
 
         def on_success(metadata: Any) -> None:
             done(metadata.offset, metadata.timestamp or -1, None)
 
         def on_failure(error: Exception) -> None:
-            done(-1, -1, named(error, f"appending to {topic}/{partition}"))
+            done(-1, -1, translate_error(error, f"appending to {topic}/{partition}"))
 
         future.add_callback(on_success)
         future.add_errback(on_failure)
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
         """Append one record, wait until it is durable, and return its offset."""
-        with mapped(f"appending to {topic}/{partition}"):
+        with translating_errors(f"appending to {topic}/{partition}"):
             future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)
             return int(future.get(self._delivery_timeout_s).offset)
 

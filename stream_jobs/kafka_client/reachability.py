@@ -12,26 +12,26 @@ import contextlib
 import socket
 import ssl
 
-from edgewater.errors import RetryError, SettingsError, quoted
-from edgewater.tls.handshake_errors import explained
-from edgewater.tls.sockets import secured
+from edgewater.errors import RetryError, SettingsError, quote_value
+from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.sockets import start_tls
 
-__all__ = ["greet", "speaks_tls"]
+__all__ = ["probe_servers", "server_uses_tls"]
 
-LISTEN_S = 2.0
-ANSWER_S = 5.0
+CONNECT_TIMEOUT_S = 2.0
+TLS_TIMEOUT_S = 5.0
 _API_VERSIONS = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
 """An ApiVersions request: length, API key 18, version 0, correlation id, and no client id."""
 
 
-def greet(bootstrap_servers: str, context: ssl.SSLContext | None) -> None:
+def probe_servers(bootstrap_servers: str, context: ssl.SSLContext | None) -> None:
     """Return as soon as one server is reachable. Otherwise raise OSError (not listening) or RetryError (TLS failed)."""
     failure: OSError | RetryError | None = None
-    for host, port in _addresses(bootstrap_servers):
+    for host, port in _parse_addresses(bootstrap_servers):
         try:
-            with contextlib.closing(socket.create_connection((host, port), timeout=LISTEN_S)) as plain:
+            with contextlib.closing(socket.create_connection((host, port), timeout=CONNECT_TIMEOUT_S)) as plain:
                 if context is not None:
-                    _greet(plain, context, host, f"the log at {host}:{port}")
+                    _probe_tls(plain, context, host, f"the log at {host}:{port}")
         except (OSError, RetryError) as error:
             failure = error
         else:
@@ -40,29 +40,29 @@ def greet(bootstrap_servers: str, context: ssl.SSLContext | None) -> None:
         raise failure
 
 
-def _addresses(bootstrap_servers: str) -> list[tuple[str, int]]:
+def _parse_addresses(bootstrap_servers: str) -> list[tuple[str, int]]:
     addresses = []
     for server in bootstrap_servers.split(","):
         host, _, port = server.strip().rpartition(":")
         try:
             addresses.append((host.strip("[]"), int(port)))
         except ValueError:
-            raise SettingsError(f"bootstrap_servers is {quoted(bootstrap_servers)}; write host:port,...") from None
+            raise SettingsError(f"bootstrap_servers is {quote_value(bootstrap_servers)}; write host:port,...") from None
     return addresses
 
 
-def _greet(plain: socket.socket, context: ssl.SSLContext, host: str, description: str) -> None:
+def _probe_tls(plain: socket.socket, context: ssl.SSLContext, host: str, description: str) -> None:
     try:
-        secure = secured(plain, context, host, ANSWER_S)
+        secure = start_tls(plain, context, host, TLS_TIMEOUT_S)
     except (OSError, ValueError) as error:
-        raise RetryError(f"{description} cannot be reached over TLS: {explained(error)}") from error
+        raise RetryError(f"{description} cannot be reached over TLS: {explain_tls_error(error)}") from error
     with contextlib.closing(secure):
         try:
             secure.sendall(_API_VERSIONS)
             if secure.recv(1):
                 return
         except ssl.SSLError as error:
-            raise RetryError(f"{description} cannot be reached over TLS: {explained(error)}") from error
+            raise RetryError(f"{description} cannot be reached over TLS: {explain_tls_error(error)}") from error
         except ConnectionError:
             pass
     raise RetryError(
@@ -71,15 +71,15 @@ def _greet(plain: socket.socket, context: ssl.SSLContext, host: str, description
     )
 
 
-def speaks_tls(bootstrap_servers: str) -> bool:
+def server_uses_tls(bootstrap_servers: str) -> bool:
     """Return True if one of the servers responds to a TLS handshake. Call this after a plaintext connection failed."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Verification is off because no data is sent or trusted. This only detects the protocol.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    for address in _addresses(bootstrap_servers):
+    for address in _parse_addresses(bootstrap_servers):
         try:
-            plain = socket.create_connection(address, timeout=LISTEN_S)
-            secured(plain, context, address[0], LISTEN_S).close()
+            plain = socket.create_connection(address, timeout=CONNECT_TIMEOUT_S)
+            start_tls(plain, context, address[0], CONNECT_TIMEOUT_S).close()
         except ssl.SSLError as error:
             if "ALERT" in (error.reason or ""):
                 return True

@@ -18,16 +18,16 @@ from edgewater.text.plurals import count_of
 __all__ = [
     "FRAME_BYTES",
     "IN_SYNC_MIN",
-    "READER",
+    "READER_OPERATIONS",
     "REPLICAS",
-    "WRITER",
-    "FoundTopic",
-    "Wanted",
-    "missing_right",
-    "new_configs",
-    "no_right",
-    "problem",
-    "wanted_topics",
+    "WRITER_OPERATIONS",
+    "TopicDescription",
+    "TopicSpec",
+    "find_missing_operation",
+    "find_topic_problem",
+    "format_not_authorized",
+    "required_topics",
+    "safe_config_overrides",
 ]
 
 FRAME_BYTES = 64 * limits.KIB
@@ -40,14 +40,14 @@ _DATA_MESSAGE_BYTES_MAX = 1_048_588
 _IN_SYNC = "min.insync.replicas"
 _UNCLEAN = "unclean.leader.election.enable"
 
-WRITER: Mapping[str, tuple[str, ...]] = {
+WRITER_OPERATIONS: Mapping[str, tuple[str, ...]] = {
     LOG_BATCHES: ("Describe", "DescribeConfigs", "Read", "Write"),
     LOG_TABLES: ("Describe", "DescribeConfigs", "Read", "Write"),
     LOG_CHECKPOINTS: ("Describe", "DescribeConfigs", "Read", "Write", "Delete"),
     LOG_SHARDS: ("Describe", "DescribeConfigs", "Read"),
 }
 """The operations that a bridge needs on each topic, as kafka-acls names them. It deletes old checkpoints."""
-READER: Mapping[str, tuple[str, ...]] = {
+READER_OPERATIONS: Mapping[str, tuple[str, ...]] = {
     LOG_BATCHES: ("Describe", "DescribeConfigs", "Read"),
     LOG_TABLES: ("Describe", "DescribeConfigs", "Read"),
 }
@@ -55,7 +55,7 @@ READER: Mapping[str, tuple[str, ...]] = {
 
 
 @dataclass(frozen=True)
-class Wanted:
+class TopicSpec:
     """The settings of a new topic. An existing topic may have more partitions, except for the shard tables."""
 
     partitions: int
@@ -63,7 +63,7 @@ class Wanted:
 
 
 @dataclass(frozen=True)
-class FoundTopic:
+class TopicDescription:
     """An existing topic. `replicas` is the lowest replica count of any of its partitions."""
 
     partitions: int
@@ -71,7 +71,7 @@ class FoundTopic:
     configs: Mapping[str, str]
 
 
-def wanted_topics(partitions: int) -> dict[str, Wanted]:
+def required_topics(partitions: int) -> dict[str, TopicSpec]:
     """Return the specification of each topic, by name."""
     forever = {
         # Compaction would remove records, and retention could remove some that are not in the lake yet. Workers trim
@@ -85,14 +85,14 @@ def wanted_topics(partitions: int) -> dict[str, Wanted]:
     }
     checkpoints = {**forever, "max.message.bytes": str(limits.CHECKPOINT_BYTES_MAX + FRAME_BYTES)}
     return {
-        LOG_BATCHES: Wanted(partitions, forever),
-        LOG_TABLES: Wanted(1, forever),
-        LOG_CHECKPOINTS: Wanted(partitions, checkpoints),
-        LOG_SHARDS: Wanted(1, forever),
+        LOG_BATCHES: TopicSpec(partitions, forever),
+        LOG_TABLES: TopicSpec(1, forever),
+        LOG_CHECKPOINTS: TopicSpec(partitions, checkpoints),
+        LOG_SHARDS: TopicSpec(1, forever),
     }
 
 
-def new_configs(replicas: int, defaults: Mapping[str, str]) -> dict[str, str]:
+def safe_config_overrides(replicas: int, defaults: Mapping[str, str]) -> dict[str, str]:
     """Return the settings that a new topic must override, because `defaults` lose records or block writes if a node
     fails.
     """
@@ -104,7 +104,7 @@ def new_configs(replicas: int, defaults: Mapping[str, str]) -> dict[str, str]:
     return overrides
 
 
-def problem(name: str, spec: Wanted, actual: FoundTopic, brokers: int) -> str | None:
+def find_topic_problem(name: str, spec: TopicSpec, actual: TopicDescription, brokers: int) -> str | None:
     """Return an error message for an existing topic in a cluster with this many `brokers`, or None if it is safe."""
     if name == LOG_TABLES and actual.partitions != 1:
         return f"log topic {name} has {actual.partitions} partitions; it must have one, which orders the tables"
@@ -120,29 +120,33 @@ def problem(name: str, spec: Wanted, actual: FoundTopic, brokers: int) -> str | 
             return f"log topic {name}: the log does not say what {key} is, Edgewater needs {value}; is it Kafka?"
         at_least = key == "max.message.bytes"
         if int(actual_value) < int(value) if at_least else actual_value != value:
-            return _set(name, key, actual_value, value)
-    return _unsafe(name, actual)
+            return _format_config_problem(name, key, actual_value, value)
+    return _find_replication_problem(name, actual)
 
 
-def _unsafe(name: str, actual: FoundTopic) -> str | None:
+def _find_replication_problem(name: str, actual: TopicDescription) -> str | None:
     in_sync = int(actual.configs.get(_IN_SYNC, "1"))
     if actual.replicas == 1:
-        return None if in_sync == 1 else _set(name, _IN_SYNC, str(in_sync), "1, it has one replica")
+        return None if in_sync == 1 else _format_config_problem(name, _IN_SYNC, str(in_sync), "1, it has one replica")
     if in_sync >= actual.replicas:
         reason = f"less than its {actual.replicas} replicas, or the loss of any stops writes"
-        return _set(name, _IN_SYNC, str(in_sync), f"{max(1, actual.replicas - 1)}, {reason}")
+        return _format_config_problem(name, _IN_SYNC, str(in_sync), f"{max(1, actual.replicas - 1)}, {reason}")
     if actual.replicas >= REPLICAS and in_sync < IN_SYNC_MIN:
-        return _set(name, _IN_SYNC, str(in_sync), f"{IN_SYNC_MIN}, or the loss of one replica loses records")
+        return _format_config_problem(
+            name, _IN_SYNC, str(in_sync), f"{IN_SYNC_MIN}, or the loss of one replica loses records"
+        )
     if actual.configs.get(_UNCLEAN, "true").lower() != "false":
-        return _set(name, _UNCLEAN, actual.configs.get(_UNCLEAN, "unknown"), "false, or an election loses records")
+        return _format_config_problem(
+            name, _UNCLEAN, actual.configs.get(_UNCLEAN, "unknown"), "false, or an election loses records"
+        )
     return None
 
 
-def _set(name: str, key: str, actual: str, required: str) -> str:
+def _format_config_problem(name: str, key: str, actual: str, required: str) -> str:
     return f"log topic {name} has {key}={actual}, Edgewater needs {required}; use kafka-configs --alter"
 
 
-def missing_right(required: Collection[str], authorized: Collection[str]) -> str | None:
+def find_missing_operation(required: Collection[str], authorized: Collection[str]) -> str | None:
     """Return the first required operation that is not among the authorized ones (such as `DESCRIBE_CONFIGS`), or None.
 
     A log without ACLs reports no operations, which counts as full access.
@@ -153,7 +157,7 @@ def missing_right(required: Collection[str], authorized: Collection[str]) -> str
     return next((operation for operation in required if operation.lower() not in names), None)
 
 
-def no_right(name: str, operation: str) -> str:
+def format_not_authorized(name: str, operation: str) -> str:
     """Return the error message for a missing permission on a topic."""
     return (
         f"not authorized to {operation} log topic {name}; grant it: kafka-acls --add --allow-principal User:NAME "

@@ -16,30 +16,30 @@ from typing import NamedTuple, Protocol
 
 from edgewater.errors import RetryError
 
-from .fast_decode import unpack_quickly
+from .fast_decode import install_fast_decoder
 from .kafka_python import (
     RECONNECT_BACKOFF_MAX_MS,
     KafkaConsumer,
     OffsetAndMetadata,
     TopicPartition,
-    connected,
+    create_client,
     kafka_errors,
-    mapped,
+    translating_errors,
 )
 
-__all__ = ["NOTE_BYTES_MAX", "Position", "TopicReader", "TopicRecord"]
+__all__ = ["OFFSET_METADATA_BYTES_MAX", "SourceOffset", "TopicReader", "TopicRecord"]
 
-NOTE_BYTES_MAX = 4096
+OFFSET_METADATA_BYTES_MAX = 4096
 """The default of Kafka's `offset.metadata.max.bytes`."""
 RECORDS_MAX = 30_000
 _METADATA_AGE_MS = 30_000
 """New partitions are discovered within this time."""
-_SPUN_S = 0.03
-_PAUSE_S = 1.0
+_SPIN_CPU_S = 0.03
+_SPIN_BACKOFF_S = 1.0
 """The delay after a poll in which kafka-python was spinning because the server is frozen; see `membership.py`."""
 
 
-class Position(NamedTuple):
+class SourceOffset(NamedTuple):
     """The next offset to read, and the metadata that was committed with it."""
 
     offset: int
@@ -64,7 +64,7 @@ class TopicReader:
         """Connect, or raise RetryError if no server responds within 5 s."""
         self._topic = topic
         self._timeout_ms = round(timeout_s * 1000)
-        self._consumer = connected(
+        self._consumer = create_client(
             KafkaConsumer,
             identity=identity,
             bootstrap_servers=bootstrap_servers,
@@ -79,7 +79,7 @@ class TopicReader:
             metadata_max_age_ms=_METADATA_AGE_MS,
             metrics_enabled=False,
         )
-        unpack_quickly(self._consumer)
+        install_fast_decoder(self._consumer)
 
     def close(self) -> None:
         with contextlib.suppress(kafka_errors.KafkaError, OSError):
@@ -87,25 +87,25 @@ class TopicReader:
 
     def partitions(self) -> set[int]:
         """Return the topic's partitions. The set is empty if the topic does not exist."""
-        with mapped(f"asking for topic {self._topic}"):
+        with translating_errors(f"asking for topic {self._topic}"):
             return set(self._consumer.partitions_for_topic(self._topic))
 
-    def committed(self, partition: int) -> Position | None:
+    def committed(self, partition: int) -> SourceOffset | None:
         """Return the group's committed offset for the partition, or None."""
-        with mapped(f"asking for the offsets of {self._topic}/{partition}"):
+        with translating_errors(f"asking for the offsets of {self._topic}/{partition}"):
             committed = self._consumer.committed(
                 TopicPartition(self._topic, partition), metadata=True, timeout_ms=self._timeout_ms
             )
-        return None if committed is None else Position(committed.offset, committed.metadata or "")
+        return None if committed is None else SourceOffset(committed.offset, committed.metadata or "")
 
-    def kept(self, partition: int) -> tuple[int, int]:
+    def offset_range(self, partition: int) -> tuple[int, int]:
         """Return (the offset of the first retained record, the offset after the last record)."""
         key = TopicPartition(self._topic, partition)
-        with mapped(f"asking for the offsets of {self._topic}/{partition}"):
+        with translating_errors(f"asking for the offsets of {self._topic}/{partition}"):
             first = self._consumer.beginning_offsets([key], timeout_ms=self._timeout_ms)[key]
             return int(first), int(self._consumer.end_offsets([key], timeout_ms=self._timeout_ms)[key])
 
-    def begin(self, offsets: Mapping[int, int]) -> None:
+    def assign(self, offsets: Mapping[int, int]) -> None:
         """Read exactly these partitions from now on, each from the given offset."""
         keys = {TopicPartition(self._topic, partition): offset for partition, offset in offsets.items()}
         self._consumer.assign(list(keys))
@@ -115,28 +115,28 @@ class TopicReader:
     def read(self, wait_s: float) -> dict[int, list[TopicRecord]]:
         """Return the new records by partition, or nothing if none arrives within `wait_s`."""
         cpu_before_s = time.thread_time()
-        with mapped(f"reading topic {self._topic}"):
+        with translating_errors(f"reading topic {self._topic}"):
             fetched = self._consumer.poll(timeout_ms=round(wait_s * 1000), max_records=RECORDS_MAX)
-        if not fetched and time.thread_time() - cpu_before_s > _SPUN_S:
-            time.sleep(_PAUSE_S)
+        if not fetched and time.thread_time() - cpu_before_s > _SPIN_CPU_S:
+            time.sleep(_SPIN_BACKOFF_S)
         return {key.partition: records for key, records in fetched.items()}
 
     @property
-    def behind(self) -> bool:
+    def is_behind(self) -> bool:
         """Whether the last fetch showed that more records are available."""
         return any(
             (self._consumer.highwater(key) or 0) > (self._consumer.position(key, timeout_ms=self._timeout_ms) or 0)
             for key in self._consumer.assignment()
         )
 
-    def between(self, partition: int, start: int, end: int) -> list[TopicRecord]:
+    def read_range(self, partition: int, start: int, end: int) -> list[TopicRecord]:
         """Return the records from `start`, which must not be deleted, up to but excluding `end`.
 
         Call `assign()` again afterwards.
         """
         records: list[TopicRecord] = []
         key = TopicPartition(self._topic, partition)
-        self.begin({partition: start})
+        self.assign({partition: start})
         deadline_s = time.monotonic() + self._timeout_ms / 1000
         while (self._consumer.position(key, timeout_ms=self._timeout_ms) or 0) < end:
             records += self.read(0.2).get(partition, [])
@@ -144,9 +144,9 @@ class TopicReader:
                 raise RetryError(f"no records of {self._topic}/{partition} up to {end} arrived in time; trying again")
         return [record for record in records if record.offset < end]
 
-    def commit(self, positions: Mapping[int, Position]) -> None:
+    def commit(self, positions: Mapping[int, SourceOffset]) -> None:
         """Commit these offsets for the group atomically."""
-        with mapped(f"committing the offsets of {self._topic}"):
+        with translating_errors(f"committing the offsets of {self._topic}"):
             self._consumer.commit(
                 {
                     TopicPartition(self._topic, partition): OffsetAndMetadata(position.offset, position.note, -1)

@@ -12,20 +12,20 @@ from itertools import chain
 from typing import Any
 
 from edgewater import limits
-from edgewater.protocol.columns import Column, column_of, dictionary, floats, timestamps
+from edgewater.protocol.columns import Column, build_column, dictionary_column, float_column, timestamp_column
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import encode_columns
 
-from .decode import ITEM_BYTES_MAX, READINGS_MAX, Alike, Item
+from .decode import ITEM_BYTES_MAX, READINGS_MAX, DecodedItem, UniformMessages
 from .rules import READINGS_TEXT, Mapping
 
-__all__ = ["Rows"]
+__all__ = ["BatchColumns"]
 
 _FULL_BYTES = 128 * 1024
 assert _FULL_BYTES + ITEM_BYTES_MAX + READINGS_MAX * 8 + 64 * 1024 < limits.BATCH_BYTES_MAX
 
 
-class Rows:
+class BatchColumns:
     """The rows collected so far for one mapping and stream.
 
     `stream` is the mapping's stream or `readings_text`. If `shared`, the rows come from several devices and the batch
@@ -51,7 +51,7 @@ class Rows:
     def __len__(self) -> int:
         return len(self._times)
 
-    def add(self, item: Item, rows_max: int) -> bool:
+    def add(self, item: DecodedItem, rows_max: int) -> bool:
         """Add an item, and return True if the batch is now full."""
         self.bytes += item.bytes
         times, names = self._times, self._names
@@ -77,7 +77,7 @@ class Rows:
             self._rows.append(item.row)
         return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
-    def add_alike(self, messages: Alike, rows_max: int) -> bool:
+    def add_uniform(self, messages: UniformMessages, rows_max: int) -> bool:
         """Add all these messages to a shared batch. If they would fill it, add none and return False."""
         count, width = len(messages.devices), len(messages.readings)
         new_devices = [device for device in dict.fromkeys(messages.devices) if device not in self._devices]
@@ -88,28 +88,28 @@ class Rows:
         self.bytes, self._device_bytes = size, device_bytes
         self._devices.update((device, code) for code, device in enumerate(new_devices, len(self._devices)))
         devices = [self._devices[device] for device in messages.devices]
-        self._device_codes += _interleaved([devices] * width)
-        self._times.extend(_interleaved([messages.times_us] * width))
+        self._device_codes += _interleave([devices] * width)
+        self._times.extend(_interleave([messages.times_us] * width))
         self._codes += [self._names.setdefault(name, len(self._names)) for name in messages.readings] * count
-        self._values.extend(_interleaved([*messages.readings.values()]))
+        self._values.extend(_interleave([*messages.readings.values()]))
         return True
 
-    def body(self) -> bytes:
-        columns: list[Column] = [timestamps("ts", self._times)]
+    def encode_body(self) -> bytes:
+        columns: list[Column] = [timestamp_column("ts", self._times)]
         if self.stream in (READINGS, READINGS_TEXT):
-            columns.append(dictionary("name", self._codes, tuple(self._names)))
+            columns.append(dictionary_column("name", self._codes, tuple(self._names)))
         if self.stream == READINGS:
-            columns.append(floats("value", self._values))
+            columns.append(float_column("value", self._values))
         elif self.stream == READINGS_TEXT:
-            columns.append(dictionary("value", self._text_codes, tuple(self._texts)))
+            columns.append(dictionary_column("value", self._text_codes, tuple(self._texts)))
         else:
             rules = self._mapping.rules[0].columns
             for rule, values in zip(rules, zip(*self._rows, strict=True), strict=True):
-                columns.append(column_of(rule.name, rule.type, values))
+                columns.append(build_column(rule.name, rule.type, values))
         if self.shared:
-            columns.append(dictionary(DEVICE, self._device_codes, tuple(self._devices)))
+            columns.append(dictionary_column(DEVICE, self._device_codes, tuple(self._devices)))
         return encode_columns(columns)
 
 
-def _interleaved(columns: list[list[Any]]) -> Iterable[Any]:
+def _interleave(columns: list[list[Any]]) -> Iterable[Any]:
     return columns[0] if len(columns) == 1 else chain.from_iterable(zip(*columns, strict=True))

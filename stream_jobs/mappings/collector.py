@@ -16,18 +16,18 @@ from collections.abc import Callable
 from edgewater.protocol.names import epoch_created_s, new_epoch
 from edgewater.protocol.wire import encode_batch, encode_close
 
-from .batch_rows import Rows
-from .decode import Alike, Item
-from .pubacks import Taken
+from .batch_rows import BatchColumns
+from .decode import DecodedItem, UniformMessages
+from .pubacks import PendingMessage
 from .rules import READINGS_TEXT, Mapping
 
-__all__ = ["Batch", "Collector", "Numbers"]
+__all__ = ["BatchCollector", "BatchNumbering", "MappedBatch"]
 
 MESSAGE_BYTES = 100
 """The approximate memory that an unacknowledged message takes in addition to its rows."""
 
 
-class Batch:
+class MappedBatch:
     """The encoded rows of one mapping and one device or shared session.
 
     `BatchNumbering.assign_seq()` sets `epoch` and `seq`. `taken` lists the messages that wait for this batch to be
@@ -36,18 +36,18 @@ class Batch:
 
     __slots__ = ("body", "bytes", "device", "epoch", "mapping", "rows", "seq", "shared", "stream", "taken")
 
-    def __init__(self, device: str, mapping: Mapping, rows: Rows, messages: list[Taken]) -> None:
+    def __init__(self, device: str, mapping: Mapping, rows: BatchColumns, messages: list[PendingMessage]) -> None:
         self.device = device
         self.mapping = mapping
         self.stream = rows.stream
         self.shared = rows.shared
         self.rows = len(rows)
-        self.body = rows.body()
+        self.body = rows.encode_body()
         self.bytes = len(self.body) + MESSAGE_BYTES * len(messages)
         self.taken = messages
         self.epoch = self.seq = 0
 
-    def message(self) -> bytes:
+    def encode_message(self) -> bytes:
         """Return the value of the log record."""
         return encode_batch(
             self.body,
@@ -61,33 +61,33 @@ class Batch:
         )
 
 
-class Collector:
+class BatchCollector:
     """Holds the open batches, keyed by device (or the shared session that carries it), mapping and stream."""
 
     def __init__(self, rows_max: int, session_of: Callable[[str], str] | None = None) -> None:
         self._rows_max = rows_max
         self._session_of = session_of
-        self._open: dict[tuple[str, str, str], tuple[Mapping, Rows, list[Taken]]] = {}
-        self._full: list[Batch] = []
+        self._open: dict[tuple[str, str, str], tuple[Mapping, BatchColumns, list[PendingMessage]]] = {}
+        self._full: list[MappedBatch] = []
         self.bytes = 0
 
     @property
     def empty(self) -> bool:
         return not self._open and not self._full
 
-    def add(self, mapping: Mapping, item: Item, message: Taken) -> None:
+    def add(self, mapping: Mapping, item: DecodedItem, message: PendingMessage) -> None:
         """Add one item of `message`. The message cannot be acknowledged until the item is durable."""
         if item.readings or item.row:
             self._add(mapping, mapping.stream, item, message)
         if item.texts:
             self._add(mapping, READINGS_TEXT, item, message)
 
-    def _add(self, mapping: Mapping, stream: str, item: Item, message: Taken) -> None:
+    def _add(self, mapping: Mapping, stream: str, item: DecodedItem, message: PendingMessage) -> None:
         session_of = self._session_of
         key = (item.device if session_of is None else session_of(item.device), mapping.name, stream)
         open_batch = self._open.get(key)
         if open_batch is None:
-            open_batch = self._open[key] = (mapping, Rows(mapping, stream, shared=session_of is not None), [])
+            open_batch = self._open[key] = (mapping, BatchColumns(mapping, stream, shared=session_of is not None), [])
         _, rows, messages = open_batch
         self.bytes += item.bytes
         # If several items of one message go into the same batch, the message waits for that batch only once.
@@ -96,9 +96,9 @@ class Collector:
             messages.append(message)
             self.bytes += MESSAGE_BYTES
         if rows.add(item, self._rows_max):
-            self._finish(key)
+            self._close_batch(key)
 
-    def add_alike(self, mapping: Mapping, session: str, bytes_max: int, messages: Alike) -> bool:
+    def add_uniform(self, mapping: Mapping, session: str, bytes_max: int, messages: UniformMessages) -> bool:
         """Add all these messages to the session's open batch.
 
         Add none and return False if there is no open batch, or if they would fill it or reach `bytes_max`.
@@ -106,30 +106,30 @@ class Collector:
         open_batch = self._open.get((session, mapping.name, mapping.stream))
         count = len(messages.devices)
         size = self.bytes + count * (messages.bytes + MESSAGE_BYTES)
-        if open_batch is None or size >= bytes_max or not open_batch[1].add_alike(messages, self._rows_max):
+        if open_batch is None or size >= bytes_max or not open_batch[1].add_uniform(messages, self._rows_max):
             return False
         self.bytes = size
-        open_batch[2].extend([Taken(0, 0)] * count)
+        open_batch[2].extend([PendingMessage(0, 0)] * count)
         return True
 
-    def _finish(self, key: tuple[str, str, str]) -> None:
+    def _close_batch(self, key: tuple[str, str, str]) -> None:
         mapping, rows, messages = self._open.pop(key)
         self.bytes -= rows.bytes + MESSAGE_BYTES * len(messages)
-        batch = Batch(key[0], mapping, rows, messages)
+        batch = MappedBatch(key[0], mapping, rows, messages)
         self._full.append(batch)
         self.bytes += batch.bytes
 
-    def take(self, *, everything: bool) -> list[Batch]:
+    def take_batches(self, *, everything: bool) -> list[MappedBatch]:
         """Remove and return the full batches or, with `everything`, all batches."""
         if everything:
             for key in list(self._open):
-                self._finish(key)
+                self._close_batch(key)
         batches, self._full = self._full, []
         self.bytes -= sum(batch.bytes for batch in batches)
         return batches
 
 
-class _Device:
+class _ProducerSession:
     """A device's producer session, with the last seq assigned and the last seq that is durable."""
 
     __slots__ = ("durable", "epoch", "seq")
@@ -139,27 +139,27 @@ class _Device:
         self.seq = self.durable = seq
 
 
-class Numbers:
+class BatchNumbering:
     """Assigns producer sessions and seqs to the batches of all devices."""
 
     def __init__(self, devices_max: int, random_32: Callable[[], int]) -> None:
         self._devices_max = devices_max
         self._random_32 = random_32
-        self._devices: OrderedDict[str, _Device] = OrderedDict()
+        self._devices: OrderedDict[str, _ProducerSession] = OrderedDict()
         self._last_created_s = 0
 
     def __len__(self) -> int:
         return len(self._devices)
 
-    def number(self, batch: Batch, time_us: int) -> None:
+    def assign_seq(self, batch: MappedBatch, time_us: int) -> None:
         """Give the batch its device's session and next seq."""
         device = self._devices.get(batch.device) or self._add(batch.device, self._epoch_for(time_us))
         self._devices.move_to_end(batch.device)
         device.seq += 1
         batch.epoch, batch.seq = device.epoch, device.seq
 
-    def _add(self, name: str, epoch: int, seq: int = 0) -> _Device:
-        device = self._devices[name] = _Device(epoch, seq)
+    def _add(self, name: str, epoch: int, seq: int = 0) -> _ProducerSession:
+        device = self._devices[name] = _ProducerSession(epoch, seq)
         return device
 
     def _epoch_for(self, time_us: int) -> int:
@@ -169,7 +169,7 @@ class Numbers:
         self._last_created_s = epoch_created_s(epoch)
         return epoch
 
-    def durable(self, batch: Batch) -> bool:
+    def mark_durable(self, batch: MappedBatch) -> bool:
         """Record that the batch is in the log. Return False if an earlier one is missing, so deduplication will skip
         it.
         """
@@ -179,14 +179,14 @@ class Numbers:
         device.durable = batch.seq
         return True
 
-    def renew(self, pending: list[Batch], time_us: int) -> None:
+    def renumber(self, pending: list[MappedBatch], time_us: int) -> None:
         """Start new sessions for all devices and renumber the pending batches in order, after the log lost records."""
         self._devices.clear()
         self._last_created_s += 1
         for batch in pending:
-            self.number(batch, time_us)
+            self.assign_seq(batch, time_us)
 
-    def closed(self, *, everything: bool = False) -> list[tuple[str, bytes]]:
+    def close_idle_sessions(self, *, everything: bool = False) -> list[tuple[str, bytes]]:
         """Close idle sessions beyond `devices_max`, least recently used first, and return (device, close record) pairs.
 
         With `everything`, close all idle sessions.

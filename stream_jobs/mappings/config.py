@@ -23,18 +23,18 @@ from collections.abc import Mapping as Map
 from pathlib import Path
 from typing import Any, NoReturn
 
-from edgewater.errors import RejectError, SettingsError, quoted
+from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.limits import BATCH_COLUMNS_MAX, COLUMN_NAME_CHARACTERS_MAX
-from edgewater.protocol.mqtt_url import broker_urls
-from edgewater.protocol.streams import READINGS, check_own_stream
+from edgewater.protocol.mqtt_url import parse_broker_urls
+from edgewater.protocol.streams import READINGS, check_user_stream
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from edgewater.settings.toml_file import TomlFile
 
 from .presets import PRESETS
-from .rules import ColumnRule, Mapping, Rule
-from .topic_patterns import Template, pattern
+from .rules import ColumnRule, Mapping, MappingRule
+from .topic_patterns import NameTemplate, compile_pattern
 
-__all__ = ["COLUMN_TYPES", "KEYS", "load_mappings", "read_mappings"]
+__all__ = ["COLUMN_TYPES", "KEYS", "load_mappings", "parse_mappings"]
 
 MAPPINGS_MAX = 64
 ENTRIES_MAX = 1000
@@ -89,7 +89,7 @@ KEYS: Map[str, tuple[str, str]] = {
 """Maps each key to its TOML type and its description."""
 
 
-class _Place:
+class _TableLocator:
     """Finds the line numbers of a `[[mappings]]` table and its keys by scanning the text, since tomllib gives none."""
 
     def __init__(self, file: Path, text: str, table_index: int) -> None:
@@ -100,7 +100,7 @@ class _Place:
         until = headers[table_index + 1] - 1 if table_index + 1 < len(headers) else len(lines)
         self._lines = list(enumerate(lines, 1))[self.line : until]
 
-    def at(self, key: str = "", entry: str = "") -> str:
+    def locate(self, key: str = "", entry: str = "") -> str:
         """Return `file:line` for an entry of a key's table, for the key, or else for the table's header."""
         line_number = self.line
         for name in (key, entry):
@@ -108,17 +108,17 @@ class _Place:
             line_number = next((line for line, text in self._lines if search and search.match(text)), line_number)
         return f"{self._file}:{line_number}"
 
-    def wrong(self, message: str, key: str = "", entry: str = "") -> NoReturn:
+    def fail(self, message: str, key: str = "", entry: str = "") -> NoReturn:
         """Raise SettingsError with the file and line in front of `message`."""
-        raise SettingsError(f"{self.at(key, entry)}: {message}")
+        raise SettingsError(f"{self.locate(key, entry)}: {message}")
 
 
 def load_mappings(file: Path) -> tuple[Mapping, ...]:
     """Load the mappings from a TOML file. Raise SettingsError with the file, line and next step for the first error."""
-    return read_mappings(file, TomlFile.read(file).text)
+    return parse_mappings(file, TomlFile.read(file).text)
 
 
-def read_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
+def parse_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
     """Parse the mappings in `text` as `load_mappings()` does. `file` is used only in error messages."""
     try:
         document = tomllib.loads(text)
@@ -126,7 +126,7 @@ def read_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
         raise SettingsError(f"settings file {file} is not TOML: {error}") from None
     tables = document.get("mappings", [])
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
-        raise SettingsError(f"{file}: mappings is {quoted(tables)}; write one [[mappings]] table for each")
+        raise SettingsError(f"{file}: mappings is {quote_value(tables)}; write one [[mappings]] table for each")
     if not tables:
         suggestions = difflib.get_close_matches("mappings", document, n=1)
         hint = (
@@ -137,52 +137,52 @@ def read_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
         raise SettingsError(f"{file} has {len(tables)} mappings; at most {MAPPINGS_MAX} run in one process")
     mappings: dict[str, Mapping] = {}
     for number, table in enumerate(tables):
-        locator = _Place(file, text, number)
-        mapping = _mapping(table, locator)
+        locator = _TableLocator(file, text, number)
+        mapping = _parse_mapping(table, locator)
         if mapping.name in mappings:
-            locator.wrong(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
+            locator.fail(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
         mappings[mapping.name] = mapping
     return tuple(mappings.values())
 
 
-def _mapping(table: dict[str, Any], locator: _Place) -> Mapping:
+def _parse_mapping(table: dict[str, Any], locator: _TableLocator) -> Mapping:
     _check_keys(table, locator)
     name = table.get("name")
     if name is None:
-        locator.wrong('this mapping has no name; write name = "..."')
+        locator.fail('this mapping has no name; write name = "..."')
     if _NAME.match(name) is None:
-        locator.wrong(f"name is {quoted(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
+        locator.fail(f"name is {quote_value(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
     preset = PRESETS.get(table["preset"]) if "preset" in table else None
     if "preset" in table and preset is None:
-        locator.wrong(_unknown("preset", table["preset"], list(PRESETS)), "preset")
-    kafka = _kafka(table, locator)
+        locator.fail(_format_unknown("preset", table["preset"], list(PRESETS)), "preset")
+    kafka = _parse_kafka_topic(table, locator)
     topic = table.get("topic", "")
     topic_in_key = bool(kafka and (topic or preset))
     if not topic:
         # The user chose the Kafka topic for this mapping, so all of its records match.
         topic = ("#" if preset else f"{kafka}/#") if kafka else preset.topic if preset else ""
     if not topic:
-        locator.wrong(
-            'this mapping has no topic; write topic = "..." (an MQTT filter), preset = "..." or kafka = "..."'
-        )
-    _checked(locator, "topic", _subscribable, topic)
+        locator.fail('this mapping has no topic; write topic = "..." (an MQTT filter), preset = "..." or kafka = "..."')
+    _apply_check(locator, "topic", _check_topic_filter, topic)
     if preset is None and "device" not in table:
-        locator.wrong('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
-    stream = _checked(locator, "stream", check_own_stream, table.get("stream", READINGS))
-    columns = _columns(table, stream, locator)
+        locator.fail('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
+    stream = _apply_check(locator, "stream", check_user_stream, table.get("stream", READINGS))
+    columns = _parse_columns(table, stream, locator)
     ignored = tuple(table.get("ignore_topics", ()))
     for text in ignored:
-        _checked(locator, "ignore_topics", pattern, text)
+        _apply_check(locator, "ignore_topics", compile_pattern, text)
     device = table.get("device", "")
     if preset is None:
-        rules: tuple[Rule, ...] = (Rule(topic="#", device=_checked(locator, "device", Template, device)),)
+        rules: tuple[MappingRule, ...] = (
+            MappingRule(topic="#", device=_apply_check(locator, "device", NameTemplate, device)),
+        )
     else:
-        rules = _checked(locator, "device", preset.rules, device)
-    rules = tuple(_overlaid(rule, table, columns, locator) for rule in rules)
+        rules = _apply_check(locator, "device", preset.rules, device)
+    rules = tuple(_apply_overrides(rule, table, columns, locator) for rule in rules)
     return Mapping(
         name=name,
         topic=topic,
-        mqtt=_checked(locator, "mqtt", _brokers, table.get("mqtt", "")),
+        mqtt=_apply_check(locator, "mqtt", _check_broker_urls, table.get("mqtt", "")),
         kafka=kafka,
         bootstrap_servers=table.get("bootstrap_servers", ""),
         identity=table.get("identity", ""),
@@ -191,14 +191,14 @@ def _mapping(table: dict[str, Any], locator: _Place) -> Mapping:
         preset=table.get("preset", ""),
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
         rules=rules,
-        place=locator.at(),
+        place=locator.locate(),
     )
 
 
-def _unknown(kind: str, name: str, choices: list[str]) -> str:
+def _format_unknown(kind: str, name: str, choices: list[str]) -> str:
     suggestions = difflib.get_close_matches(name, choices, n=1)
     hint = f"did you mean {suggestions[0]}?" if suggestions else f"choose from {', '.join(choices)}"
-    return f"there is no {kind} {quoted(name)}; {hint}"
+    return f"there is no {kind} {quote_value(name)}; {hint}"
 
 
 _KINDS: Map[str, tuple[type[Any], str]] = {
@@ -208,101 +208,105 @@ _KINDS: Map[str, tuple[type[Any], str]] = {
 }
 
 
-def _check_keys(table: dict[str, Any], locator: _Place) -> None:
+def _check_keys(table: dict[str, Any], locator: _TableLocator) -> None:
     for key, value in table.items():
         if key not in KEYS:
-            locator.wrong(_unknown("key", key, list(KEYS)), key)
+            locator.fail(_format_unknown("key", key, list(KEYS)), key)
         kind, expected = _KINDS[KEYS[key][0]]
         if not isinstance(value, kind) or (
             isinstance(value, list) and not all(isinstance(item, str) for item in value)
         ):
-            locator.wrong(f"{key} is {quoted(value)}; write {expected}", key)
+            locator.fail(f"{key} is {quote_value(value)}; write {expected}", key)
         if isinstance(value, (list, dict)) and len(value) > ENTRIES_MAX:
-            locator.wrong(f"{key} has {len(value)} entries; at most {ENTRIES_MAX} are allowed", key)
+            locator.fail(f"{key} has {len(value)} entries; at most {ENTRIES_MAX} are allowed", key)
 
 
-def _checked(locator: _Place, key: str, check: Any, value: Any) -> Any:
+def _apply_check(locator: _TableLocator, key: str, check: Any, value: Any) -> Any:
     """Return `check(value)`, adding the key's file and line to any error."""
     try:
         return check(value)
     except (RejectError, SettingsError) as error:
-        locator.wrong(str(error), key)
+        locator.fail(str(error), key)
 
 
-def _subscribable(topic: str) -> str:
-    pattern(topic)
+def _check_topic_filter(topic: str) -> str:
+    compile_pattern(topic)
     if "#" in topic[:-1] or "\0" in topic:
-        raise RejectError(f"topic {quoted(topic)}: an MQTT broker accepts # only as the last level")
+        raise RejectError(f"topic {quote_value(topic)}: an MQTT broker accepts # only as the last level")
     return topic
 
 
-def _kafka(table: dict[str, Any], locator: _Place) -> str:
+def _parse_kafka_topic(table: dict[str, Any], locator: _TableLocator) -> str:
     """Return the Kafka topic to read, or "" if the mapping reads from MQTT."""
     kafka: str = table.get("kafka", "")
     if "kafka" not in table:
         for key in ("bootstrap_servers", "identity"):
             if key in table:
-                locator.wrong(f'{key} is for a mapping of a Kafka topic; write kafka = "..." too', key)
+                locator.fail(f'{key} is for a mapping of a Kafka topic; write kafka = "..." too', key)
         return ""
     if "identity" in table and "bootstrap_servers" not in table:
-        locator.wrong("identity is only for a separate Kafka; name it in bootstrap_servers", "identity")
+        locator.fail("identity is only for a separate Kafka; name it in bootstrap_servers", "identity")
     if "mqtt" in table:
-        locator.wrong("a mapping reads from mqtt or from kafka; write two mappings to read both", "kafka")
+        locator.fail("a mapping reads from mqtt or from kafka; write two mappings to read both", "kafka")
     if _KAFKA_TOPIC.match(kafka) is None:
-        locator.wrong(f"kafka is {quoted(kafka)}; use 1 to 249 letters, digits, '_', '.', '-'", "kafka")
+        locator.fail(f"kafka is {quote_value(kafka)}; use 1 to 249 letters, digits, '_', '.', '-'", "kafka")
     if kafka in _OWN_TOPICS:
-        locator.wrong(f"kafka is {kafka}, in which Edgewater keeps its rows; choose another topic", "kafka")
+        locator.fail(f"kafka is {kafka}, in which Edgewater keeps its rows; choose another topic", "kafka")
     return kafka
 
 
-def _brokers(text: str) -> str:
+def _check_broker_urls(text: str) -> str:
     if text:
-        broker_urls(text)
+        parse_broker_urls(text)
     return text
 
 
-def _columns(table: dict[str, Any], stream: str, locator: _Place) -> tuple[ColumnRule, ...]:
+def _parse_columns(table: dict[str, Any], stream: str, locator: _TableLocator) -> tuple[ColumnRule, ...]:
     columns = table.get("columns", {})
     if stream == READINGS and columns:
-        locator.wrong(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
+        locator.fail(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
     if stream != READINGS and not columns:
-        locator.wrong(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
+        locator.fail(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
     for key in ("fields", "names", "reading", "value"):
         if columns and key in table:
-            locator.wrong(f"{key} is for readings; stream {stream} has columns", key)
+            locator.fail(f"{key} is for readings; stream {stream} has columns", key)
     if len(columns) >= BATCH_COLUMNS_MAX:
-        locator.wrong(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
-    return tuple(_column(name, declared, locator) for name, declared in columns.items())
+        locator.fail(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
+    return tuple(_parse_column(name, declared, locator) for name, declared in columns.items())
 
 
-def _column(name: str, declared: Any, locator: _Place) -> ColumnRule:
+def _parse_column(name: str, declared: Any, locator: _TableLocator) -> ColumnRule:
     if name == "ts":
-        locator.wrong("column ts is added automatically; its value is the mapping's `time`", "columns", name)
+        locator.fail("column ts is added automatically; its value is the mapping's `time`", "columns", name)
     if name in PROVENANCE:
-        locator.wrong(f"column {name} is added to every table automatically; choose another name", "columns", name)
+        locator.fail(f"column {name} is added to every table automatically; choose another name", "columns", name)
     if not 1 <= len(name) <= COLUMN_NAME_CHARACTERS_MAX:
-        locator.wrong(f"column name {quoted(name)}: use 1 to {COLUMN_NAME_CHARACTERS_MAX} characters", "columns", name)
+        locator.fail(
+            f"column name {quote_value(name)}: use 1 to {COLUMN_NAME_CHARACTERS_MAX} characters", "columns", name
+        )
     if isinstance(declared, str):
         declared = {"type": declared}
     if not isinstance(declared, dict) or set(declared) - {"type", "field"} or "type" not in declared:
-        locator.wrong(f'column {name} is {quoted(declared)}; write {name} = "int64"', "columns", name)
+        locator.fail(f'column {name} is {quote_value(declared)}; write {name} = "int64"', "columns", name)
     if declared["type"] not in COLUMN_TYPES:
-        locator.wrong(_unknown("type", str(declared["type"]), list(COLUMN_TYPES)), "columns", name)
+        locator.fail(_format_unknown("type", str(declared["type"]), list(COLUMN_TYPES)), "columns", name)
     path = declared.get("field", name)
     if not isinstance(path, str) or not path:
-        locator.wrong(f'column {name}: field is {quoted(path)}; write field = "a.b"', "columns", name)
+        locator.fail(f'column {name}: field is {quote_value(path)}; write field = "a.b"', "columns", name)
     return ColumnRule(name, declared["type"], path)
 
 
-def _overlaid(rule: Rule, table: dict[str, Any], columns: tuple[ColumnRule, ...], locator: _Place) -> Rule:
+def _apply_overrides(
+    rule: MappingRule, table: dict[str, Any], columns: tuple[ColumnRule, ...], locator: _TableLocator
+) -> MappingRule:
     """Return `rule` with the settings from the user's table applied. Lists and tables extend those of a preset."""
     changes: dict[str, Any] = {"columns": columns}
     if "time" in table and (rule.time or not table.get("preset")):
         changes["time"] = table["time"]
     if "timezone" in table:
-        changes["timezone"] = _zone(table["timezone"], locator)
+        changes["timezone"] = _check_timezone(table["timezone"], locator)
     if "reading" in table:
-        changes["reading"] = _checked(locator, "reading", Template, table["reading"])
+        changes["reading"] = _apply_check(locator, "reading", NameTemplate, table["reading"])
         changes["value"] = "value"
     changes |= {key: table[key] for key in ("value", "items") if key in table}
     changes["fields"] = (*rule.fields, *table.get("fields", ()))
@@ -310,18 +314,18 @@ def _overlaid(rule: Rule, table: dict[str, Any], columns: tuple[ColumnRule, ...]
     names = table.get("names", {})
     for field, name in names.items():
         if not isinstance(name, str) or not name:
-            locator.wrong(f'names: {field} is {quoted(name)}; write {field} = "name"', "names", field)
+            locator.fail(f'names: {field} is {quote_value(name)}; write {field} = "name"', "names", field)
     changes["names"] = {**rule.names, **names}
     values: dict[str, float] = {}
     for text, number in table.get("values", {}).items():
         if not isinstance(number, (int, float)) or not -1e300 < number < 1e300:
-            locator.wrong(f"values: {text} is {quoted(number)}; write a number, as in {text} = 1", "values", text)
+            locator.fail(f"values: {text} is {quote_value(number)}; write a number, as in {text} = 1", "values", text)
         values[text] = float(number)
     changes["values"] = {**rule.values, **values}
     return dataclasses.replace(rule, **changes)
 
 
-def _zone(name: str, locator: _Place) -> str:
+def _check_timezone(name: str, locator: _TableLocator) -> str:
     try:
         if _ZONE.match(name) is None:
             raise ValueError(name)
@@ -329,5 +333,5 @@ def _zone(name: str, locator: _Place) -> str:
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
         suggestions = difflib.get_close_matches(name, zoneinfo.available_timezones(), n=1)
         hint = f"did you mean {suggestions[0]}?" if suggestions else "use one such as Europe/Vienna or UTC"
-        locator.wrong(f"there is no timezone {quoted(name)}; {hint}", "timezone")
+        locator.fail(f"there is no timezone {quote_value(name)}; {hint}", "timezone")
     return name

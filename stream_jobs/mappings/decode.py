@@ -22,32 +22,32 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from edgewater.errors import DecodeError, RejectError, quoted
-from edgewater.protocol.reading_values import reading_value
+from edgewater.errors import DecodeError, RejectError, quote_value
+from edgewater.protocol.reading_values import to_reading_value
 from edgewater.protocol.streams import READINGS
 
-from .column_values import Value, row_of
-from .json_fast_path import FlatObjects
-from .payload_times import time_us
-from .payloads import DEPTH_MAX, find, parsed
-from .rules import Mapping, Rule
-from .senml import SENML_NAME, is_senml, senml
-from .topic_patterns import Field, named_device
+from .column_values import CellValue, build_row
+from .json_fast_path import FlatJsonReader
+from .payload_times import parse_time_us
+from .payloads import DEPTH_MAX, find_field, parse_payload
+from .rules import Mapping, MappingRule
+from .senml import SENML_NAME, is_senml, unpack_senml
+from .topic_patterns import FieldGetter, to_device_name
 
-__all__ = ["Alike", "Decoder", "Item"]
+__all__ = ["DecodedItem", "MessageDecoder", "UniformMessages"]
 
 READINGS_MAX = 1000
 ITEMS_MAX = 1000
 NAME_BYTES_MAX = 128
 ITEM_BYTES_MAX = 256 * 1024
-TOPICS_REMEMBERED = 131_072
-_REMEMBERED_CHARACTERS_MAX = 256
+TOPIC_CACHE_SIZE = 131_072
+_CACHED_CHARACTERS_MAX = 256
 _READING_BYTES = 20
 _FLOAT_MAX = sys.float_info.max
 _FLOAT_MIN = -_FLOAT_MAX
 
 
-class Item(msgspec.Struct, frozen=True, gc=False):
+class DecodedItem(msgspec.Struct, frozen=True, gc=False):
     """The result of decoding one object or plain value of a message: readings, or one row of the mapping's columns."""
 
     device: str
@@ -55,7 +55,7 @@ class Item(msgspec.Struct, frozen=True, gc=False):
     time_received: bool
     """Whether `time_us` is the time of receipt, because the payload has no valid time."""
     readings: dict[str, float]
-    row: tuple[Value, ...]
+    row: tuple[CellValue, ...]
     bytes: int
     """The approximate size in a batch."""
     texts: Map[str, str] = MappingProxyType({})
@@ -69,7 +69,7 @@ class Item(msgspec.Struct, frozen=True, gc=False):
         return len(self.readings) + len(self.texts) or 1
 
 
-class Alike(NamedTuple):
+class UniformMessages(NamedTuple):
     """Messages that each have one item with the same reading names, as columns. `bytes` is the size of one item."""
 
     devices: list[str]
@@ -79,12 +79,12 @@ class Alike(NamedTuple):
     bytes: int
 
 
-class _Readings:
+class _ReadingCollector:
     """Collects the readings of one item."""
 
     __slots__ = ("_ignore", "_names", "_values", "bytes", "left_out", "numbers", "texts")
 
-    def __init__(self, route: _Route, left_out: list[str]) -> None:
+    def __init__(self, route: _TopicRoute, left_out: list[str]) -> None:
         self._names = route.rule.names
         self._values = route.rule.values
         self._ignore = route.ignore
@@ -93,37 +93,39 @@ class _Readings:
         self.left_out = left_out
         self.bytes = 0
 
-    def take(self, value: Any, path: str, depth: int = 0) -> None:
+    def collect(self, value: Any, path: str, depth: int = 0) -> None:
         """Collect the value at `path` or, recursively, the values in it, named by their paths. Skip invalid values."""
         if value is None or path in self._ignore:
             return
         if isinstance(value, (dict, list)):
             if depth == DEPTH_MAX:
-                raise DecodeError(f"field {quoted(path)} is nested deeper than {DEPTH_MAX} levels")
+                raise DecodeError(f"field {quote_value(path)} is nested deeper than {DEPTH_MAX} levels")
             prefix = f"{path}." if path else ""
             for name, item in value.items() if isinstance(value, dict) else enumerate(value):
-                self.take(item, f"{prefix}{name}", depth + 1)
+                self.collect(item, f"{prefix}{name}", depth + 1)
             return
         name = self._names.get(path, path)
         try:
             size = len(name) if name.isascii() else len(name.encode())
             if not 1 <= size <= NAME_BYTES_MAX:
-                raise DecodeError(f"field {quoted(path)} has a name of {size} bytes; 1 to {NAME_BYTES_MAX} are allowed")
+                raise DecodeError(
+                    f"field {quote_value(path)} has a name of {size} bytes; 1 to {NAME_BYTES_MAX} are allowed"
+                )
             if type(value) is float:
                 if not _FLOAT_MIN <= value <= _FLOAT_MAX:
-                    raise DecodeError(f"field {quoted(path)} is beyond what float64 can hold")
+                    raise DecodeError(f"field {quote_value(path)} is beyond what float64 can hold")
                 number: float | None = value
                 text: str | None = None
             else:
-                number, text = reading_value(self._values.get(value, value), numbers_in_text=True)
+                number, text = to_reading_value(self._values.get(value, value), numbers_in_text=True)
         except UnicodeEncodeError:
-            self.left_out.append(f"field {quoted(path)} has a name that is not UTF-8 text")
+            self.left_out.append(f"field {quote_value(path)} has a name that is not UTF-8 text")
             return
         except RejectError as error:
             self.left_out.append(str(error))
             return
         if name in self.numbers or name in self.texts:
-            raise DecodeError(f"two fields become the reading {quoted(name)}; rename one with `names`")
+            raise DecodeError(f"two fields become the reading {quote_value(name)}; rename one with `names`")
         if len(self.numbers) + len(self.texts) >= READINGS_MAX:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
         self.bytes += _READING_BYTES + size
@@ -134,44 +136,46 @@ class _Readings:
             self.bytes += _READING_BYTES + size + len(text.encode())
 
 
-class _Route(NamedTuple):
+class _TopicRoute(NamedTuple):
     """The rule, device and reading name that follow from a topic. A name is "" if it depends on the payload."""
 
-    rule: Rule
+    rule: MappingRule
     device: str
     reading: str
     ignore: frozenset[str]
-    flat: FlatObjects | None = None
+    flat: FlatJsonReader | None = None
 
 
-def _collected(route: _Route, value: Any, reading: Callable[[], str], left_out: list[str]) -> _Readings:
+def _collect_readings(
+    route: _TopicRoute, value: Any, reading: Callable[[], str], left_out: list[str]
+) -> _ReadingCollector:
     """Collect the readings of an object or plain value. `reading()` returns the name for a value that has none."""
     rule = route.rule
-    collector = _Readings(route, left_out)
+    collector = _ReadingCollector(route, left_out)
     if not isinstance(value, dict):
-        collector.take(value, reading())
+        collector.collect(value, reading())
     elif rule.value and (rule.value in value or rule.reading.fields):
-        collector.take(value.get(rule.value), reading())
+        collector.collect(value.get(rule.value), reading())
     else:
         for path in rule.fields or ("",):
-            collector.take(find(value, path), path)
+            collector.collect(find_field(value, path), path)
     return collector
 
 
-def _flat_objects(rule: Rule) -> FlatObjects:
-    route = _Route(rule, "", "", _ignored(rule.ignore, rule.time))
+def _create_fast_path(rule: MappingRule) -> FlatJsonReader:
+    route = _TopicRoute(rule, "", "", _ignored_fields(rule.ignore, rule.time))
 
     def read(value: dict[str, Any], reading: str) -> tuple[dict[str, float], int]:
-        collector = _collected(route, value, lambda: reading, [])
+        collector = _collect_readings(route, value, lambda: reading, [])
         if collector.left_out:
             raise RejectError(collector.left_out[0])
         return collector.numbers, collector.bytes
 
-    return FlatObjects(read, rule.value)
+    return FlatJsonReader(read, rule.value)
 
 
 @functools.cache
-def _ignored(ignore: tuple[str, ...], time: str) -> frozenset[str]:
+def _ignored_fields(ignore: tuple[str, ...], time: str) -> frozenset[str]:
     """Return the fields to skip. The set is cached, so that all topics of a rule share it."""
     return frozenset({*ignore, time} - {""})
 
@@ -180,30 +184,30 @@ def _no_fields(path: str) -> object:
     raise AssertionError(f"field {path} of a template without fields")
 
 
-class Decoder:
+class MessageDecoder:
     """Decodes the messages of one mapping, and caches the routes of up to TOPIC_CACHE_SIZE topics."""
 
     def __init__(self, mapping: Mapping, payload_bytes_max: int) -> None:
         self.mapping = mapping
-        self.met: dict[str, tuple[str, str]] = {}
+        self.name_collisions: dict[str, tuple[str, str]] = {}
         """Maps a device to two different names that were both turned into it. The caller reports and clears these."""
         self._payload_bytes_max = payload_bytes_max
-        self._routes: dict[str, _Route | None] = {}
-        self._named: dict[str, str] = {}
-        self._flat = {
-            id(rule): _flat_objects(rule)
+        self._routes: dict[str, _TopicRoute | None] = {}
+        self._source_names: dict[str, str] = {}
+        self._fast_paths = {
+            id(rule): _create_fast_path(rule)
             for rule in mapping.rules
             if mapping.stream == READINGS and not (rule.unpack or rule.items or rule.reading.fields)
         }
 
-    def decode(self, topic: str, payload: bytes, received_us: int) -> list[Item]:
+    def decode(self, topic: str, payload: bytes, received_us: int) -> list[DecodedItem]:
         """Return the items of one message, which are none if nothing in it is mapped.
 
         `received_us` is the time of receipt in microseconds since 1970 UTC. Raise DecodeError with the reason if the
         message is invalid.
         """
         try:
-            route = self._routes.get(topic) or self._route(topic)
+            route = self._routes.get(topic) or self._get_route(topic)
             if route is None:
                 return []
             if len(payload) > self._payload_bytes_max:
@@ -211,17 +215,17 @@ class Decoder:
             if route.flat is not None and (flat := route.flat.read(payload, route.reading)) is not None:
                 rule = route.rule
                 fields, readings, size = flat
-                device = route.device or self._device(rule, topic, fields.get)
-                at_us = time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
-                return [Item(device, at_us or received_us, at_us is None, readings, (), size)]
-            value = parsed(payload)
-            route, messages = _messages(route, topic, value, received_us)
+                device = route.device or self._resolve_device(rule, topic, fields.get)
+                at_us = parse_time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
+                return [DecodedItem(device, at_us or received_us, at_us is None, readings, (), size)]
+            value = parse_payload(payload)
+            route, messages = _split_payload(route, topic, value, received_us)
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
             left_out: list[str] = []
             items = []
             for message in messages:
-                item = self._item(route, topic, message, value, received_us, left_out)
+                item = self._decode_item(route, topic, message, value, received_us, left_out)
                 if item is not None:
                     items.append(item)
         except DecodeError:
@@ -236,103 +240,105 @@ class Decoder:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
         return items
 
-    def decode_alike(
+    def decode_uniform(
         self, topics: Sequence[str], payloads: Sequence[bytes], received_us: Sequence[int]
-    ) -> Alike | None:
+    ) -> UniformMessages | None:
         """Decode many messages at once if they are flat objects with the same layout. Otherwise return None."""
         try:
-            routes = [route for topic in topics if (route := self._routes.get(topic) or self._route(topic))]
+            routes = [route for topic in topics if (route := self._routes.get(topic) or self._get_route(topic))]
             if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
                 return None
             rule, flat = routes[0].rule, routes[0].flat
             if flat is None or any(route.flat is not flat for route in routes):
                 return None
-            if (result := flat.read_alike(payloads, {route.reading for route in routes})) is None:
+            if (result := flat.read_uniform(payloads, {route.reading for route in routes})) is None:
                 return None
             values, readings, size = result
             devices = [
-                route.device or self._device(rule, topic, value.get)
+                route.device or self._resolve_device(rule, topic, value.get)
                 for route, topic, value in zip(routes, topics, values, strict=True)
             ]
         except RejectError:
             return None
         measured = [
-            time_us(value.get(rule.time), rule.timezone, received) if rule.time else None
+            parse_time_us(value.get(rule.time), rule.timezone, received) if rule.time else None
             for value, received in zip(values, received_us, strict=True)
         ]
         times_us = [at_us or received for at_us, received in zip(measured, received_us, strict=True)]
-        return Alike(devices, times_us, measured.count(None), readings, size)
+        return UniformMessages(devices, times_us, measured.count(None), readings, size)
 
-    def _route(self, topic: str) -> _Route | None:
+    def _get_route(self, topic: str) -> _TopicRoute | None:
         cached = self._routes.get(topic, ...)
         if cached is not ...:
             return cached
         rule = self.mapping.rule_for(topic)
         route = None
         if rule is not None:
-            device = "" if rule.device.fields else self._device(rule, topic, _no_fields)
+            device = "" if rule.device.fields else self._resolve_device(rule, topic, _no_fields)
             reading = "" if rule.reading.fields else rule.reading.fill(topic, _no_fields)
-            route = _Route(rule, device, reading, _ignored(rule.ignore, rule.time), self._flat.get(id(rule)))
-        if len(self._routes) >= TOPICS_REMEMBERED:
+            route = _TopicRoute(
+                rule, device, reading, _ignored_fields(rule.ignore, rule.time), self._fast_paths.get(id(rule))
+            )
+        if len(self._routes) >= TOPIC_CACHE_SIZE:
             self._routes.clear()
-        if len(topic) <= _REMEMBERED_CHARACTERS_MAX:
+        if len(topic) <= _CACHED_CHARACTERS_MAX:
             self._routes[topic] = route
         return route
 
-    def _device(self, rule: Rule, topic: str, field: Field) -> str:
+    def _resolve_device(self, rule: MappingRule, topic: str, field: FieldGetter) -> str:
         """Return the device's name, and note in `name_collisions` if a different source has produced the same name."""
         text = rule.device.fill(topic, field)
-        device = named_device(text)
+        device = to_device_name(text)
         source_name = text if rule.identity is None else rule.identity.fill(topic, field)
-        previous_name = self._named.get(device)
+        previous_name = self._source_names.get(device)
         if previous_name is None:
-            if len(self._named) >= TOPICS_REMEMBERED:
-                self._named.clear()
-            self._named[device] = source_name[:_REMEMBERED_CHARACTERS_MAX]
-        elif previous_name != source_name[:_REMEMBERED_CHARACTERS_MAX]:
-            self.met[device] = previous_name, source_name
+            if len(self._source_names) >= TOPIC_CACHE_SIZE:
+                self._source_names.clear()
+            self._source_names[device] = source_name[:_CACHED_CHARACTERS_MAX]
+        elif previous_name != source_name[:_CACHED_CHARACTERS_MAX]:
+            self.name_collisions[device] = previous_name, source_name
         return device
 
-    def _item(
-        self, route: _Route, topic: str, value: Any, payload: Any, received_us: int, left_out: list[str]
-    ) -> Item | None:
+    def _decode_item(
+        self, route: _TopicRoute, topic: str, value: Any, payload: Any, received_us: int, left_out: list[str]
+    ) -> DecodedItem | None:
         """Decode one object or plain value from `payload`, or return None if nothing in it is mapped."""
         rule = route.rule
 
         def field(path: str) -> object:
             field_value = value.get(path) if isinstance(value, dict) else None
             if field_value is None:
-                field_value = find(value, path)
-            return find(payload, path) if field_value is None and value is not payload else field_value
+                field_value = find_field(value, path)
+            return find_field(payload, path) if field_value is None and value is not payload else field_value
 
-        device = route.device or self._device(rule, topic, field)
-        measured_us = time_us(field(rule.time), rule.timezone, received_us) if rule.time else None
+        device = route.device or self._resolve_device(rule, topic, field)
+        measured_us = parse_time_us(field(rule.time), rule.timezone, received_us) if rule.time else None
         at_us = received_us if measured_us is None else measured_us
         if self.mapping.stream != READINGS:
-            row, size = row_of(value if isinstance(value, dict) else {"value": value}, rule, received_us)
+            row, size = build_row(value if isinstance(value, dict) else {"value": value}, rule, received_us)
             if size > ITEM_BYTES_MAX:
                 raise DecodeError(f"row of {size} bytes, more than {ITEM_BYTES_MAX}; map fewer fields")
             if all(cell is None for cell in row):
                 return None
-            return Item(device, at_us, measured_us is None, {}, row, size)
-        collector = _collected(route, value, lambda: route.reading or rule.reading.fill(topic, field), left_out)
+            return DecodedItem(device, at_us, measured_us is None, {}, row, size)
+        collector = _collect_readings(route, value, lambda: route.reading or rule.reading.fill(topic, field), left_out)
         if not collector.numbers and not collector.texts:
             return None
-        return Item(device, at_us, measured_us is None, collector.numbers, (), collector.bytes, collector.texts)
+        return DecodedItem(device, at_us, measured_us is None, collector.numbers, (), collector.bytes, collector.texts)
 
 
-def _messages(route: _Route, topic: str, value: Any, received_us: int) -> tuple[_Route, list[Any]]:
+def _split_payload(route: _TopicRoute, topic: str, value: Any, received_us: int) -> tuple[_TopicRoute, list[Any]]:
     """Return the route to use for the messages in a payload, and those messages."""
     rule = route.rule
     if rule.unpack is not None:
         return route, rule.unpack(topic, value, received_us)
     if rule.items:
-        inner = find(value, rule.items)
+        inner = find_field(value, rule.items)
         return route, inner if isinstance(inner, list) else [value if inner is None else inner]
     if not (isinstance(value, list) and value and all(isinstance(element, dict) for element in value)):
         return route, [value]
     if not rule.columns and is_senml(value):
-        records = senml(topic, value, received_us)
+        records = unpack_senml(topic, value, received_us)
         if not rule.device.fields and len({record["device"] for record in records}) > 1:
             # The mapping assigns all records to one device, so prefix the readings to keep them distinct.
             records = [{**record, "name": f"{record['device']}/{record['name']}"} for record in records]

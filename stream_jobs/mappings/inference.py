@@ -15,27 +15,27 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
 
-from .config import MAPPINGS_MAX, read_mappings
-from .decode import Decoder, Item
-from .payload_times import time_us
-from .payloads import parsed
-from .presets import ESPHOME, PRESETS
+from .config import MAPPINGS_MAX, parse_mappings
+from .decode import DecodedItem, MessageDecoder
+from .payload_times import parse_time_us
+from .payloads import parse_payload
+from .presets import ESPHOME_COMPONENTS, PRESETS
 from .rules import Mapping
 from .senml import is_senml
-from .topic_patterns import matches
+from .topic_patterns import topic_matches
 
-__all__ = ["Heard", "Proposal", "propose", "toml_text"]
+__all__ = ["MappingProposal", "SampledMessage", "format_toml_string", "propose_mappings"]
 
 SHOWN_READINGS = 4
 PAYLOAD_BYTES_MAX = 64 * 1024
 
 
-class Heard(NamedTuple):
+class SampledMessage(NamedTuple):
     topic: str
     payload: bytes
 
 
-class Proposal(NamedTuple):
+class MappingProposal(NamedTuple):
     """The text of a settings file, and the numbers of topics that it maps (`taken`) and skips (`passed_over`)."""
 
     text: str
@@ -43,77 +43,85 @@ class Proposal(NamedTuple):
     passed_over: int
 
 
-_Keys = tuple[tuple[str, str], ...]
+_TomlEntries = tuple[tuple[str, str], ...]
 """The keys of a [[mappings]] table except its name, each with its value in TOML syntax."""
 
 
 # Recognizing known systems
 
 
-def _in(value: object, *names: str) -> bool:
+def _has_fields(value: object, *names: str) -> bool:
     return isinstance(value, dict) and all(name in value for name in names)
 
 
-def _zigbee2mqtt(levels: Sequence[str], value: Any) -> str:
-    return f"{levels[0]}/#" if levels[0] == "zigbee2mqtt" or (len(levels) > 1 and _in(value, "linkquality")) else ""
+def _detect_zigbee2mqtt(levels: Sequence[str], value: Any) -> str:
+    return (
+        f"{levels[0]}/#"
+        if levels[0] == "zigbee2mqtt" or (len(levels) > 1 and _has_fields(value, "linkquality"))
+        else ""
+    )
 
 
-def _tasmota(levels: Sequence[str], _value: Any) -> str:
+def _detect_tasmota(levels: Sequence[str], _value: Any) -> str:
     return f"{levels[0]}/#" if levels[0] in ("tele", "stat") and len(levels) > 2 else ""
 
 
-def _shelly(levels: Sequence[str], value: Any) -> str:
-    if levels[-2:] == ["events", "rpc"] and _in(value, "params"):
+def _detect_shelly(levels: Sequence[str], value: Any) -> str:
+    if levels[-2:] == ["events", "rpc"] and _has_fields(value, "params"):
         return "/".join([*["+"] * (len(levels) - 2), *levels[-2:]])
     if levels[-2:-1] == ["status"] and re.search(r":\d+$", levels[-1]) and isinstance(value, dict):
         return "/".join(["+"] * (len(levels) - 2) + ["status", "+"])
     return ""
 
 
-def _esphome(levels: Sequence[str], _value: Any) -> str:
-    is_esphome = len(levels) > 3 and levels[-1] == "state" and levels[-3] in ESPHOME
+def _detect_esphome(levels: Sequence[str], _value: Any) -> str:
+    is_esphome = len(levels) > 3 and levels[-1] == "state" and levels[-3] in ESPHOME_COMPONENTS
     return "/".join([*levels[:-4], "+", "+", "+", "state"]) if is_esphome else ""
 
 
-def _gateway(levels: Sequence[str], _value: Any) -> str:
+def _detect_openmqttgateway(levels: Sequence[str], _value: Any) -> str:
     return f"{levels[0]}/#" if any(level.endswith("toMQTT") for level in levels) else ""
 
 
-def _same_topic(test: Callable[[Any], bool]) -> Callable[[Sequence[str], Any], str]:
+def _detect_by_payload(test: Callable[[Any], bool]) -> Callable[[Sequence[str], Any], str]:
     return lambda levels, value: "/".join(levels) if test(value) else ""
 
 
-def _telegraf(value: Any) -> bool:
+def _is_telegraf(value: Any) -> bool:
     metrics = value.get("metrics", value) if isinstance(value, dict) else None
-    return _in(metrics[0] if isinstance(metrics, list) and metrics else metrics, "fields", "tags", "timestamp")
+    return _has_fields(metrics[0] if isinstance(metrics, list) and metrics else metrics, "fields", "tags", "timestamp")
 
 
-def _under(topic: str) -> Callable[[Sequence[str], Any], str]:
-    return lambda levels, _value: topic if matches(topic, "/".join(levels)) else ""
+def _detect_by_topic(topic: str) -> Callable[[Sequence[str], Any], str]:
+    return lambda levels, _value: topic if topic_matches(topic, "/".join(levels)) else ""
 
 
-_KNOWN: dict[str, Callable[[Sequence[str], Any], str]] = {
-    "tasmota": _tasmota,
-    "shelly1": _under("shellies/#"),
-    "shelly": _shelly,
-    "victron": _under("N/#"),
-    "sparkplug": _under("spBv1.0/#"),
-    "things-network": _under("v3/+/devices/#"),
-    "chirpstack": _under("application/+/device/#"),
-    "ruuvi": _under("ruuvi/+/+"),
-    "homie": _under("homie/#"),
-    "meshtastic": _under("msh/#"),
-    "rtl_433": _under("rtl_433/+/events"),
-    "owntracks": _under("owntracks/#"),
+_DETECTORS: dict[str, Callable[[Sequence[str], Any], str]] = {
+    "tasmota": _detect_tasmota,
+    "shelly1": _detect_by_topic("shellies/#"),
+    "shelly": _detect_shelly,
+    "victron": _detect_by_topic("N/#"),
+    "sparkplug": _detect_by_topic("spBv1.0/#"),
+    "things-network": _detect_by_topic("v3/+/devices/#"),
+    "chirpstack": _detect_by_topic("application/+/device/#"),
+    "ruuvi": _detect_by_topic("ruuvi/+/+"),
+    "homie": _detect_by_topic("homie/#"),
+    "meshtastic": _detect_by_topic("msh/#"),
+    "rtl_433": _detect_by_topic("rtl_433/+/events"),
+    "owntracks": _detect_by_topic("owntracks/#"),
     "zwave": lambda levels, _value: f"{levels[0]}/#" if any(level.startswith("endpoint_") for level in levels) else "",
-    "zigbee2mqtt": _zigbee2mqtt,
-    "openmqttgateway": _gateway,
-    "esphome": _esphome,
+    "zigbee2mqtt": _detect_zigbee2mqtt,
+    "openmqttgateway": _detect_openmqttgateway,
+    "esphome": _detect_esphome,
     "thingsboard": lambda levels, _v: "v1/#" if levels[0] == "v1" and levels[-1] in ("telemetry", "attributes") else "",
-    "senml": _same_topic(is_senml),
-    "cloudevents": _same_topic(lambda value: _in(value, "specversion", "source")),
-    "neuron": _same_topic(lambda value: _in(value, "node", "group") and (_in(value, "values") or _in(value, "tags"))),
-    "telegraf": _same_topic(_telegraf),
+    "senml": _detect_by_payload(is_senml),
+    "cloudevents": _detect_by_payload(lambda value: _has_fields(value, "specversion", "source")),
+    "neuron": _detect_by_payload(
+        lambda value: (
+            _has_fields(value, "node", "group") and (_has_fields(value, "values") or _has_fields(value, "tags"))
+        )
+    ),
+    "telegraf": _detect_by_payload(_is_telegraf),
 }
 """Maps each preset to a function of (topic levels, payload) that returns the filter to subscribe to, or "" for no
 match.
@@ -124,7 +132,7 @@ The first match wins.
 
 # Inferring a mapping for other messages
 
-_KINDS = frozenset(
+_GENERIC_LEVELS = frozenset(
     (
         "",
         "sensor",
@@ -149,10 +157,10 @@ _KINDS = frozenset(
         "v3",
     )
 )
-_TIMES = ("time", "timestamp", "ts", "datetime", "date", "dt", "at", "last_seen", "measured_at", "created_at")
-_NAMES = ("name", "n", "tag", "metric", "key", "measurement", "sensor", "parameter")
-_VALUES = ("value", "v", "val", "reading")
-_DEVICES = (
+_TIME_FIELDS = ("time", "timestamp", "ts", "datetime", "date", "dt", "at", "last_seen", "measured_at", "created_at")
+_NAME_FIELDS = ("name", "n", "tag", "metric", "key", "measurement", "sensor", "parameter")
+_VALUE_FIELDS = ("value", "v", "val", "reading")
+_DEVICE_FIELDS = (
     "device_id",
     "deviceid",
     "device",
@@ -171,11 +179,11 @@ _DEVICES = (
     "deveui",
     "id",
 )
-_PAIRS = (("online", "offline"), ("open", "closed"))
+_BOOLEAN_WORDS = (("online", "offline"), ("open", "closed"))
 """Pairs of strings that stand for 1 and 0."""
 
 
-def _field(objects: Iterable[dict[str, Any]], names: Sequence[str], accepts: Callable[[Any], bool]) -> str:
+def _find_field(objects: Iterable[dict[str, Any]], names: Sequence[str], accepts: Callable[[Any], bool]) -> str:
     """Return the first of `names` that a message has with an acceptable value, in its own spelling, or else ""."""
     by_normalized_name = {
         key.lower().replace("-", "_"): key for message in objects for key, value in message.items() if accepts(value)
@@ -184,14 +192,14 @@ def _field(objects: Iterable[dict[str, Any]], names: Sequence[str], accepts: Cal
 
 
 def _is_time(value: Any) -> bool:
-    return time_us(value, "UTC") is not None
+    return parse_time_us(value, "UTC") is not None
 
 
 def _is_name(value: Any) -> bool:
     return isinstance(value, str) and bool(value)
 
 
-def _written(levels: Sequence[str], values: Sequence[Any]) -> tuple[_Keys, int | None, int | None]:
+def _infer_mapping(levels: Sequence[str], values: Sequence[Any]) -> tuple[_TomlEntries, int | None, int | None]:
     """Return the keys of a mapping for this topic, and the topic levels of its device and its reading."""
     outer = [
         element
@@ -199,16 +207,20 @@ def _written(levels: Sequence[str], values: Sequence[Any]) -> tuple[_Keys, int |
         for element in (value if isinstance(value, list) else [value])
         if isinstance(element, dict)
     ]
-    items = next((key for element in outer for key, value in element.items() if _are_messages(value)), "")
+    items = next((key for element in outer for key, value in element.items() if _is_message_list(value)), "")
     inner = [message for element in outer for message in element.get(items, ())] if items else []
     objects = [*inner, *outer]
     keys: dict[str, object] = {}
-    value = _field(objects, _VALUES, lambda element: not isinstance(element, (dict, list)))
-    name_field = _field([element for element in objects if value in element], _NAMES, _is_name) if value else ""
+    value = _find_field(objects, _VALUE_FIELDS, lambda element: not isinstance(element, (dict, list)))
+    name_field = (
+        _find_field([element for element in objects if value in element], _NAME_FIELDS, _is_name) if value else ""
+    )
     reading_in_topic = not objects or (bool(value) and not name_field and not items)
     device: int | None
-    device, reading = _places(levels, reading_in_topic)
-    field = _field(outer, _DEVICES, lambda element: isinstance(element, (str, int)) and not isinstance(element, bool))
+    device, reading = _guess_levels(levels, reading_in_topic)
+    field = _find_field(
+        outer, _DEVICE_FIELDS, lambda element: isinstance(element, (str, int)) and not isinstance(element, bool)
+    )
     several_devices = len({str(element.get(field)) for element in outer}) > 1
     if field and (len(levels) == 1 or (several_devices and field != "id")):
         device = None
@@ -222,35 +234,35 @@ def _written(levels: Sequence[str], values: Sequence[Any]) -> tuple[_Keys, int |
         keys["value"] = value
     if items:
         keys["items"] = items
-    if time := _field(objects, _TIMES, _is_time):
+    if time := _find_field(objects, _TIME_FIELDS, _is_time):
         keys["time"] = time
     strings = {element for element in values if isinstance(element, str)}
-    if pair := next((pair for pair in _PAIRS if strings & set(pair)), None):
+    if pair := next((pair for pair in _BOOLEAN_WORDS if strings & set(pair)), None):
         keys["values"] = {pair[0]: 1, pair[1]: 0}
     return (
-        tuple((key, _toml(element)) for key, element in sorted(keys.items())),
+        tuple((key, _format_toml(element)) for key, element in sorted(keys.items())),
         device,
         reading if reading_in_topic else None,
     )
 
 
-def _are_messages(value: Any) -> bool:
+def _is_message_list(value: Any) -> bool:
     """Return True if `value` is a list of nested messages: objects that each have a value, and a name or a time."""
     return (
         isinstance(value, list)
         and bool(value)
         and all(
             isinstance(item, dict)
-            and _field([item], _VALUES, lambda _value: True) != ""
-            and (_field([item], _NAMES, _is_name) or _field([item], _TIMES, _is_time)) != ""
+            and _find_field([item], _VALUE_FIELDS, lambda _value: True) != ""
+            and (_find_field([item], _NAME_FIELDS, _is_name) or _find_field([item], _TIME_FIELDS, _is_time)) != ""
             for item in value
         )
     )
 
 
-def _places(levels: Sequence[str], reading_in_topic: bool) -> tuple[int, int]:
+def _guess_levels(levels: Sequence[str], reading_in_topic: bool) -> tuple[int, int]:
     """Return the indexes of the topic levels that name the device and the reading."""
-    specific = [number for number, level in enumerate(levels) if level.lower() not in _KINDS]
+    specific = [number for number, level in enumerate(levels) if level.lower() not in _GENERIC_LEVELS]
     if not reading_in_topic:
         return specific[-1] if specific else len(levels) - 1, -1
     if len(specific) > 1:
@@ -258,7 +270,7 @@ def _places(levels: Sequence[str], reading_in_topic: bool) -> tuple[int, int]:
     return specific[0] if specific else 0, len(levels) - 1
 
 
-def _filter(topics: Sequence[str], wildcards: set[int | None]) -> str:
+def _build_filter(topics: Sequence[str], wildcards: set[int | None]) -> str:
     """Return one filter for topics of equal depth, with `+` for levels that differ and for `wildcards` other than 0."""
     split = [topic.split("/") for topic in topics]
     return "/".join(
@@ -270,43 +282,49 @@ def _filter(topics: Sequence[str], wildcards: set[int | None]) -> str:
 # The proposal
 
 
-def propose(messages: Sequence[Heard]) -> Proposal:
+def propose_mappings(messages: Sequence[SampledMessage]) -> MappingProposal:
     """Propose mappings for the messages, as a settings file whose comments show what each topic becomes."""
     by_topic: dict[str, list[Any]] = defaultdict(list)
     for topic, payload in messages:
         try:
-            by_topic[topic].append(parsed(payload))
+            by_topic[topic].append(parse_payload(payload))
         except DecodeError:
             by_topic[topic].append(None)
     by_preset: dict[tuple[str, str], list[str]] = defaultdict(list)
-    others: dict[tuple[int, str, tuple[_Keys, int | None, int | None]], list[str]] = defaultdict(list)
+    others: dict[tuple[int, str, tuple[_TomlEntries, int | None, int | None]], list[str]] = defaultdict(list)
     for topic, values in by_topic.items():
         levels = topic.split("/")
-        detections = ((name, detect(levels, value)) for value in values for name, detect in _KNOWN.items())
+        detections = ((name, detect(levels, value)) for value in values for name, detect in _DETECTORS.items())
         preset = next(((name, topic_filter) for name, topic_filter in detections if topic_filter), None)
         if preset is not None:
             by_preset[preset].append(topic)
         elif any(value is not None for value in values):
-            others[(len(levels), levels[0], _written(levels, values))].append(topic)
-    tables: list[tuple[str, _Keys]] = [
-        (name, (("preset", _toml(name)), *((("topic", _toml(topic)),) if topic != PRESETS[name].topic else ())))
+            others[(len(levels), levels[0], _infer_mapping(levels, values))].append(topic)
+    tables: list[tuple[str, _TomlEntries]] = [
+        (
+            name,
+            (
+                ("preset", _format_toml(name)),
+                *((("topic", _format_toml(topic)),) if topic != PRESETS[name].topic else ()),
+            ),
+        )
         for name, topic in by_preset
     ]
     for (_, _, (keys, device, reading)), topics in others.items():
-        common_filter = _filter(topics, {device, reading})
-        is_exclusive = all(topic in topics or not matches(common_filter, topic) for topic in by_topic)
+        common_filter = _build_filter(topics, {device, reading})
+        is_exclusive = all(topic in topics or not topic_matches(common_filter, topic) for topic in by_topic)
         for topic_filter in [common_filter] if is_exclusive else topics:
-            device_entry = (("device", _toml(f"{{{device}}}")),) if device is not None else ()
-            entries = (("topic", _toml(topic_filter)), *device_entry, *keys)
-            tables.append((_name(topic_filter), entries))
-    return _shown(tables[:MAPPINGS_MAX], messages)
+            device_entry = (("device", _format_toml(f"{{{device}}}")),) if device is not None else ()
+            entries = (("topic", _format_toml(topic_filter)), *device_entry, *keys)
+            tables.append((_derive_mapping_name(topic_filter), entries))
+    return _format_proposal(tables[:MAPPINGS_MAX], messages)
 
 
-def _name(topic: str) -> str:
+def _derive_mapping_name(topic: str) -> str:
     return re.sub(r"[^A-Za-z0-9_]+", "-", topic).strip("-")[:40] or "all"
 
 
-def toml_text(text: str) -> str:
+def format_toml_string(text: str) -> str:
     """Quote `text` as a TOML string, escaping control characters so that it is safe to print to a terminal."""
     return (
         '"'
@@ -321,13 +339,15 @@ def _escape(character: str) -> str:
     return f"\\{character}" if character.isprintable() else f"\\U{ord(character):08x}"
 
 
-def _toml(value: object) -> str:
+def _format_toml(value: object) -> str:
     if isinstance(value, dict):
         return "{ " + ", ".join(f"{key} = {item}" for key, item in value.items()) + " }"
-    return f"[{', '.join(map(toml_text, value))}]" if isinstance(value, list) else toml_text(str(value))
+    return (
+        f"[{', '.join(map(format_toml_string, value))}]" if isinstance(value, list) else format_toml_string(str(value))
+    )
 
 
-def _shown(tables: Sequence[tuple[str, _Keys]], messages: Sequence[Heard]) -> Proposal:
+def _format_proposal(tables: Sequence[tuple[str, _TomlEntries]], messages: Sequence[SampledMessage]) -> MappingProposal:
     parts: list[str] = []
     mapped_topics: set[str] = set()
     names: set[str] = set()
@@ -336,37 +356,37 @@ def _shown(tables: Sequence[tuple[str, _Keys]], messages: Sequence[Heard]) -> Pr
             item for item in (base_name, *(f"{base_name}-{number}" for number in range(2, 99))) if item not in names
         )
         names.add(name)
-        text = "\n".join(["[[mappings]]", f"name = {_toml(name)}", *(f"{key} = {item}" for key, item in keys)])
-        (mapping,) = read_mappings(Path("proposal"), text)
-        previews = _becomes(mapping, messages)
+        text = "\n".join(["[[mappings]]", f"name = {_format_toml(name)}", *(f"{key} = {item}" for key, item in keys)])
+        (mapping,) = parse_mappings(Path("proposal"), text)
+        previews = _preview_topics(mapping, messages)
         mapped_topics |= previews.keys()
-        lines = [f"#   {_toml(topic)[1:-1]} -> {preview}" for topic, preview in previews.items()]
+        lines = [f"#   {_format_toml(topic)[1:-1]} -> {preview}" for topic, preview in previews.items()]
         parts.append("\n".join([*lines, text]))
     skipped = sorted({topic for topic, _ in messages} - mapped_topics)
     if skipped:
-        parts.append("\n".join(["# skipped:", *(f"#   {_toml(topic)[1:-1]}" for topic in skipped)]))
-    return Proposal("\n\n".join(parts) + "\n", len(mapped_topics), len(skipped))
+        parts.append("\n".join(["# skipped:", *(f"#   {_format_toml(topic)[1:-1]}" for topic in skipped)]))
+    return MappingProposal("\n\n".join(parts) + "\n", len(mapped_topics), len(skipped))
 
 
-def _becomes(mapping: Mapping, messages: Sequence[Heard]) -> dict[str, str]:
+def _preview_topics(mapping: Mapping, messages: Sequence[SampledMessage]) -> dict[str, str]:
     """Return a description of what the mapping makes of each topic's last message."""
-    decoder = Decoder(mapping, PAYLOAD_BYTES_MAX)
+    decoder = MessageDecoder(mapping, PAYLOAD_BYTES_MAX)
     previews = {}
     for topic, payload in messages:
         try:
             items = decoder.decode(topic, payload, 0)
         except DecodeError as error:
-            previews[topic] = f"a dead letter: {_toml(str(error))[1:-1]}"
+            previews[topic] = f"a dead letter: {_format_toml(str(error))[1:-1]}"
             continue
         if items:
-            previews[topic] = _told(items[0]) + (f" ... {len(items)} in all" if len(items) > 1 else "")
-    for device, (first, second) in decoder.met.items():
+            previews[topic] = _describe_item(items[0]) + (f" ... {len(items)} in all" if len(items) > 1 else "")
+    for device, (first, second) in decoder.name_collisions.items():
         previews[f"{first} and {second}"] = f"both the device {device}: tell them apart with `device`"
     return previews
 
 
-def _told(item: Item) -> str:
+def _describe_item(item: DecodedItem) -> str:
     readings = [f"{name} = {value:g}" for name, value in item.readings.items()]
     readings += [f"{name} = {value}" for name, value in item.texts.items()]
     more = f", {len(readings) - SHOWN_READINGS} more" if len(readings) > SHOWN_READINGS else ""
-    return _toml(f"{item.device}: {', '.join(readings[:SHOWN_READINGS])}{more}")[1:-1]
+    return _format_toml(f"{item.device}: {', '.join(readings[:SHOWN_READINGS])}{more}")[1:-1]

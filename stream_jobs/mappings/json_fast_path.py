@@ -18,24 +18,24 @@ from typing import Any, NamedTuple
 import msgspec
 
 from edgewater.errors import RejectError
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-__all__ = ["FlatObjects"]
+__all__ = ["FlatJsonReader"]
 
 SHAPES_MAX = 1024
 PAYLOAD_BYTES_MAX = 4096
-_EXACT = float(1 << 53)
+_EXACT_FLOAT_LIMIT = float(1 << 53)
 _NUMBERS = (float, int, bool)
 _parse = msgspec.json.Decoder(dict[str, float | int | bool | str | None]).decode
 
-Read = Callable[[dict[str, Any], str], tuple[dict[str, float], int]]
+ExtractReadings = Callable[[dict[str, Any], str], tuple[dict[str, float], int]]
 """The general path: takes (object, reading name from the topic) and returns the readings and their size.
 
 It raises RejectError if the object needs more than the fast path can do.
 """
 
 
-class _Shape(NamedTuple):
+class _ObjectLayout(NamedTuple):
     """How to read all objects that have the same fields and types."""
 
     quotes: int
@@ -47,17 +47,17 @@ class _Shape(NamedTuple):
     bytes: int
 
 
-_OTHER = _Shape(-1, (), 0)
+_UNSUPPORTED = _ObjectLayout(-1, (), 0)
 
 
-class FlatObjects:
+class FlatJsonReader:
     """The fast path for one rule."""
 
-    def __init__(self, read: Read, value_field: str) -> None:
+    def __init__(self, read: ExtractReadings, value_field: str) -> None:
         """If an object has the field `value_field`, the name of its reading comes from the topic."""
         self._value_field = value_field
         self._read = read
-        self._shapes: dict[tuple[object, ...], _Shape] = {}
+        self._shapes: dict[tuple[object, ...], _ObjectLayout] = {}
 
     def read(self, payload: bytes, reading: str) -> tuple[dict[str, Any], dict[str, float], int] | None:
         """Return the object, its readings and their size in a batch, or None if the fast path does not apply."""
@@ -65,20 +65,20 @@ class FlatObjects:
             return None
         try:
             value: dict[str, Any] = _parse(payload)
-        except UNREADABLE:
+        except DECODE_ERRORS:
             return None
-        quotes, fields, size = self._known_shape(value, reading)
+        quotes, fields, size = self._get_layout(value, reading)
         if payload.count(b'"') != quotes:
             return None
         readings = {}
         for name, field in fields:
             number = value[field]
-            if not -_EXACT < number < _EXACT:
+            if not -_EXACT_FLOAT_LIMIT < number < _EXACT_FLOAT_LIMIT:
                 return None
             readings[name] = float(number)
         return value, readings, size
 
-    def read_alike(
+    def read_uniform(
         self, payloads: Sequence[bytes], readings: set[str]
     ) -> tuple[list[dict[str, Any]], dict[str, list[float]], int] | None:
         """Read payloads that all have the same layout, or return None if they do not.
@@ -91,9 +91,9 @@ class FlatObjects:
             return None
         try:
             values: list[dict[str, Any]] = [*map(_parse, payloads)]
-        except UNREADABLE:
+        except DECODE_ERRORS:
             return None
-        shape = self._known_shape(values[0], min(readings))
+        shape = self._get_layout(values[0], min(readings))
         if quotes != {shape.quotes} or len({*map(tuple, values)}) > 1:
             return None
         if len(readings) > 1 and self._value_field in values[0]:
@@ -101,18 +101,21 @@ class FlatObjects:
         columns = {field: [*map(itemgetter(field), values)] for field in values[0]}
         if any(len(types := {*map(type, column)}) > 1 and types - {*_NUMBERS} for column in columns.values()):
             return None
-        if not all(min(columns[field]) > -_EXACT and max(columns[field]) < _EXACT for _, field in shape.fields):
+        if not all(
+            min(columns[field]) > -_EXACT_FLOAT_LIMIT and max(columns[field]) < _EXACT_FLOAT_LIMIT
+            for _, field in shape.fields
+        ):
             return None
         return values, {name: columns[field] for name, field in shape.fields}, shape.bytes
 
-    def _known_shape(self, value: dict[str, Any], reading: str) -> _Shape:
+    def _get_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
         key = (reading if self._value_field in value else "", *value, *map(type, value.values()))
         shape = self._shapes.get(key)
         if shape is None and len(self._shapes) < SHAPES_MAX:
-            shape = self._shapes[key] = self._shape(value, reading)
-        return shape or _OTHER
+            shape = self._shapes[key] = self._compute_layout(value, reading)
+        return shape or _UNSUPPORTED
 
-    def _shape(self, value: dict[str, Any], reading: str) -> _Shape:
+    def _compute_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
         """Apply the rule to an object whose values are the fields' indexes, which reveals the field behind each
         reading.
         """
@@ -122,8 +125,10 @@ class FlatObjects:
                 {name: None if value[name] is None else float(index) for index, name in enumerate(names)}, reading
             )
         except RejectError:
-            return _OTHER
+            return _UNSUPPORTED
         fields = tuple((name, names[int(number)]) for name, number in readings.items())
         if not fields or any(type(value[field]) not in _NUMBERS for _, field in fields):
-            return _OTHER
-        return _Shape(2 * (len(value) + sum(type(field_value) is str for field_value in value.values())), fields, size)
+            return _UNSUPPORTED
+        return _ObjectLayout(
+            2 * (len(value) + sum(type(field_value) is str for field_value in value.values())), fields, size
+        )

@@ -16,19 +16,19 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from edgewater.protocol.decode_errors import UNREADABLE
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.names import epoch_created_s, new_epoch
 
-from .collector import Batch, Numbers
+from .collector import BatchNumbering, MappedBatch
 
-__all__ = ["BY_DEVICE", "Plan", "SharedEpoch", "digest"]
+__all__ = ["VERSION_BATCH_PER_DEVICE", "ChunkPlan", "SingleSessionNumbering", "compute_chunk_digest"]
 
 _VERSION = 2
-BY_DEVICE = 1
+VERSION_BATCH_PER_DEVICE = 1
 """The plan version in which each device had its own batches."""
 
 
-def digest(log_id: str, batches: Sequence[Batch]) -> int:
+def compute_chunk_digest(log_id: str, batches: Sequence[MappedBatch]) -> int:
     """Return a checksum that changes if the log was recreated or the mapping now builds different batches."""
     checksum = zlib.crc32(log_id.encode())
     for batch in batches:
@@ -36,7 +36,7 @@ def digest(log_id: str, batches: Sequence[Batch]) -> int:
     return checksum
 
 
-class Plan(msgspec.Struct, array_like=True, frozen=True):
+class ChunkPlan(msgspec.Struct, array_like=True, frozen=True):
     """Describes the chunk that starts at the offset with which the plan is committed."""
 
     version: int
@@ -50,46 +50,50 @@ class Plan(msgspec.Struct, array_like=True, frozen=True):
     """The last seq before the chunk for each producer name, in the order of the names' first batches."""
 
     @classmethod
-    def of(cls, end: int, time_us: int, digest: int, numbers: SharedEpoch, batches: Sequence[Batch]) -> Plan:
+    def for_batches(
+        cls, end: int, time_us: int, digest: int, numbers: SingleSessionNumbering, batches: Sequence[MappedBatch]
+    ) -> ChunkPlan:
         """Create the plan for batches that have not been numbered yet."""
-        return cls(_VERSION, end, time_us, digest, numbers.epoch, [numbers.last(name) for name in _devices(batches)])
+        return cls(
+            _VERSION, end, time_us, digest, numbers.epoch, [numbers.last_seq(name) for name in _producer_names(batches)]
+        )
 
-    def resume(self, numbers: SharedEpoch, batches: Sequence[Batch]) -> None:
+    def resume(self, numbers: SingleSessionNumbering, batches: Sequence[MappedBatch]) -> None:
         """Reset `numbers` so that it gives the batches the same numbers as they had before."""
-        numbers.resume(self.epoch, dict(zip(_devices(batches), self.seqs, strict=True)))
+        numbers.resume(self.epoch, dict(zip(_producer_names(batches), self.seqs, strict=True)))
 
-    def note(self) -> str:
+    def to_metadata(self) -> str:
         """Encode the plan as the metadata string of a committed offset."""
         return base64.b64encode(zlib.compress(msgspec.msgpack.encode(self))).decode()
 
     @classmethod
-    def read(cls, metadata: str) -> Plan | None:
+    def from_metadata(cls, metadata: str) -> ChunkPlan | None:
         """Decode an offset's metadata. Return None if it contains no plan of a known version."""
         try:
             plan = msgspec.msgpack.decode(zlib.decompress(base64.b64decode(metadata, validate=True)), type=cls)
-        except (*UNREADABLE, ValueError, zlib.error):
+        except (*DECODE_ERRORS, ValueError, zlib.error):
             return None
-        return plan if plan.version in (BY_DEVICE, _VERSION) else None
+        return plan if plan.version in (VERSION_BATCH_PER_DEVICE, _VERSION) else None
 
 
-def _devices(batches: Sequence[Batch]) -> list[str]:
+def _producer_names(batches: Sequence[MappedBatch]) -> list[str]:
     return list(dict.fromkeys(batch.device for batch in batches))
 
 
-class SharedEpoch(Numbers):
+class SingleSessionNumbering(BatchNumbering):
     """Uses one session id for all devices, which keeps plans small. Call `start_session()` first."""
 
     def __init__(self, random_32: Callable[[], int]) -> None:
         super().__init__(0, random_32)
         self.epoch = 0
 
-    def begin(self, time_us: int) -> None:
+    def start_session(self, time_us: int) -> None:
         """Start a new producer session in which no seq has been assigned yet."""
         self._devices.clear()
         self.epoch = new_epoch(time_us, self._random_32(), self._last_created_s)
         self._last_created_s = epoch_created_s(self.epoch)
 
-    def last(self, device: str) -> int:
+    def last_seq(self, device: str) -> int:
         """Return the last seq assigned to the device, or 0."""
         session = self._devices.get(device)
         return 0 if session is None else session.seq
@@ -104,8 +108,8 @@ class SharedEpoch(Numbers):
     def _epoch_for(self, _time_us: int) -> int:
         return self.epoch
 
-    def renew(self, pending: list[Batch], time_us: int) -> None:
+    def renumber(self, pending: list[MappedBatch], time_us: int) -> None:
         """Start a new session and renumber the pending batches in order, after the log lost records."""
-        self.begin(time_us)
+        self.start_session(time_us)
         for batch in pending:
-            self.number(batch, time_us)
+            self.assign_seq(batch, time_us)

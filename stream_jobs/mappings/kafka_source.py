@@ -27,13 +27,13 @@ from edgewater.errors import RetryError
 from edgewater.limits import MIB
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
-from stream_jobs.kafka_client import NOTE_BYTES_MAX, Position, TopicReader, TopicRecord
+from stream_jobs.kafka_client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 
-from .collector import Batch, Collector
-from .kafka_checkpoints import BY_DEVICE, Plan, SharedEpoch, digest
-from .log_writer import Entry, Letter, LogWriter
-from .message_handler import Intake
-from .pubacks import Taken
+from .collector import BatchCollector, MappedBatch
+from .kafka_checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbering, compute_chunk_digest
+from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
+from .message_handler import MappingMessageHandler
+from .pubacks import PendingMessage
 from .settings import MappingSettings
 
 __all__ = ["KafkaMapping"]
@@ -43,15 +43,15 @@ _log = logging.getLogger(__name__)
 CHUNK_BYTES_MAX = 4 * MIB
 CHUNK_DEVICES = 250
 """The maximum number of devices in a chunk of the earlier plan version, in which each device had its own batches."""
-ALIKE_RECORDS = 100
+UNIFORM_GROUP_SIZE = 100
 """This many records are decoded at once if they have the same layout. The batches are the same as one by one."""
-_FROM_MS = 946_684_800_000
+_TIMESTAMP_MIN_MS = 946_684_800_000
 """2000-01-01. An earlier record timestamp is treated as missing."""
 _RETRY_S = (0.5, 5.0)
-_READ_S = 0.2
+_READ_TIMEOUT_S = 0.2
 _PARTITIONS_INTERVAL_S = 10.0
 """The time between checks for new partitions."""
-_WAITING_S = 1.0
+_MISSING_TOPIC_INTERVAL_S = 1.0
 """The time between checks for a topic that does not exist yet."""
 _COMMIT_INTERVAL_S = 3600.0
 """Offsets are recommitted this often, because Kafka expires those of a group that commits nothing for a week."""
@@ -64,8 +64,10 @@ class _UnfinishedError(Exception):
 class KafkaMapping:
     """Reads the topic from `start()` to `close()`. `failure` holds the exception if the thread has crashed."""
 
-    def __init__(self, handler: Intake, settings: MappingSettings, clock: Clock, alarm: Callable[[str], None]) -> None:
-        self._intake = handler
+    def __init__(
+        self, handler: MappingMessageHandler, settings: MappingSettings, clock: Clock, alarm: Callable[[str], None]
+    ) -> None:
+        self._handler = handler
         self.mapping = handler.mapping
         self.counts = handler.counts
         self.state = "connecting"
@@ -77,14 +79,14 @@ class KafkaMapping:
         self._clock = clock
         self._alarm = alarm
         self._servers = self.mapping.bootstrap_servers or settings.bootstrap_servers
-        self._numbers = SharedEpoch(lambda: secrets.randbits(32))
-        self.log_writer = LogWriter(settings, self._numbers, clock, self._count, alarm)
+        self._numbers = SingleSessionNumbering(lambda: secrets.randbits(32))
+        self.log_writer = MappingLogWriter(settings, self._numbers, clock, self._count_durable, alarm)
         self._stopping = threading.Event()
         self._stop_at_s = 0.0
         self._thread = threading.Thread(target=self._run, name=f"mapping-{self.mapping.name}", daemon=True)
         self._positions: dict[int, int] = {}
         """For each partition, the offset below which all rows are in the log."""
-        self._untold: set[int] = set()
+        self._uncommitted: set[int] = set()
         """The partitions whose position has not been committed yet."""
         self._committed_at_s = 0.0
 
@@ -114,13 +116,13 @@ class KafkaMapping:
         try:
             while not self._stopping.is_set():
                 try:
-                    self._read(backoff)
+                    self._consume(backoff)
                 except RetryError as error:
                     if self.state != "disconnected":
                         _log.warning("mapping %s: %s", self.mapping.name, error)
                     self.state = "disconnected"
                     self._stopping.wait(backoff.next_s())
-            self._close_epoch()
+            self._close_session()
         except _UnfinishedError:
             _log.info("mapping %s: stopped with a chunk in flight; the next start will resume it", self.mapping.name)
         except BaseException as error:  # noqa: BLE001 - the main thread reraises it
@@ -130,7 +132,7 @@ class KafkaMapping:
 
     # Reading
 
-    def _read(self, backoff: Backoff) -> None:
+    def _consume(self, backoff: Backoff) -> None:
         """Connect and process records until `stop()` is called."""
         reader = TopicReader(
             self._servers,
@@ -141,35 +143,35 @@ class KafkaMapping:
             identity=self.mapping.identity if self.mapping.bootstrap_servers else self._settings.identity,
         )
         try:
-            self._until(lambda: self.log_writer.ready)
+            self._run_writer_until(lambda: self.log_writer.ready)
             if not self._numbers.epoch:
-                self._numbers.begin(self._clock.time_us())
+                self._numbers.start_session(self._clock.time_us())
             self._positions.clear()
-            self._untold.clear()
+            self._uncommitted.clear()
             discover_at_s = 0.0
             while not self._stopping.is_set():
                 started_s = time.monotonic()
                 if started_s >= discover_at_s:
                     discover_at_s = started_s + (
-                        _PARTITIONS_INTERVAL_S if self._find_partitions(reader) else _WAITING_S
+                        _PARTITIONS_INTERVAL_S if self._discover_partitions(reader) else _MISSING_TOPIC_INTERVAL_S
                     )
                     backoff.reset()
                 if not self._positions:
-                    self._stopping.wait(_READ_S)
+                    self._stopping.wait(_READ_TIMEOUT_S)
                     continue
-                fetched = reader.read(_READ_S)
+                fetched = reader.read(_READ_TIMEOUT_S)
                 for partition, records in fetched.items():
-                    self._take(reader, partition, records)
+                    self._process_records(reader, partition, records)
                 if not fetched:
-                    self._tell(reader)
-                elif not reader.behind:
+                    self._commit_positions(reader)
+                elif not reader.is_behind:
                     # Let more records accumulate, so that their rows share a batch.
                     self._stopping.wait(started_s + self._settings.flush_interval_s - time.monotonic())
-            self._tell(reader)
+            self._commit_positions(reader)
         finally:
             reader.close()
 
-    def _find_partitions(self, reader: TopicReader) -> bool:
+    def _discover_partitions(self, reader: TopicReader) -> bool:
         """Start reading any new partitions. Return False if the topic does not exist."""
         partitions = reader.partitions()
         if not partitions:
@@ -180,148 +182,159 @@ class KafkaMapping:
             return False
         new = partitions - self._positions.keys()
         for partition in sorted(new):
-            self._positions[partition] = self._position(reader, partition)
+            self._positions[partition] = self._recover_position(reader, partition)
         if new:
-            reader.begin(self._positions)
+            reader.assign(self._positions)
         self.waiting_for = ""
         self.state = "connected"
         return True
 
-    def _position(self, reader: TopicReader, partition: int) -> int:
+    def _recover_position(self, reader: TopicReader, partition: int) -> int:
         """Finish the chunk that an earlier process had in flight, if any, and return the offset to continue from."""
-        first, end = reader.kept(partition)
+        first, end = reader.offset_range(partition)
         committed = reader.committed(partition)
         if committed is None:
             return first
-        plan = Plan.read(committed.note)
+        plan = ChunkPlan.from_metadata(committed.note)
         position = committed.offset if plan is None else plan.end
         if position > end:
-            self._alarm(f"{self._named(partition)} ends at {end} and had {position} records: reading it from the start")
+            self._alarm(
+                f"{self._describe_partition(partition)} ends at {end} and had {position} records: "
+                "reading it from the start"
+            )
             return first
         if committed.offset < first:
             self._alarm(
-                f"{self._named(partition)} has lost its records from {committed.offset} to {first - 1} before all were "
+                f"{self._describe_partition(partition)} has lost its records from {committed.offset} to "
+                f"{first - 1} before all were "
                 "read; increase retention.ms"
             )
         elif plan is not None:
-            self._take(reader, partition, reader.between(partition, committed.offset, plan.end), plan)
+            self._process_records(reader, partition, reader.read_range(partition, committed.offset, plan.end), plan)
         return max(position, first)
 
-    def _named(self, partition: int) -> str:
+    def _describe_partition(self, partition: int) -> str:
         return f"mapping {self.mapping.name}: {self.mapping.kafka}/{partition}"
 
-    def _tell(self, reader: TopicReader) -> None:
+    def _commit_positions(self, reader: TopicReader) -> None:
         """Commit the positions that have not already been committed along with a plan."""
         now_s = time.monotonic()
         if now_s - self._committed_at_s > _COMMIT_INTERVAL_S:
-            self._untold.update(self._positions)
-        if self._untold:
-            reader.commit({partition: Position(self._positions[partition]) for partition in self._untold})
-            self._untold.clear()
+            self._uncommitted.update(self._positions)
+        if self._uncommitted:
+            reader.commit({partition: SourceOffset(self._positions[partition]) for partition in self._uncommitted})
+            self._uncommitted.clear()
             self._committed_at_s = now_s
 
     # Chunks
 
-    def _take(
-        self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: Plan | None = None
+    def _process_records(
+        self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None = None
     ) -> None:
         """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
         while records:
             time_us = self._clock.time_us() if plan is None else plan.time_us
-            by_device = plan is not None and plan.version == BY_DEVICE
+            by_device = plan is not None and plan.version == VERSION_BATCH_PER_DEVICE
             session = "" if by_device else f"mapping.{self.mapping.name}.{partition}"
-            record_count, batches, dead_letters = self._decoded(records, time_us, session)
+            record_count, batches, dead_letters = self._decode_chunk(records, time_us, session)
             end = records[record_count - 1].offset + 1
-            chunk_digest = digest(self.log_writer.log_id, batches)
+            chunk_digest = compute_chunk_digest(self.log_writer.log_id, batches)
             resumed = plan is not None and plan.digest == chunk_digest
             if plan is not None and resumed:
                 plan.resume(self._numbers, batches)
             else:
-                metadata = Plan.of(end, time_us, chunk_digest, self._numbers, batches).note()
-                assert len(metadata) <= NOTE_BYTES_MAX, "a number for each stream"
-                self._untold.discard(partition)
-                other_offsets = {other: Position(self._positions[other]) for other in self._untold}
-                reader.commit({**other_offsets, partition: Position(records[0].offset, metadata)})
-                self._untold.clear()
+                metadata = ChunkPlan.for_batches(end, time_us, chunk_digest, self._numbers, batches).to_metadata()
+                assert len(metadata) <= OFFSET_METADATA_BYTES_MAX, "a number for each stream"
+                self._uncommitted.discard(partition)
+                other_offsets = {other: SourceOffset(self._positions[other]) for other in self._uncommitted}
+                reader.commit({**other_offsets, partition: SourceOffset(records[0].offset, metadata)})
+                self._uncommitted.clear()
             self.unacknowledged = record_count
             self._append([*batches, *dead_letters])
             self.unacknowledged = 0
             self._positions[partition] = end
-            self._untold.add(partition)
+            self._uncommitted.add(partition)
             if resumed or len(self._numbers) > self._settings.devices_max:
-                self._new_epoch()
+                self._rotate_session()
             records = records[record_count:]
             plan = None
 
-    def _decoded(
+    def _decode_chunk(
         self, records: Sequence[TopicRecord], time_us: int, session: str
-    ) -> tuple[int, list[Batch], list[Letter]]:
+    ) -> tuple[int, list[MappedBatch], list[EncodedRecord]]:
         """Decode the next chunk, and return its number of records, its batches and its dead letters.
 
         The same records always give the same result. All batches use the producer name `session`; if that is empty,
         each device has its own batches.
         """
         session_of = (lambda _: session) if session else None
-        collector = Collector(self._settings.batch_rows_max, session_of)
+        collector = BatchCollector(self._settings.batch_rows_max, session_of)
         dead_letters = []
         record_count = 0
         devices: set[str] = set()
-        topic_of = functools.cache(self.mapping.topic_of)
-        add_alike = functools.partial(collector.add_alike, self.mapping, session, CHUNK_BYTES_MAX)
-        for first in range(0, len(records), ALIKE_RECORDS):
-            group = records[first : first + ALIKE_RECORDS]
+        topic_of = functools.cache(self.mapping.topic_for_key)
+        add_alike = functools.partial(collector.add_uniform, self.mapping, session, CHUNK_BYTES_MAX)
+        for first in range(0, len(records), UNIFORM_GROUP_SIZE):
+            group = records[first : first + UNIFORM_GROUP_SIZE]
             topics = [topic_of(record.key) for record in group]
             payloads = [record.value or b"" for record in group]
-            received_us = [ms * 1000 if (ms := record.timestamp or 0) >= _FROM_MS else time_us for record in group]
-            if session and self._intake.take_alike(topics, payloads, received_us, add_alike):
+            received_us = [
+                ms * 1000 if (ms := record.timestamp or 0) >= _TIMESTAMP_MIN_MS else time_us for record in group
+            ]
+            if session and self._handler.handle_uniform(topics, payloads, received_us, add_alike):
                 record_count += len(group)
                 continue
             for topic, payload, at_us in zip(topics, payloads, received_us, strict=True):
                 if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
                     break
                 record_count += 1
-                items, dead_letter = self._intake.take(topic, payload, at_us)
+                items, dead_letter = self._handler.handle(topic, payload, at_us)
                 if dead_letter is not None:
-                    dead_letters.append(Letter("", topic, dead_letter, None))
+                    dead_letters.append(EncodedRecord("", topic, dead_letter, None))
                 for item in items:
-                    collector.add(self.mapping, item, Taken(0, 0))
+                    collector.add(self.mapping, item, PendingMessage(0, 0))
                     devices.add(item.device)
             if record_count < first + len(group):
                 break
-        self._intake.tell()
-        return record_count, collector.take(everything=True), dead_letters
+        self._handler.report_activity()
+        return record_count, collector.take_batches(everything=True), dead_letters
 
     # The log
 
-    def _append(self, entries: Sequence[Entry]) -> None:
+    def _append(self, entries: Sequence[LogEntry]) -> None:
         """Append the entries and wait until they are durable."""
         for entry in entries:
             self.log_writer.put(entry)
-        self._until(lambda: not self.log_writer.entries)
+        self._run_writer_until(lambda: not self.log_writer.pending_count)
 
-    def _until(self, done: Callable[[], bool]) -> None:
+    def _run_writer_until(self, done: Callable[[], bool]) -> None:
         """Drive the log writer until `done()` is true. Raise _UnfinishedError if the mapping is stopped before that."""
         writer = self.log_writer
         while True:
             writer.tick(self._clock.monotonic_s())
             writer.send()
-            writer.settle()
+            writer.process_results()
             if done():
                 return
             if self._stopping.is_set() and (not writer.ready or time.monotonic() >= self._stop_at_s):
                 raise _UnfinishedError
             select.select([writer.fileno()], [], [], 0.1)
 
-    def _new_epoch(self) -> None:
-        self._close_epoch()
-        self._numbers.begin(self._clock.time_us())
+    def _rotate_session(self) -> None:
+        self._close_session()
+        self._numbers.start_session(self._clock.time_us())
 
-    def _close_epoch(self) -> None:
+    def _close_session(self) -> None:
         """Append the close records of the current producer session."""
-        self._append([Letter(device, "", value, None) for device, value in self._numbers.closed(everything=True)])
+        self._append(
+            [
+                EncodedRecord(device, "", value, None)
+                for device, value in self._numbers.close_idle_sessions(everything=True)
+            ]
+        )
 
-    def _count(self, entry: Entry) -> None:
-        if isinstance(entry, Batch):
+    def _count_durable(self, entry: LogEntry) -> None:
+        if isinstance(entry, MappedBatch):
             self.durable_batches += 1
             self.durable_rows += entry.rows
 

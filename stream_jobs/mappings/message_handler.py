@@ -11,20 +11,20 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from edgewater.errors import DecodeError, quoted
-from edgewater.protocol.dead_letter_records import RATE_MAX, Rate, encode_dead_letter
+from edgewater.errors import DecodeError, quote_value
+from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
 from edgewater.system.clock import Clock
 
-from .decode import Alike, Decoder, Item
+from .decode import DecodedItem, MessageDecoder, UniformMessages
 from .rules import Mapping
 
-__all__ = ["Counts", "DeadLetters", "Intake"]
+__all__ = ["DeadLetterEncoder", "MappingCounters", "MappingMessageHandler"]
 
 _ALARM_INTERVAL_S = 60.0
 
 
 @dataclass
-class Counts:
+class MappingCounters:
     """The counters of one mapping since the process started."""
 
     messages: int = 0
@@ -43,30 +43,30 @@ class Counts:
     last_message_at: float | None = None
 
 
-class DeadLetters:
+class DeadLetterEncoder:
     """Encodes the dead letters of all mappings under one rate limit."""
 
     def __init__(self, clock: Clock, alarm: Callable[[str], None]) -> None:
         self._clock = clock
         self._alarm = alarm
-        self._rate = Rate()
+        self._rate = TokenBucket()
         self._alarm_at_s = 0.0
 
-    def record(self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int) -> bytes | None:
+    def encode(self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int) -> bytes | None:
         """Return the log record for an undecodable message, or None if the rate limit is exceeded."""
         now_s = self._clock.monotonic_s()
-        if self._rate.take(now_s):
+        if self._rate.try_acquire(now_s):
             return encode_dead_letter(payload, topic=topic, reason=f"mapping {mapping}: {reason}", time_us=time_us)
         if now_s >= self._alarm_at_s:
             self._alarm_at_s = now_s + _ALARM_INTERVAL_S
             self._alarm(
                 f"more than {RATE_MAX} messages a second cannot be read; the rest are counted and dropped; the last "
-                f"arrived on {quoted(topic)}: {reason}"
+                f"arrived on {quote_value(topic)}: {reason}"
             )
         return None
 
 
-class Intake:
+class MappingMessageHandler:
     """Decodes and counts the messages of one mapping."""
 
     def __init__(
@@ -75,29 +75,29 @@ class Intake:
         payload_bytes_max: int,
         clock: Clock,
         alarm: Callable[[str], None],
-        dead_letters: DeadLetters,
+        dead_letters: DeadLetterEncoder,
         on_devices_seen: Callable[[dict[str, int]], None],
     ) -> None:
         """`on_devices_seen` is called with the number of new rows for each device that has sent data."""
         self.mapping = mapping
-        self.counts = Counts()
-        self._decoder = Decoder(mapping, payload_bytes_max)
+        self.counts = MappingCounters()
+        self._decoder = MessageDecoder(mapping, payload_bytes_max)
         self._clock = clock
         self._alarm = alarm
         self._dead_letters = dead_letters
-        self._heard = on_devices_seen
-        self._untold: dict[str, int] = {}
-        self._told_messages = 0
+        self._on_devices_seen = on_devices_seen
+        self._unreported_rows: dict[str, int] = {}
+        self._reported_messages = 0
         self._left_out_alarm_at_s = 0.0
 
-    def take(self, topic: str, payload: bytes, received_us: int) -> tuple[list[Item], bytes | None]:
+    def handle(self, topic: str, payload: bytes, received_us: int) -> tuple[list[DecodedItem], bytes | None]:
         """Return the message's items and, if it is undecodable, its dead letter. Call `report_activity()` regularly."""
         counts = self.counts
         counts.messages += 1
         try:
             items = self._decoder.decode(topic, payload, received_us)
         except DecodeError as error:
-            dead_letter = self._dead_letters.record(self.mapping.name, topic, payload, str(error), received_us)
+            dead_letter = self._dead_letters.encode(self.mapping.name, topic, payload, str(error), received_us)
             counts.dead_letters += dead_letter is not None
             counts.dead_letters_dropped += dead_letter is None
             return [], dead_letter
@@ -106,27 +106,27 @@ class Intake:
         for item in items:
             rows = item.rows
             counts.rows += rows
-            self._untold[item.device] = self._untold.get(item.device, 0) + rows
+            self._unreported_rows[item.device] = self._unreported_rows.get(item.device, 0) + rows
             if item.time_received:
                 counts.times_of_receipt += rows
             if item.left_out:
-                self._say_left_out(topic, item.left_out)
-        if self._decoder.met:
-            self._say_who_met()
+                self._report_skipped_values(topic, item.left_out)
+        if self._decoder.name_collisions:
+            self._report_name_collisions()
         return items, None
 
-    def take_alike(
+    def handle_uniform(
         self,
         topics: Sequence[str],
         payloads: Sequence[bytes],
         received_us: Sequence[int],
-        add: Callable[[Alike], bool],
+        add: Callable[[UniformMessages], bool],
     ) -> bool:
         """Decode messages with the same layout at once and pass them to `add`.
 
         Return False if their layouts differ or `add` declines them. The caller must then call `handle()` for each.
         """
-        messages = self._decoder.decode_alike(topics, payloads, received_us)
+        messages = self._decoder.decode_uniform(topics, payloads, received_us)
         if messages is None or not add(messages):
             return False
         rows = len(messages.readings)
@@ -134,30 +134,31 @@ class Intake:
         self.counts.rows += rows * len(topics)
         self.counts.times_of_receipt += rows * messages.times_received
         for device in messages.devices:
-            self._untold[device] = self._untold.get(device, 0) + rows
-        self._say_who_met()
+            self._unreported_rows[device] = self._unreported_rows.get(device, 0) + rows
+        self._report_name_collisions()
         return True
 
-    def tell(self) -> None:
+    def report_activity(self) -> None:
         """Update the time of the last message, and report the devices seen since the last call."""
-        if self.counts.messages != self._told_messages:
-            self._told_messages = self.counts.messages
+        if self.counts.messages != self._reported_messages:
+            self._reported_messages = self.counts.messages
             self.counts.last_message_at = self._clock.time_us() / 1e6
-            self._heard(self._untold)
-            self._untold = {}
+            self._on_devices_seen(self._unreported_rows)
+            self._unreported_rows = {}
 
-    def _say_left_out(self, topic: str, reasons: tuple[str, ...]) -> None:
+    def _report_skipped_values(self, topic: str, reasons: tuple[str, ...]) -> None:
         """Count the skipped values, and raise an alert at most once a minute."""
         self.counts.values_left_out += len(reasons)
         now_s = self._clock.monotonic_s()
         if now_s >= self._left_out_alarm_at_s:
             self._left_out_alarm_at_s = now_s + _ALARM_INTERVAL_S
-            self._alarm(f"mapping {self.mapping.name}: a value on {quoted(topic)} is left out: {reasons[0]}")
+            self._alarm(f"mapping {self.mapping.name}: a value on {quote_value(topic)} is left out: {reasons[0]}")
 
-    def _say_who_met(self) -> None:
-        for device, (first, second) in self._decoder.met.items():
+    def _report_name_collisions(self) -> None:
+        for device, (first, second) in self._decoder.name_collisions.items():
             self._alarm(
-                f"mapping {self.mapping.name}: {quoted(first)} and {quoted(second)} are both the device {device}; tell "
+                f"mapping {self.mapping.name}: {quote_value(first)} and {quote_value(second)} are both the "
+                f"device {device}; tell "
                 "them apart with the mapping's `device`"
             )
-        self._decoder.met.clear()
+        self._decoder.name_collisions.clear()

@@ -15,18 +15,18 @@ from pathlib import Path
 from edgewater.errors import SettingsError, StopError
 from stream_jobs.mqtt_client.connection import MqttConnection
 
-from .inference import PAYLOAD_BYTES_MAX, Heard
+from .inference import PAYLOAD_BYTES_MAX, SampledMessage
 
-__all__ = ["listen", "recorded"]
+__all__ = ["sample_broker", "sample_file"]
 
-MESSAGES_A_TOPIC = 10
+MESSAGES_PER_TOPIC = 10
 TOPICS_MAX = 5000
 FILE_BYTES_MAX = 64 << 20
-_OWN = "edgewater/"
-_MESSAGES_A_TURN = 1000
+_OWN_TOPIC_PREFIX = "edgewater/"
+_MESSAGES_PER_ITERATION = 1000
 
 
-class _Kept:
+class _MessageSample:
     """The newest messages of each topic, with the topics in order of first appearance."""
 
     def __init__(self) -> None:
@@ -37,20 +37,20 @@ class _Kept:
         True.
         """
         has_capacity = topic in self._topics or len(self._topics) < TOPICS_MAX
-        if has_capacity and not topic.startswith(_OWN) and len(payload) <= PAYLOAD_BYTES_MAX:
-            self._topics.setdefault(topic, deque(maxlen=MESSAGES_A_TOPIC)).append(payload)
+        if has_capacity and not topic.startswith(_OWN_TOPIC_PREFIX) and len(payload) <= PAYLOAD_BYTES_MAX:
+            self._topics.setdefault(topic, deque(maxlen=MESSAGES_PER_TOPIC)).append(payload)
         return True
 
-    def all(self) -> list[Heard]:
-        return [Heard(topic, payload) for topic, payloads in self._topics.items() for payload in payloads]
+    def list_messages(self) -> list[SampledMessage]:
+        return [SampledMessage(topic, payload) for topic, payloads in self._topics.items() for payload in payloads]
 
 
-def listen(url: str, topic: str, seconds: float, stopped: Callable[[], bool]) -> list[Heard]:
+def sample_broker(url: str, topic: str, seconds: float, stopped: Callable[[], bool]) -> list[SampledMessage]:
     """Return the messages, including retained ones, that arrive within `seconds` after subscribing.
 
     Raise StopError if the subscription never succeeds.
     """
-    sample = _Kept()
+    sample = _MessageSample()
     connection = MqttConnection(url, "", [topic], sample.add)
     deadline_s = time.monotonic() + seconds
     try:
@@ -60,17 +60,17 @@ def listen(url: str, topic: str, seconds: float, stopped: Callable[[], bool]) ->
             poll = select.poll()
             connection.register(poll, reading=True)
             wait_s = 0.0 if connection.unread else min(0.1, deadline_s - now_s)
-            connection.exchange(dict(poll.poll(wait_s * 1000)), _MESSAGES_A_TURN, lambda: True)
+            connection.exchange(dict(poll.poll(wait_s * 1000)), _MESSAGES_PER_ITERATION, lambda: True)
             if connection.connected and not was_connected and connection.connects == 1:
                 deadline_s = time.monotonic() + seconds
         if not connection.connects:
             raise StopError(f"MQTT broker {connection.name}: {connection.state}; check --mqtt, and that it runs")
     finally:
         connection.close()
-    return sample.all()
+    return sample.list_messages()
 
 
-def recorded(file: Path) -> list[Heard]:
+def sample_file(file: Path) -> list[SampledMessage]:
     """Return the messages in a file that has one per line.
 
     A line is either `topic payload`, as `mosquitto_sub -v` prints it, or a JSON object with those two keys.
@@ -80,7 +80,7 @@ def recorded(file: Path) -> list[Heard]:
             lines = opened.read(FILE_BYTES_MAX).splitlines()
     except OSError as error:
         raise SettingsError(f"{file} cannot be read: {error.strerror}") from None
-    sample = _Kept()
+    sample = _MessageSample()
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
@@ -94,4 +94,4 @@ def recorded(file: Path) -> list[Heard]:
         else:
             name, _, raw_payload = line.partition(b" ")
             sample.add(name.decode("utf-8", "backslashreplace"), raw_payload)
-    return sample.all()
+    return sample.list_messages()

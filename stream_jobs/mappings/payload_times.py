@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 
 from edgewater.protocol.time_units import microseconds_since_1970
 
-__all__ = ["time_us"]
+__all__ = ["parse_time_us"]
 
 _FROM_US = 946_684_800_000_000
 _UNTIL_US = 4_102_444_800_000_000
@@ -23,7 +23,7 @@ _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _MICROSECOND = dt.timedelta(microseconds=1)
 
 
-def _of_number(value: float) -> int | None:
+def _parse_number(value: float) -> int | None:
     try:
         return microseconds_since_1970(value)
     except ValueError:
@@ -31,11 +31,11 @@ def _of_number(value: float) -> int | None:
 
 
 @lru_cache(maxsize=64)
-def _zone(name: str) -> dt.tzinfo:
+def _get_timezone(name: str) -> dt.tzinfo:
     return dt.UTC if name == "UTC" else ZoneInfo(name)
 
 
-def _of_text(text: str, timezone: str, received_us: int) -> int | None:
+def _parse_text(text: str, timezone: str, received_us: int) -> int | None:
     text = text.strip()
     if len(text) > _TEXT_CHARACTERS_MAX:
         return None
@@ -43,13 +43,13 @@ def _of_text(text: str, timezone: str, received_us: int) -> int | None:
         parsed_time = dt.datetime.fromisoformat(text)
     except ValueError:
         try:
-            return _of_number(float(text))
+            return _parse_number(float(text))
         except ValueError:
             return None
     try:
         if parsed_time.tzinfo is not None:
             return (parsed_time - _EPOCH) // _MICROSECOND
-        parsed_time = parsed_time.replace(tzinfo=_zone(timezone))
+        parsed_time = parsed_time.replace(tzinfo=_get_timezone(timezone))
         first = (parsed_time - _EPOCH) // _MICROSECOND
         second = (parsed_time.replace(fold=1) - _EPOCH) // _MICROSECOND
     except OverflowError:
@@ -58,7 +58,7 @@ def _of_text(text: str, timezone: str, received_us: int) -> int | None:
     return second if first < second <= received_us + _CLOCK_AHEAD_US else first
 
 
-def time_us(value: object, timezone: str, received_us: int = 0) -> int | None:
+def parse_time_us(value: object, timezone: str, received_us: int = 0) -> int | None:
     """Return the time in microseconds since 1970 UTC, or None if `value` is not a valid time.
 
     A string without an offset is interpreted in `timezone`. In the hour that repeats when daylight saving time ends,
@@ -70,7 +70,7 @@ def time_us(value: object, timezone: str, received_us: int = 0) -> int | None:
     if isinstance(value, str):
         # Treat digits as a number. Eight of them would otherwise be parsed as a date without separators.
         is_digits = value.isascii() and value.isdigit()
-        parsed_us = _of_number(float(value)) if is_digits else _of_text(value, timezone, received_us)
+        parsed_us = _parse_number(float(value)) if is_digits else _parse_text(value, timezone, received_us)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
-        parsed_us = _of_number(value)
+        parsed_us = _parse_number(value)
     return parsed_us if parsed_us is not None and _FROM_US <= parsed_us < _UNTIL_US else None

@@ -5,21 +5,21 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from edgewater.errors import DecodeError, quoted
+from edgewater.errors import DecodeError, quote_value
 
-__all__ = ["DEPTH_MAX", "find", "parsed"]
+__all__ = ["DEPTH_MAX", "find_field", "parse_payload"]
 
 DEPTH_MAX = 16
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """Build a JSON object, and raise DecodeError if a key occurs twice."""
     fields = dict(pairs)
     if len(fields) != len(pairs):
         seen: set[str] = set()
         for name, _ in pairs:
             if name in seen:
-                raise DecodeError(f"field {quoted(name)} is there twice")
+                raise DecodeError(f"field {quote_value(name)} is there twice")
             seen.add(name)
     return fields
 
@@ -28,19 +28,19 @@ _CONSTANTS = {"NaN": None, "Infinity": "Infinity", "-Infinity": "-Infinity"}
 """The non-standard constants that Python and JavaScript write. Infinity stays a string, to distinguish it from an
 overflow.
 """
-_AROUND = " \t\r\n\0\ufeff"
+_PADDING = " \t\r\n\0\ufeff"
 """The characters that are stripped from a payload. Firmware written in C may send its string's terminating zero byte.
 """
-_json = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_CONSTANTS.__getitem__)
+_json = json.JSONDecoder(object_pairs_hook=_build_object, parse_constant=_CONSTANTS.__getitem__)
 
 
-def parsed(payload: bytes) -> Any:
+def parse_payload(payload: bytes) -> Any:
     """Return the parsed JSON, or the text itself if it is not JSON. Raise DecodeError if the payload is malformed.
 
     An empty payload, which clears a retained message, gives None.
     """
     try:
-        text = payload.decode().strip(_AROUND)
+        text = payload.decode().strip(_PADDING)
     except UnicodeDecodeError as error:
         raise DecodeError(f"payload is not UTF-8 text (byte {error.start})") from None
     if not text:
@@ -59,7 +59,7 @@ def parsed(payload: bytes) -> Any:
         raise DecodeError(f"payload is neither JSON{where} nor a plain value") from None
 
 
-def find(value: Any, path: str) -> Any:
+def find_field(value: Any, path: str) -> Any:
     """Return the field at a dotted path such as `a.b.0`, or None."""
     while path:
         if isinstance(value, dict):

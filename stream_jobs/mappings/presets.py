@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import vendor_formats
-from .rules import Rule, Unpack
-from .senml import senml
-from .topic_patterns import Template
+from .rules import MappingRule, Unpack
+from .senml import unpack_senml
+from .topic_patterns import NameTemplate
 
-__all__ = ["ESPHOME", "PRESETS", "Preset"]
+__all__ = ["ESPHOME_COMPONENTS", "PRESETS", "Preset"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,35 +21,35 @@ class Preset:
     help: str
     topic: str
     device: str
-    rules: Callable[[str], tuple[Rule, ...]]
+    rules: Callable[[str], tuple[MappingRule, ...]]
     ignore_topics: tuple[str, ...] = ()
 
 
-_SWITCH = {"ON": 1.0, "OFF": 0.0}
-_THERE = {"online": 1.0, "offline": 0.0, "Online": 1.0, "Offline": 0.0}
+_SWITCH_VALUES = {"ON": 1.0, "OFF": 0.0}
+_AVAILABILITY_VALUES = {"online": 1.0, "offline": 0.0, "Online": 1.0, "Offline": 0.0}
 
 
-def _zigbee2mqtt(device: str) -> tuple[Rule, ...]:
+def _zigbee2mqtt_rules(device: str) -> tuple[MappingRule, ...]:
     return (
         # Version 2 sends {"state":"online"}, and earlier ones the bare word. `availability` is not part of the device
         # name.
-        Rule(
+        MappingRule(
             topic="+/+/#/availability",
-            device=Template((device or "{1:}").replace(":}", ":-1}")),
-            values=_THERE,
+            device=NameTemplate((device or "{1:}").replace(":}", ":-1}")),
+            values=_AVAILABILITY_VALUES,
             names={"state": "availability"},
         ),
-        Rule(
+        MappingRule(
             topic="#",
-            device=Template(device or "{1:}"),
+            device=NameTemplate(device or "{1:}"),
             time="last_seen",
             ignore=("update", "update_available", "device", "elapsed"),
-            values={**_SWITCH, "LOCK": 1.0, "UNLOCK": 0.0, "OPEN": 1.0, "CLOSE": 0.0},
+            values={**_SWITCH_VALUES, "LOCK": 1.0, "UNLOCK": 0.0, "OPEN": 1.0, "CLOSE": 0.0},
         ),
     )
 
 
-_TASMOTA_VALUES = (
+_TASMOTA_SWITCH_TOPICS = (
     "POWER",
     *(f"POWER{number}" for number in range(1, 9)),
     *(f"{what}_{limit}" for what in ("POWER", "VOLTAGE", "CURRENT") for limit in ("LOW", "HIGH")),
@@ -57,30 +57,30 @@ _TASMOTA_VALUES = (
 """The last levels of the topics whose payload is ON or OFF."""
 
 
-def _tasmota(device: str) -> tuple[Rule, ...]:
+def _tasmota_rules(device: str) -> tuple[MappingRule, ...]:
     # The second-to-last level is the device, whatever groups precede it. Two groups may have devices of the same name.
-    name, identity = Template(device or "{-2}"), None if device else Template("{1:-1}")
+    name, identity = NameTemplate(device or "{-2}"), None if device else NameTemplate("{1:-1}")
     return (
-        Rule(topic="+/+/#/LWT", device=name, identity=identity, values=_THERE),
+        MappingRule(topic="+/+/#/LWT", device=name, identity=identity, values=_AVAILABILITY_VALUES),
         *(
-            Rule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("TempUnit",))
-            for kind in ("SENSOR", "STATE", "RESULT", *_TASMOTA_VALUES)
+            MappingRule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("TempUnit",))
+            for kind in ("SENSOR", "STATE", "RESULT", *_TASMOTA_SWITCH_TOPICS)
         ),
     )
 
 
-def _number(device: str) -> tuple[Rule, ...]:
-    return (Rule(topic="#", device=Template(device or "{1}"), values=_SWITCH),)
+def _number_rules(device: str) -> tuple[MappingRule, ...]:
+    return (MappingRule(topic="#", device=NameTemplate(device or "{1}"), values=_SWITCH_VALUES),)
 
 
-def _shelly(device: str) -> tuple[Rule, ...]:
+def _shelly_rules(device: str) -> tuple[MappingRule, ...]:
     return (
-        Rule(topic="#/events/rpc", device=Template(device or "{:-2}"), items="params", time="ts"),
-        _unpacked("#/status/+", vendor_formats.shelly_status)(device)[0],
+        MappingRule(topic="#/events/rpc", device=NameTemplate(device or "{:-2}"), items="params", time="ts"),
+        _rules_with_unpacker("#/status/+", vendor_formats.unpack_shelly_status)(device)[0],
     )
 
 
-ESPHOME = (
+ESPHOME_COMPONENTS = (
     "sensor",
     "binary_sensor",
     "text_sensor",
@@ -98,22 +98,25 @@ ESPHOME = (
 )
 
 
-def _esphome(device: str) -> tuple[Rule, ...]:
-    name, identity = Template(device or "{-4}"), None if device else Template("{:-3}")
+def _esphome_rules(device: str) -> tuple[MappingRule, ...]:
+    name, identity = NameTemplate(device or "{-4}"), None if device else NameTemplate("{:-3}")
     return tuple(
-        Rule(topic=f"+/#/{kind}/+/state", device=name, identity=identity, reading=Template("{-2}")) for kind in ESPHOME
+        MappingRule(topic=f"+/#/{kind}/+/state", device=name, identity=identity, reading=NameTemplate("{-2}"))
+        for kind in ESPHOME_COMPONENTS
     )
 
 
-def _unpacked(topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()) -> Callable[[str], tuple[Rule, ...]]:
+def _rules_with_unpacker(
+    topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()
+) -> Callable[[str], tuple[MappingRule, ...]]:
     """Return a rule factory for a format that is parsed by the function `unpack`."""
 
-    def rules(device: str) -> tuple[Rule, ...]:
+    def rules(device: str) -> tuple[MappingRule, ...]:
         return (
-            Rule(
+            MappingRule(
                 topic=topic,
-                device=Template(device or "{field:device}"),
-                reading=Template("{field:name}"),
+                device=NameTemplate(device or "{field:device}"),
+                reading=NameTemplate("{field:name}"),
                 value="value",
                 time="time",
                 unpack=unpack,
@@ -124,17 +127,23 @@ def _unpacked(topic: str, unpack: Unpack, ignore: tuple[str, ...] = ()) -> Calla
     return rules
 
 
-def _one(topic: str, device: str, *, identity: str = "", **rule_options: Any) -> Callable[[str], tuple[Rule, ...]]:
+def _single_rule(
+    topic: str, device: str, *, identity: str = "", **rule_options: Any
+) -> Callable[[str], tuple[MappingRule, ...]]:
     """Return a factory for one rule. `identity` distinguishes devices that get the same name from `device`."""
 
-    def rules(user_device: str) -> tuple[Rule, ...]:
-        identity_template = Template(identity) if identity and not user_device else None
-        return (Rule(topic=topic, device=Template(user_device or device), identity=identity_template, **rule_options),)
+    def rules(user_device: str) -> tuple[MappingRule, ...]:
+        identity_template = NameTemplate(identity) if identity and not user_device else None
+        return (
+            MappingRule(
+                topic=topic, device=NameTemplate(user_device or device), identity=identity_template, **rule_options
+            ),
+        )
 
     return rules
 
 
-_WHAT_IT_IS = (
+_DESCRIPTIVE_FIELDS = (
     "id",
     "name",
     "mac",
@@ -152,103 +161,122 @@ _WHAT_IT_IS = (
 )
 
 PRESETS = {
-    "number": Preset("sensors/DEVICE/NAME with a plain number, true, false, ON or OFF", "sensors/+/+", "{1}", _number),
-    "tasmota": Preset("tele/DEVICE/SENSOR, STATE and LWT of Tasmota", "tele/#", "{-2}", _tasmota),
+    "number": Preset(
+        "sensors/DEVICE/NAME with a plain number, true, false, ON or OFF", "sensors/+/+", "{1}", _number_rules
+    ),
+    "tasmota": Preset("tele/DEVICE/SENSOR, STATE and LWT of Tasmota", "tele/#", "{-2}", _tasmota_rules),
     "zigbee2mqtt": Preset(
         "zigbee2mqtt/FRIENDLY_NAME (with slashes too) and its availability",
         "zigbee2mqtt/#",
         "{1:}",
-        _zigbee2mqtt,
+        _zigbee2mqtt_rules,
         ("+/bridge/#", "#/set", "#/set/+", "#/get", "#/get/+"),
     ),
     "shelly": Preset(
-        "DEVICE/events/rpc and DEVICE/status/... of Shelly Gen2 and later", "+/events/rpc", "{:-2}", _shelly
+        "DEVICE/events/rpc and DEVICE/status/... of Shelly Gen2 and later", "+/events/rpc", "{:-2}", _shelly_rules
     ),
     "shelly1": Preset(
         "shellies/DEVICE/... of Shelly's first generation",
         "shellies/#",
         "{1}",
-        _one("+/+/#", "{1}", reading=Template("{2:}")),
+        _single_rule("+/+/#", "{1}", reading=NameTemplate("{2:}")),
         ("+/announce", "+/command", "+/+/info", "+/+/announce", "#/command"),
     ),
-    "esphome": Preset("DEVICE/sensor/NAME/state of ESPHome", "+/+/+/state", "{-4}", _esphome),
+    "esphome": Preset("DEVICE/sensor/NAME/state of ESPHome", "+/+/+/state", "{-4}", _esphome_rules),
     "victron": Preset(
         "N/PORTAL/battery/0/Soc and others of Victron's Venus OS",
         "N/#",
         "{2:4}",
-        _one("+/+/+/+/+/#", "{2:4}", identity="{1:4}", reading=Template("{4:}"), value="value"),
+        _single_rule("+/+/+/+/+/#", "{2:4}", identity="{1:4}", reading=NameTemplate("{4:}"), value="value"),
     ),
     "openmqttgateway": Preset(
         "home/GATEWAY/BTtoMQTT/DEVICE and others of OpenMQTTGateway and Theengs Gateway",
         "home/#",
         "the last level",
-        _unpacked("#", vendor_formats.openmqttgateway, _WHAT_IT_IS),
+        _rules_with_unpacker("#", vendor_formats.unpack_openmqttgateway, _DESCRIPTIVE_FIELDS),
     ),
-    "senml": Preset("SenML as JSON (RFC 8428)", "senml/#", "the base name", _unpacked("#", senml)),
+    "senml": Preset("SenML as JSON (RFC 8428)", "senml/#", "the base name", _rules_with_unpacker("#", unpack_senml)),
     "sparkplug": Preset(
         "spBv1.0/GROUP/DDATA/NODE/DEVICE with JSON",
         "spBv1.0/#",
         "{-1}",
-        _one(
+        _single_rule(
             "+/+/+/+/#",
             "{-1}",
             identity="{1}/{3:}",
             items="metrics",
-            reading=Template("{field:name}"),
+            reading=NameTemplate("{field:name}"),
             value="value",
             time="timestamp",
         ),
     ),
     "telegraf": Preset(
-        "Telegraf's metrics as JSON", "telegraf/#", "the tag host", _unpacked("#", vendor_formats.telegraf)
+        "Telegraf's metrics as JSON",
+        "telegraf/#",
+        "the tag host",
+        _rules_with_unpacker("#", vendor_formats.unpack_telegraf),
     ),
     "thingsboard": Preset(
         "v1/devices/me/telemetry and v1/gateway/telemetry of ThingsBoard",
         "v1/#",
         "{2}, or the gateway's name",
-        _unpacked("#", vendor_formats.thingsboard),
+        _rules_with_unpacker("#", vendor_formats.unpack_thingsboard),
     ),
     "things-network": Preset(
         "v3/APPLICATION/devices/DEVICE/up of The Things Stack",
         "v3/#",
         "{3}",
-        _unpacked("+/+/devices/+/up", vendor_formats.things_network),
+        _rules_with_unpacker("+/+/devices/+/up", vendor_formats.unpack_things_network),
     ),
     "chirpstack": Preset(
         "application/ID/device/EUI/event/... of ChirpStack",
         "application/#",
         "{3}",
-        _unpacked("+/+/device/+/event/+", vendor_formats.chirpstack),
+        _rules_with_unpacker("+/+/device/+/event/+", vendor_formats.unpack_chirpstack),
     ),
     "ruuvi": Preset(
         "ruuvi/GATEWAY/TAG of Ruuvi Gateway",
         "ruuvi/#",
         "{2}",
-        _one("+/+/+", "{2}", time="ts", ignore=("gw_mac", "gwts", "data", "coords", "aoa")),
+        _single_rule("+/+/+", "{2}", time="ts", ignore=("gw_mac", "gwts", "data", "coords", "aoa")),
     ),
     "homie": Preset(
-        "homie/DEVICE/NODE/PROPERTY by the Homie convention", "homie/#", "{1}", _unpacked("#", vendor_formats.homie)
+        "homie/DEVICE/NODE/PROPERTY by the Homie convention",
+        "homie/#",
+        "{1}",
+        _rules_with_unpacker("#", vendor_formats.unpack_homie),
     ),
-    "neuron": Preset("tags of EMQX Neuron", "/neuron/#", "the node", _unpacked("#", vendor_formats.neuron)),
+    "neuron": Preset(
+        "tags of EMQX Neuron", "/neuron/#", "the node", _rules_with_unpacker("#", vendor_formats.unpack_neuron)
+    ),
     "cloudevents": Preset(
-        "CloudEvents as JSON", "cloudevents/#", "the source", _unpacked("#", vendor_formats.cloudevents)
+        "CloudEvents as JSON",
+        "cloudevents/#",
+        "the source",
+        _rules_with_unpacker("#", vendor_formats.unpack_cloudevents),
     ),
     "meshtastic": Preset(
-        "msh/REGION/2/json/... of Meshtastic", "msh/#", "the sender", _unpacked("#", vendor_formats.meshtastic)
+        "msh/REGION/2/json/... of Meshtastic",
+        "msh/#",
+        "the sender",
+        _rules_with_unpacker("#", vendor_formats.unpack_meshtastic),
     ),
     "rtl_433": Preset(
         "rtl_433/HOST/events",
         "rtl_433/#",
         "model and id",
-        _unpacked("+/+/events", vendor_formats.rtl_433, ("time", "model", "id", "mic", "mod")),
+        _rules_with_unpacker("+/+/events", vendor_formats.unpack_rtl_433, ("time", "model", "id", "mic", "mod")),
     ),
     "zwave": Preset(
-        "zwave/NODE/CLASS/endpoint_0/... of Z-Wave JS UI", "zwave/#", "the node", _unpacked("#", vendor_formats.zwave)
+        "zwave/NODE/CLASS/endpoint_0/... of Z-Wave JS UI",
+        "zwave/#",
+        "the node",
+        _rules_with_unpacker("#", vendor_formats.unpack_zwave),
     ),
     "owntracks": Preset(
         "owntracks/USER/DEVICE of OwnTracks",
         "owntracks/+/+",
         "{2}",
-        _one("+/+/+", "{2}", identity="{1:}", time="tst", ignore=("_type", "t", "tid", "_id", "topic")),
+        _single_rule("+/+/+", "{2}", identity="{1:}", time="tst", ignore=("_type", "t", "tid", "_id", "topic")),
     ),
 }

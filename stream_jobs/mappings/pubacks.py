@@ -18,10 +18,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-__all__ = ["Acknowledgements", "Taken"]
+__all__ = ["PendingMessage", "PubackQueue"]
 
 
-class Taken(msgspec.Struct, eq=False, gc=False):
+class PendingMessage(msgspec.Struct, eq=False, gc=False):
     """A received message. `left` counts the parts that must become durable before it can be acknowledged."""
 
     packet_id: int
@@ -29,39 +29,41 @@ class Taken(msgspec.Struct, eq=False, gc=False):
     left: int = 1
 
 
-class Acknowledgements:
+class PubackQueue:
     """The unacknowledged messages of one MQTT session."""
 
     def __init__(self) -> None:
-        self._held: dict[int, Taken] = {}
-        self._order: deque[Taken] = deque()
+        self._unacknowledged: dict[int, PendingMessage] = {}
+        self._order: deque[PendingMessage] = deque()
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._unacknowledged)
 
-    def connected(self, session_present: bool) -> None:
+    def on_connect(self, session_present: bool) -> None:
         """Prepare for a new connection. If the broker kept the session, it redelivers unacknowledged messages."""
         self._order.clear()
         if not session_present:
-            self._held.clear()
+            self._unacknowledged.clear()
 
-    def arrived(self, packet_id: int, qos: int, duplicate: bool, topic: str, payload: bytes) -> Taken | None:
+    def on_message(
+        self, packet_id: int, qos: int, duplicate: bool, topic: str, payload: bytes
+    ) -> PendingMessage | None:
         """Register an incoming message. Return None if it is a redelivery of one that has already been processed."""
         if qos == 0:
-            return Taken(0, 0)
+            return PendingMessage(0, 0)
         digest = zlib.crc32(payload, zlib.crc32(topic.encode("utf-8", "surrogateescape")))
-        previous = self._held.get(packet_id)
+        previous = self._unacknowledged.get(packet_id)
         if duplicate and previous is not None and previous.digest == digest:
             self._order.append(previous)
             return None
-        message = self._held[packet_id] = Taken(packet_id, digest)
+        message = self._unacknowledged[packet_id] = PendingMessage(packet_id, digest)
         self._order.append(message)
         return message
 
-    def ready(self) -> Iterator[int]:
+    def take_ready(self) -> Iterator[int]:
         """Remove and yield the packet ids that can be acknowledged now."""
         while self._order and self._order[0].left <= 0:
             message = self._order.popleft()
-            if self._held.get(message.packet_id) is message:
-                del self._held[message.packet_id]
+            if self._unacknowledged.get(message.packet_id) is message:
+                del self._unacknowledged[message.packet_id]
             yield message.packet_id

@@ -13,9 +13,9 @@ from typing import Any
 
 from edgewater.protocol.streams import READINGS
 
-from .topic_patterns import Template, matches
+from .topic_patterns import NameTemplate, topic_matches
 
-__all__ = ["READINGS_TEXT", "ColumnRule", "Mapping", "Rule", "Unpack"]
+__all__ = ["READINGS_TEXT", "ColumnRule", "Mapping", "MappingRule", "Unpack"]
 
 READINGS_TEXT = "readings_text"
 _KEY_BYTES_MAX = 16_384
@@ -34,21 +34,21 @@ class ColumnRule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rule:
+class MappingRule:
     """Describes how the payloads of the topics that match `topic` become rows."""
 
     topic: str
-    device: Template
+    device: NameTemplate
     time: str = ""
     timezone: str = "UTC"
-    reading: Template = field(default_factory=lambda: Template("{-1}"))
+    reading: NameTemplate = field(default_factory=lambda: NameTemplate("{-1}"))
     """The name of the reading for a plain value, or for the field that `value` names."""
     value: str = ""
     """The field whose reading is named by `reading`. If it is "" or not in the payload, fields use their own names."""
     items: str = ""
     """The field that holds nested messages. A field that a nested message lacks is looked up in the outer payload."""
     unpack: Unpack | None = None
-    identity: Template | None = None
+    identity: NameTemplate | None = None
     """Distinguishes devices where `device` does not. Two devices that end up with the same name are reported."""
     fields: tuple[str, ...] = ()
     """The fields that become readings. If empty, all fields do."""
@@ -80,7 +80,7 @@ class Mapping:
     stream: str = READINGS
     preset: str = ""
     ignore_topics: tuple[str, ...] = ()
-    rules: tuple[Rule, ...]
+    rules: tuple[MappingRule, ...]
     place: str = ""
     """The file and line of the definition, for messages."""
 
@@ -89,13 +89,13 @@ class Mapping:
         """The value of the `function` column in the mapping's rows."""
         return f"mapping.{self.name}"
 
-    def topic_of(self, key: bytes | None) -> str:
+    def topic_for_key(self, key: bytes | None) -> str:
         """Return the MQTT-style topic that stands for a Kafka record with this key."""
         text = (key or b"")[:_KEY_BYTES_MAX].decode("utf-8", "backslashreplace")
         return text or self.kafka if self.topic_in_key else f"{self.kafka}/{text}" if text else self.kafka
 
-    def rule_for(self, topic: str) -> Rule | None:
+    def rule_for(self, topic: str) -> MappingRule | None:
         """Return the rule that applies to the topic, or None if the topic is skipped."""
-        if not matches(self.topic, topic) or any(matches(text, topic) for text in self.ignore_topics):
+        if not topic_matches(self.topic, topic) or any(topic_matches(text, topic) for text in self.ignore_topics):
             return None
-        return next((rule for rule in self.rules if matches(rule.topic, topic)), None)
+        return next((rule for rule in self.rules if topic_matches(rule.topic, topic)), None)

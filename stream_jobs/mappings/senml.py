@@ -12,19 +12,19 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from edgewater.errors import DecodeError, quoted
+from edgewater.errors import DecodeError, quote_value
 
-from .topic_patterns import Template
+from .topic_patterns import NameTemplate
 
-__all__ = ["SENML_NAME", "is_senml", "senml"]
+__all__ = ["SENML_NAME", "is_senml", "unpack_senml"]
 
-SENML_NAME = Template("{field:name}")
+SENML_NAME = NameTemplate("{field:name}")
 
 _RELATIVE_BELOW_S = 1 << 28
 """RFC 8428, 4.5.3: a smaller time is relative to now."""
 _URN = re.compile(r"urn:dev:[a-z0-9]+:", re.IGNORECASE)
-_VALUES = ("v", "vb", "vs", "vd")
-_MEANT = frozenset({*_VALUES, "s", "bn", "bt", "bu", "bv"})
+_VALUE_KEYS = ("v", "vb", "vs", "vd")
+_RECORD_KEYS = frozenset({*_VALUE_KEYS, "s", "bn", "bt", "bu", "bv"})
 """Every record has at least one of these keys."""
 
 
@@ -34,24 +34,24 @@ def is_senml(value: Any) -> bool:
         return False
     first = value[0]
     named = isinstance(first.get("bn", first.get("n")), str)
-    return named and all(isinstance(record, dict) and not record.keys().isdisjoint(_MEANT) for record in value)
+    return named and all(isinstance(record, dict) and not record.keys().isdisjoint(_RECORD_KEYS) for record in value)
 
 
-def _number(record: dict[str, Any], key: str, default: float) -> float:
+def _get_number(record: dict[str, Any], key: str, default: float) -> float:
     value = record.get(key, default)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise DecodeError(f"SenML field {key} is {quoted(value)}; it is a number")
+        raise DecodeError(f"SenML field {key} is {quote_value(value)}; it is a number")
     return value
 
 
-def _text(record: dict[str, Any], key: str, default: str) -> str:
+def _get_text(record: dict[str, Any], key: str, default: str) -> str:
     value = record.get(key, default)
     if not isinstance(value, str):
-        raise DecodeError(f"SenML field {key} is {quoted(value)}; it is text")
+        raise DecodeError(f"SenML field {key} is {quote_value(value)}; it is text")
     return value
 
 
-def senml(topic: str, value: Any, received_us: int) -> list[Any]:
+def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
     """Resolve the records into messages with `device`, `name`, `value` and `time`.
 
     If the names do not give a device, it is the last level of the topic.
@@ -60,15 +60,15 @@ def senml(topic: str, value: Any, received_us: int) -> list[Any]:
     base_name, base_time, base_value, base_unit = "", 0.0, 0.0, ""
     for record in value if isinstance(value, list) else [value]:
         if not isinstance(record, dict):
-            raise DecodeError(f"{quoted(record)} is no SenML record")
-        base_name, base_unit = _text(record, "bn", base_name), _text(record, "bu", base_unit)
-        base_time, base_value = _number(record, "bt", base_time), _number(record, "bv", base_value)
-        key = next((key for key in _VALUES if key in record), None)
+            raise DecodeError(f"{quote_value(record)} is no SenML record")
+        base_name, base_unit = _get_text(record, "bn", base_name), _get_text(record, "bu", base_unit)
+        base_time, base_value = _get_number(record, "bt", base_time), _get_number(record, "bv", base_value)
+        key = next((key for key in _VALUE_KEYS if key in record), None)
         if key is None:
             continue
-        measured = _number(record, "v", 0) + base_value if key == "v" and base_value else record[key]
-        device, name = _names(base_name, _text(record, "n", ""), _text(record, "u", base_unit))
-        time_s = base_time + _number(record, "t", 0)
+        measured = _get_number(record, "v", 0) + base_value if key == "v" and base_value else record[key]
+        device, name = _split_name(base_name, _get_text(record, "n", ""), _get_text(record, "u", base_unit))
+        time_s = base_time + _get_number(record, "t", 0)
         time_us = None
         if time_s:
             time_us = round(time_s * 1e6) + (received_us if time_s < _RELATIVE_BELOW_S else 0)
@@ -78,7 +78,7 @@ def senml(topic: str, value: Any, received_us: int) -> list[Any]:
     return messages
 
 
-def _names(base: str, name: str, unit: str) -> tuple[str, str]:
+def _split_name(base: str, name: str, unit: str) -> tuple[str, str]:
     """Return (device, reading) for a record's base name and name. The device is "" if neither contains one."""
     urn = None if base else _URN.match(name)
     if urn is not None:

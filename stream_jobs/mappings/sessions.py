@@ -14,56 +14,56 @@ from collections.abc import Sequence
 
 from edgewater.protocol.sharding import shard_of
 
-from .shard_placement import Place
+from .shard_placement import ShardPlacement
 
-__all__ = ["Sessions"]
+__all__ = ["SharedProducerNames"]
 
-DEVICES_REMEMBERED = 200_000
+DEVICE_CACHE_SIZE = 200_000
 
 
-class Sessions:
+class SharedProducerNames:
     """The producer names of the mapping process called `name`."""
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._places: Sequence[Place] = ()
+        self._placements: Sequence[ShardPlacement] = ()
         self._by_partition: dict[int, str] = {}
         self._by_device: dict[str, str] = {}
 
-    def follow(self, placements: Sequence[Place]) -> None:
+    def set_placements(self, placements: Sequence[ShardPlacement]) -> None:
         """Use these shard placements from now on. A partition gets a new name if the shard of its old one has moved."""
-        self._places = placements
+        self._placements = placements
         self._by_device.clear()
         self._by_partition.clear()
 
-    def of(self, device: str) -> str:
+    def name_for_device(self, device: str) -> str:
         """Return the producer name that carries the device's rows."""
         name = self._by_device.get(device)
         if name is None:
-            if len(self._by_device) >= DEVICES_REMEMBERED:
+            if len(self._by_device) >= DEVICE_CACHE_SIZE:
                 self._by_device.clear()
-            name = self._by_device[device] = self._session(device)
+            name = self._by_device[device] = self._look_up_name(device)
         return name
 
-    def _session(self, device: str) -> str:
-        if not self._places:
-            return self._named(0)
-        partition = self._places[shard_of(device)].partition
+    def _look_up_name(self, device: str) -> str:
+        if not self._placements:
+            return self._format_name(0)
+        partition = self._placements[shard_of(device)].partition
         if partition not in self._by_partition:
-            self._by_partition[partition] = self._new(partition)
+            self._by_partition[partition] = self._find_name(partition)
         return self._by_partition[partition]
 
-    def _new(self, partition: int) -> str:
+    def _find_name(self, partition: int) -> str:
         """Return the first name whose shard is in the partition.
 
         Prefer a shard that has been there since the first table, because appends need not wait for it to arrive.
         """
-        has_original_shard = any(placement == Place(partition, 1) for placement in self._places)
+        has_original_shard = any(placement == ShardPlacement(partition, 1) for placement in self._placements)
         for number in itertools.count():
-            placement = self._places[shard_of(self._named(number))]
+            placement = self._placements[shard_of(self._format_name(number))]
             if placement.partition == partition and (placement.number == 1 or not has_original_shard):
-                return self._named(number)
+                return self._format_name(number)
         raise AssertionError("a partition has shards")
 
-    def _named(self, number: int) -> str:
+    def _format_name(self, number: int) -> str:
         return f"mapping.{self._name}.{number}"

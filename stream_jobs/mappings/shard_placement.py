@@ -18,20 +18,20 @@ from typing import NamedTuple, Protocol
 
 from edgewater.errors import RetryError
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
-from stream_jobs.checkpoints.restore import header_of, restore
+from stream_jobs.checkpoints.restore import restore_partition, try_decode_header
 from stream_jobs.kafka_client import LogChangedError, LogRecord
 
-__all__ = ["Log", "Look", "Place", "Watch", "places"]
+__all__ = ["PlacementPoll", "PlacementWatcher", "ShardPlacement", "WatcherLogClient", "compute_placements"]
 
 
-class Log(Protocol):
+class WatcherLogClient(Protocol):
     """The methods of `kafka_client.LogClient` that the watcher uses."""
 
     def topic_id(self, topic: str) -> str: ...
 
-    def all_tables(self) -> list[Table]: ...
+    def all_tables(self) -> list[ShardTable]: ...
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
 
@@ -40,14 +40,14 @@ class Log(Protocol):
     def close(self) -> None: ...
 
 
-class Place(NamedTuple):
+class ShardPlacement(NamedTuple):
     """The partition that a shard's records go to, starting with shard table `number`."""
 
     partition: int
     number: int
 
 
-class Look(NamedTuple):
+class PlacementPoll(NamedTuple):
     """The result of one poll.
 
     `tables` has all shard tables if their topic's end offset has changed, and is otherwise empty. `arrived` has the
@@ -55,28 +55,28 @@ class Look(NamedTuple):
     """
 
     tables_end: int
-    tables: list[Table]
-    taken_up: frozenset[tuple[int, Place]]
+    tables: list[ShardTable]
+    arrived: frozenset[tuple[int, ShardPlacement]]
 
 
-def places(tables: Sequence[Table]) -> list[Place]:
+def compute_placements(tables: Sequence[ShardTable]) -> list[ShardPlacement]:
     """Return the placement of each shard. `tables` must be all valid shard tables."""
-    placements = [Place(partition, 1) for partition in tables[0].partitions]
+    placements = [ShardPlacement(partition, 1) for partition in tables[0].partitions]
     for table in tables[1:]:
         for shard, partition in enumerate(table.partitions):
             if partition != placements[shard].partition:
-                placements[shard] = Place(partition, table.number)
+                placements[shard] = ShardPlacement(partition, table.number)
     return placements
 
 
-class Watch:
+class PlacementWatcher:
     """Polls the log for new shard tables and completed moves. Use it from one thread at a time."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, log: WatcherLogClient) -> None:
         self._log = log
         self._dedups: dict[int, PartitionDedup] = {}
 
-    def look(self, tables_end: int, awaited: Mapping[int, Place]) -> Look:
+    def poll(self, tables_end: int, awaited: Mapping[int, ShardPlacement]) -> PlacementPoll:
         """Check for tables beyond the offset `tables_end`, and for the arrival of the `awaited` shards.
 
         Raise RetryError if the log is unavailable or has changed.
@@ -84,17 +84,19 @@ class Watch:
         try:
             end = self._log.offsets(LOG_TABLES, 0)[1]
             tables = self._log.all_tables() if end != tables_end or (awaited and not self._dedups) else []
-            arrived = self._taken_up(awaited, tables)
+            arrived = self._find_arrived(awaited, tables)
         except LogChangedError as error:
             self._dedups.clear()
             raise RetryError(f"{error}; reading it again") from None
-        return Look(end, tables if end != tables_end else [], arrived)
+        return PlacementPoll(end, tables if end != tables_end else [], arrived)
 
-    def _taken_up(self, awaited: Mapping[int, Place], tables: Sequence[Table]) -> frozenset[tuple[int, Place]]:
+    def _find_arrived(
+        self, awaited: Mapping[int, ShardPlacement], tables: Sequence[ShardTable]
+    ) -> frozenset[tuple[int, ShardPlacement]]:
         partitions = {placement.partition for placement in awaited.values()}
         self._dedups = {partition: dedup for partition, dedup in self._dedups.items() if partition in partitions}
         for partition in partitions:
-            self._read_on(partition, tables)
+            self._catch_up(partition, tables)
         return frozenset(
             (shard, placement)
             for shard, placement in awaited.items()
@@ -103,16 +105,16 @@ class Watch:
             and dedup.table_number(shard) >= placement.number
         )
 
-    def _read_on(self, partition: int, tables: Sequence[Table]) -> None:
+    def _catch_up(self, partition: int, tables: Sequence[ShardTable]) -> None:
         dedup = self._dedups.get(partition)
         if dedup is None:
             first_table = (tables or self._log.all_tables())[0]
-            self._dedups[partition] = restore(self._log, partition, first_table).dedup
+            self._dedups[partition] = restore_partition(self._log, partition, first_table).dedup
             return
         for record in self._log.read(
             LOG_BATCHES, partition, dedup.next_offset, self._log.offsets(LOG_BATCHES, partition)[1]
         ):
-            header, body = header_of(record.value)
+            header, body = try_decode_header(record.value)
             is_marker = header is not None and not header.device
             dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if is_marker else b"")
 

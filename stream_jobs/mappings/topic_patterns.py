@@ -15,27 +15,27 @@ import re
 from collections.abc import Callable
 from functools import lru_cache
 
-from edgewater.errors import RejectError, quoted
-from edgewater.protocol.names import device_name
+from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.names import sanitize_device_name
 
-__all__ = ["Field", "Template", "matches", "named_device", "pattern"]
+__all__ = ["FieldGetter", "NameTemplate", "compile_pattern", "to_device_name", "topic_matches"]
 
 TEMPLATE_CHARACTERS_MAX = 256
 _PART = re.compile(r"\{([^{}]*)\}")
 _LEVELS = re.compile(r"(-?\d{1,3})?(:)?(-?\d{1,3})?\Z")
 
-Field = Callable[[str], object]
+FieldGetter = Callable[[str], object]
 """Returns the value of the payload's field at a path, or None."""
 
 
 @lru_cache(maxsize=1024)
-def pattern(text: str) -> re.Pattern[str]:
+def compile_pattern(text: str) -> re.Pattern[str]:
     """Compile a pattern to a regular expression for entire topics. Raise RejectError if it is invalid."""
     levels = text.split("/")
     if not text or any(("+" in level or "#" in level) and len(level) > 1 for level in levels):
-        raise RejectError(f"topic {quoted(text)}: + and # stand for whole levels, as in zigbee2mqtt/+ or tele/#")
+        raise RejectError(f"topic {quote_value(text)}: + and # stand for whole levels, as in zigbee2mqtt/+ or tele/#")
     if levels.count("#") > 1:
-        raise RejectError(f"topic {quoted(text)}: only one # is allowed")
+        raise RejectError(f"topic {quote_value(text)}: only one # is allowed")
     regex = ""
     for position, level in enumerate(levels):
         is_last = position == len(levels) - 1
@@ -50,37 +50,37 @@ def pattern(text: str) -> re.Pattern[str]:
     return re.compile(regex, re.DOTALL)
 
 
-def matches(text: str, topic: str) -> bool:
+def topic_matches(text: str, topic: str) -> bool:
     """Return True if pattern `text` matches the topic. As in MQTT, a leading wildcard does not match a `$` topic."""
     if topic.startswith("$") and text[:1] in ("+", "#"):
         return False
-    return pattern(text).fullmatch(topic) is not None
+    return compile_pattern(text).fullmatch(topic) is not None
 
 
-class Template:
+class NameTemplate:
     """Builds a name from levels of the topic and fields of the payload."""
 
     def __init__(self, text: str) -> None:
         """Raise RejectError if a `{...}` in `text` is neither topic levels nor a field."""
         if not 1 <= len(text) <= TEMPLATE_CHARACTERS_MAX:
-            raise RejectError(f"template {quoted(text)}: use 1 to {TEMPLATE_CHARACTERS_MAX} characters")
+            raise RejectError(f"template {quote_value(text)}: use 1 to {TEMPLATE_CHARACTERS_MAX} characters")
         self.text = text
         self.fields: tuple[str, ...] = ()
         self._parts: list[str | slice | int | tuple[str]] = []
         position = 0
         for match in _PART.finditer(text):
-            self._literal(text[position : match.start()])
-            self._placeholder(match.group(1))
+            self._add_literal(text[position : match.start()])
+            self._add_placeholder(match.group(1))
             position = match.end()
-        self._literal(text[position:])
+        self._add_literal(text[position:])
 
-    def _literal(self, text: str) -> None:
+    def _add_literal(self, text: str) -> None:
         if "{" in text or "}" in text:
-            raise RejectError(f"template {quoted(self.text)}: unmatched brace")
+            raise RejectError(f"template {quote_value(self.text)}: unmatched brace")
         if text:
             self._parts.append(text)
 
-    def _placeholder(self, inside: str) -> None:
+    def _add_placeholder(self, inside: str) -> None:
         if inside.startswith("field:") and inside != "field:":
             path = inside.removeprefix("field:")
             self.fields += (path,)
@@ -89,7 +89,7 @@ class Template:
         match = _LEVELS.match(inside)
         if match is None or not inside or (match.group(1) is None and match.group(2) is None):
             raise RejectError(
-                f"template {quoted(self.text)}: {{{inside}}} is not {{1}} (a level of the topic, from 0), "
+                f"template {quote_value(self.text)}: {{{inside}}} is not {{1}} (a level of the topic, from 0), "
                 "{1:} (several levels) or {field:a.b}"
             )
         first, colon, last = match.groups()
@@ -98,7 +98,7 @@ class Template:
         else:
             self._parts.append(slice(int(first) if first else None, int(last) if last else None))
 
-    def fill(self, topic: str, field: Field) -> str:
+    def fill(self, topic: str, field: FieldGetter) -> str:
         """Return the name. Raise RejectError if the topic lacks a level or the payload lacks a field that it needs."""
         name = ""
         levels = topic.split("/")
@@ -112,19 +112,19 @@ class Template:
             elif isinstance(part, slice):
                 name += "-".join(levels[part])
             else:
-                name += self._of_field(part[0], field)
+                name += self._format_field(part[0], field)
         return name
 
     @staticmethod
-    def _of_field(path: str, field: Field) -> str:
+    def _format_field(path: str, field: FieldGetter) -> str:
         value = field(path)
         if isinstance(value, bool) or not isinstance(value, (str, int)):
-            raise RejectError(f"field {path} is {quoted(value)}; a name needs text or a whole number there")
+            raise RejectError(f"field {path} is {quote_value(value)}; a name needs text or a whole number there")
         return str(value)
 
 
-def named_device(text: str) -> str:
+def to_device_name(text: str) -> str:
     """Convert `text` to a valid device name. Raise RejectError if it is empty."""
     if not text:
         raise RejectError("the device's name is empty; see the mapping's `device`")
-    return device_name(text)
+    return sanitize_device_name(text)

@@ -9,62 +9,64 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from edgewater.errors import DecodeError, quoted
+from edgewater.errors import DecodeError, quote_value
 
 __all__ = [
-    "chirpstack",
-    "cloudevents",
-    "homie",
-    "meshtastic",
-    "neuron",
-    "openmqttgateway",
-    "rtl_433",
-    "shelly_status",
-    "telegraf",
-    "things_network",
-    "thingsboard",
-    "zwave",
+    "unpack_chirpstack",
+    "unpack_cloudevents",
+    "unpack_homie",
+    "unpack_meshtastic",
+    "unpack_neuron",
+    "unpack_openmqttgateway",
+    "unpack_rtl_433",
+    "unpack_shelly_status",
+    "unpack_telegraf",
+    "unpack_things_network",
+    "unpack_thingsboard",
+    "unpack_zwave",
 ]
 
 
-def _message(device: object, value: object, *, name: str = "", time: object = None) -> dict[str, Any]:
+def _make_message(device: object, value: object, *, name: str = "", time: object = None) -> dict[str, Any]:
     return {"device": str(device), "name": name, "time": time, "value": value}
 
 
-def _object(value: object, label: str) -> dict[str, Any]:
+def _require_object(value: object, label: str) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise DecodeError(f"{label} is {quoted(value)}; it is an object")
+        raise DecodeError(f"{label} is {quote_value(value)}; it is an object")
     return value
 
 
-def _objects(value: object, label: str) -> list[dict[str, Any]]:
-    return [_object(item, label) for item in (value if isinstance(value, list) else [value])]
+def _require_objects(value: object, label: str) -> list[dict[str, Any]]:
+    return [_require_object(item, label) for item in (value if isinstance(value, list) else [value])]
 
 
-def _best(receptions: Iterable[dict[str, Any]], *names: str) -> dict[str, Any]:
+def _best_signal(receptions: Iterable[dict[str, Any]], *names: str) -> dict[str, Any]:
     """Return the signal quality fields `names` of the gateway that received the device with the highest RSSI."""
     best = max(receptions, key=lambda reception: reception.get("rssi", -999), default={})
     return {name.removeprefix("loRa").lower(): best[name] for name in names if name in best}
 
 
-def shelly_status(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_shelly_status(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack DEVICE/status/switch:0, whose payload is the object that DEVICE/events/rpc has under that name."""
     *device, _status, component = topic.split("/")
-    return [_message("-".join(device), value, name=component)]
+    return [_make_message("-".join(device), value, name=component)]
 
 
-def openmqttgateway(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_openmqttgateway(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack .../GATEWAY/BTtoMQTT/ID of OpenMQTTGateway and Theengs Gateway. The gateways' own topics are skipped."""
     levels = topic.split("/")
     protocol_level = next((number for number, level in enumerate(levels) if level.endswith("toMQTT")), None)
     if protocol_level is None or levels[protocol_level] in ("SYStoMQTT", "MQTTtoMQTT") or not isinstance(value, dict):
         return []
     return [
-        _message(levels[-1] if protocol_level < len(levels) - 1 else value.get("id", levels[protocol_level - 1]), value)
+        _make_message(
+            levels[-1] if protocol_level < len(levels) - 1 else value.get("id", levels[protocol_level - 1]), value
+        )
     ]
 
 
-def thingsboard(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_thingsboard(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack v1/devices/me/telemetry, which has either values or {"ts": ..., "values": {...}}.
 
     v1/gateway/telemetry has the same for each of several devices.
@@ -74,110 +76,114 @@ def thingsboard(topic: str, value: Any, _received_us: int) -> list[Any]:
         return []
     is_gateway = levels[-2] == "gateway"
     messages = []
-    for device, telemetry in _object(value, "telemetry").items() if is_gateway else [(levels[-2], value)]:
-        for entry in _objects(telemetry, "telemetry"):
+    for device, telemetry in _require_object(value, "telemetry").items() if is_gateway else [(levels[-2], value)]:
+        for entry in _require_objects(telemetry, "telemetry"):
             is_wrapped = isinstance(entry.get("values"), dict)
             messages.append(
-                _message(device, entry["values"] if is_wrapped else entry, time=entry.get("ts") if is_wrapped else None)
+                _make_message(
+                    device, entry["values"] if is_wrapped else entry, time=entry.get("ts") if is_wrapped else None
+                )
             )
     return messages
 
 
-def telegraf(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_telegraf(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack Telegraf's {"name", "tags", "fields", "timestamp"}, alone or as a list in `metrics`.
 
     The tag `host` is the device. The other tags become part of the reading's name, to keep the series apart.
     """
     messages = []
-    for metric in _objects(value.get("metrics", value) if isinstance(value, dict) else value, "metric"):
-        tags = dict(_object(metric.get("tags", {}), "tags"))
+    for metric in _require_objects(value.get("metrics", value) if isinstance(value, dict) else value, "metric"):
+        tags = dict(_require_object(metric.get("tags", {}), "tags"))
         device = tags.pop("host", "") or topic.rpartition("/")[2]
         name = ".".join(str(part) for part in (metric.get("name"), *(tags[key] for key in sorted(tags))) if part)
-        messages.append(_message(device, metric.get("fields"), name=name, time=metric.get("timestamp")))
+        messages.append(_make_message(device, metric.get("fields"), name=name, time=metric.get("timestamp")))
     return messages
 
 
-def things_network(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_things_network(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack v3/APPLICATION/devices/DEVICE/up into the output of the payload formatter and the signal quality."""
-    uplink = _object(value, "uplink").get("uplink_message")
+    uplink = _require_object(value, "uplink").get("uplink_message")
     if not isinstance(uplink, dict):
         return []
-    receptions = _objects(uplink.get("rx_metadata", []), "rx_metadata")
+    receptions = _require_objects(uplink.get("rx_metadata", []), "rx_metadata")
     time = (
         value.get("received_at")
         or uplink.get("received_at")
         or next((reception.get("time") for reception in receptions), None)
     )
-    decoded = _object(uplink.get("decoded_payload") or {}, "decoded_payload")
-    return [_message(topic.split("/")[3], {**_best(receptions, "rssi", "snr"), **decoded}, time=time)]
+    decoded = _require_object(uplink.get("decoded_payload") or {}, "decoded_payload")
+    return [_make_message(topic.split("/")[3], {**_best_signal(receptions, "rssi", "snr"), **decoded}, time=time)]
 
 
-def chirpstack(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_chirpstack(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack application/ID/device/EUI/event/up|status|location of ChirpStack 3 and 4."""
-    levels, event = topic.split("/"), _object(value, "event")
+    levels, event = topic.split("/"), _require_object(value, "event")
     time = event.get("time") or event.get("timestamp")
     if levels[-1] == "up":
-        signal = _best(_objects(event.get("rxInfo", []), "rxInfo"), "rssi", "snr", "loRaSNR")
-        readings = {**signal, **_object(event.get("object") or {}, "object")}
+        signal = _best_signal(_require_objects(event.get("rxInfo", []), "rxInfo"), "rssi", "snr", "loRaSNR")
+        readings = {**signal, **_require_object(event.get("object") or {}, "object")}
     elif levels[-1] == "status":
         readings = {name: event[name] for name in ("margin", "batteryLevel", "externalPowerSource") if name in event}
     elif levels[-1] == "location":
         readings = {
             name: coordinate
-            for name, coordinate in _object(event.get("location", {}), "location").items()
+            for name, coordinate in _require_object(event.get("location", {}), "location").items()
             if name != "source"
         }
     else:
         return []
-    return [_message(levels[3], readings, time=time)]
+    return [_make_message(levels[3], readings, time=time)]
 
 
-def cloudevents(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_cloudevents(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack the `data` of each event, with its `source` as the device."""
     messages = []
-    for event in _objects(value, "event"):
+    for event in _require_objects(value, "event"):
         data = event.get("data")
         device = str(event.get("source", "")).strip("/") or topic.rpartition("/")[2]
-        messages.append(_message(device, data, name="" if isinstance(data, dict) else "data", time=event.get("time")))
+        messages.append(
+            _make_message(device, data, name="" if isinstance(data, dict) else "data", time=event.get("time"))
+        )
     return messages
 
 
-def homie(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_homie(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack homie/5/DEVICE/NODE/PROPERTY (without the 5 in older versions). Skip `$` metadata and `set` commands."""
     levels = topic.split("/")[1:]
     device, *name = levels[1:] if levels[:1] == ["5"] else levels or [""]
     if len(name) != 2 or any(level.startswith("$") for level in levels):
         return []
-    return [_message(device, value, name="/".join(name))]
+    return [_make_message(device, value, name="/".join(name))]
 
 
-def neuron(_topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_neuron(_topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack a tag group of EMQX Neuron in either format. The group prefixes the readings, as tag names may repeat."""
-    group = _object(value, "group")
+    group = _require_object(value, "group")
     values = group.get("values")
     if values is None:
-        tags = _objects(group.get("tags", []), "tag")
+        tags = _require_objects(group.get("tags", []), "tag")
         values = {str(tag.get("name")): tag["value"] for tag in tags if "value" in tag}
-    return [_message(group.get("node", ""), values, name=str(group.get("group", "")), time=group.get("timestamp"))]
+    return [_make_message(group.get("node", ""), values, name=str(group.get("group", "")), time=group.get("timestamp"))]
 
 
-def meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack msh/REGION/2/json/CHANNEL/!GATEWAY. The device is the original sender, as eight hexadecimal digits."""
-    packet = _object(value, "packet")
+    packet = _require_object(value, "packet")
     sender, readings = packet.get("from"), packet.get("payload")
     if not isinstance(sender, int) or not isinstance(readings, dict) or packet.get("type") == "nodeinfo":
         return []
-    return [_message(f"{sender:08x}", readings, time=packet.get("timestamp"))]
+    return [_make_message(f"{sender:08x}", readings, time=packet.get("timestamp"))]
 
 
-def rtl_433(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_rtl_433(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack rtl_433/HOST/events. The device is the model and the id, because ids are unique only within a model."""
-    event = _object(value, "event")
+    event = _require_object(value, "event")
     parts = [str(event[name]) for name in ("model", "id") if name in event]
-    return [_message("-".join(parts) or topic.split("/")[1], event, time=event.get("time"))] if parts else []
+    return [_make_message("-".join(parts) or topic.split("/")[1], event, time=event.get("time"))] if parts else []
 
 
-def zwave(topic: str, value: Any, _received_us: int) -> list[Any]:
+def unpack_zwave(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack zwave/[LOCATION/]NODE/CLASS/endpoint_0/PROPERTY[/KEY] of Z-Wave JS UI, as an object or a plain value."""
     levels = topic.split("/")
     endpoint = next((number for number, level in enumerate(levels) if level.startswith("endpoint_")), None)
@@ -186,7 +192,7 @@ def zwave(topic: str, value: Any, _received_us: int) -> list[Any]:
     name = "/".join(levels[endpoint + 1 :] if levels[endpoint] == "endpoint_0" else levels[endpoint:])
     is_wrapped = isinstance(value, dict) and "value" in value
     return [
-        _message(
+        _make_message(
             levels[endpoint - 2],
             value["value"] if is_wrapped else value,
             name=name,

@@ -25,11 +25,11 @@ from collections.abc import Callable
 from typing import Any
 
 from edgewater.errors import DecodeError
-from edgewater.protocol.mqtt_reason_codes import advice, advice_on_connect, closed_unanswered
+from edgewater.protocol.mqtt_reason_codes import advice_for_reason_code, advice_on_connect, explain_close_before_connack
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.backoff import Backoff
-from edgewater.tls.handshake_errors import explained
-from edgewater.tls.service_context import context_of
+from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.service_context import get_service_context
 
 from .packets import Publish
 from .paho_client import ConnectAttempt, PahoClient
@@ -43,7 +43,7 @@ _ANSWER_TIMEOUT_S = 10.0
 _RETRY_S = (0.1, 5.0)
 _FAILED = 0x80
 
-_SAID = frozenset(range(0x81, 0x100))
+_BROKER_REASON_CODES = frozenset(range(0x81, 0x100))
 """The failure codes that can only come from a broker. paho itself uses 0x80."""
 
 Receiver = Callable[[str, bytes], bool]
@@ -68,27 +68,27 @@ class MqttConnection:
         If it is empty, no certificate is presented and the system's CAs are trusted.
         """
         address = parse_mqtt_url(url)
-        self._host, self._port, self.name = address.host, address.port, address.place
+        self._host, self._port, self.name = address.host, address.port, address.host_and_port
         self._version = version
-        self._wanted = list(filters)
-        self._asked: dict[int, list[str]] = {}
+        self._filters = list(filters)
+        self._pending_subscribes: dict[int, list[str]] = {}
         self._subscribed: set[str] = set()
         self._receiver = receiver
-        self._room = True
+        self._has_capacity = True
         self._to_acknowledge: list[int] = []
         self._retry_at_s = 0.0
         self._backoff = Backoff(*_RETRY_S)
-        self._answer_until_s = 0.0
+        self._handshake_deadline_s = 0.0
         self._stuck_since_s: float | None = None
         self._attempt: ConnectAttempt | None = None
-        self._told = ""
+        self._last_problem = ""
         self.state = "disconnected"
         self.unread = False
         """Whether `read()` stopped early. Buffered messages may then remain, and they do not wake up `poll`."""
         self.connects = 0
         client = PahoClient(client_id, version=version, persistent=self.persistent)
         if address.tls:
-            client.tls_set_context(context_of(identity) or ssl.create_default_context())
+            client.tls_set_context(get_service_context(identity) or ssl.create_default_context())
         if address.user is not None:
             client.username_pw_set(address.user, address.password)
         client.on_socket_open = self._on_socket_open
@@ -107,53 +107,55 @@ class MqttConnection:
     # paho's callbacks, all called from within `read`, `write`, `tick` or `close`
 
     def _on_socket_open(self, _client: Any, _userdata: Any, sock: Any) -> None:
-        self._client.opened()
+        self._client.reset_buffers()
         with contextlib.suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def _on_connect(self, _client: Any, _userdata: Any, _flags: Any, code: Any, properties: Any) -> None:
         if code.is_failure:
             self.state = f"refused: {code}"
-            self._tell(f"refuses the connection: {code}; {advice_on_connect(code.value)}")
+            self._log_problem(f"refuses the connection: {code}; {advice_on_connect(code.value)}")
             return
         self.state = "subscribing"
-        self._client.keep_to(getattr(properties, "ReceiveMaximum", 65_535))
-        self._asked.clear()
+        self._client.limit_in_flight(getattr(properties, "ReceiveMaximum", 65_535))
+        self._pending_subscribes.clear()
         self._subscribed.clear()
-        self._ask()
+        self._sync_subscriptions()
 
-    def _ask(self) -> None:
+    def _sync_subscriptions(self) -> None:
         """Subscribe to the filters that have not been requested yet, and unsubscribe from those that were removed."""
-        pending = {name for names in self._asked.values() for name in names}
-        new = [name for name in self._wanted if name not in self._subscribed and name not in pending]
-        removed = sorted(self._subscribed.difference(self._wanted))
+        pending = {name for names in self._pending_subscribes.values() for name in names}
+        new = [name for name in self._filters if name not in self._subscribed and name not in pending]
+        removed = sorted(self._subscribed.difference(self._filters))
         if new:
             _, message_id = self._client.subscribe([(name, 1) for name in new])
             if message_id is not None:
-                self._asked[message_id] = new
+                self._pending_subscribes[message_id] = new
         if removed:
             self._client.unsubscribe(removed)
             self._subscribed.difference_update(removed)
-        if not self._asked and self.state == "subscribing":
-            self._stands()
+        if not self._pending_subscribes and self.state == "subscribing":
+            self._mark_connected()
 
     def _on_subscribe(self, _client: Any, _userdata: Any, mid: int, codes: list[Any], _properties: Any) -> None:
-        names = self._asked.pop(mid, [])
+        names = self._pending_subscribes.pop(mid, [])
         refused = [(name, code) for name, code in zip(names, codes, strict=False) if code.value >= _FAILED]
         if refused:
-            reason = f" ({refused[0][1]}; {advice(refused[0][1].value)})" if self._version == "5" else ""
+            reason = (
+                f" ({refused[0][1]}; {advice_for_reason_code(refused[0][1].value)})" if self._version == "5" else ""
+            )
             listed = ", ".join(name for name, _ in refused[:5])
-            self._tell(f"refuses the subscription to {listed}; allow it to this client{reason}")
+            self._log_problem(f"refuses the subscription to {listed}; allow it to this client{reason}")
             self.state = "subscription refused"
             self._client.disconnect()
             return
         self._subscribed.update(names)
-        self._ask()
+        self._sync_subscriptions()
 
-    def _stands(self) -> None:
+    def _mark_connected(self) -> None:
         self.state = "connected"
         self.connects += 1
-        self._told = self._client.refusal = ""
+        self._last_problem = self._client.tls_rejection = ""
         self._stuck_since_s = None
         self._backoff.reset()
         _log.info("connected to MQTT broker %s with MQTT %s", self.name, self._version)
@@ -161,20 +163,24 @@ class MqttConnection:
     def _on_publish(self, _client: Any, _userdata: Any, _mid: int, code: Any, _properties: Any) -> None:
         self._stuck_since_s = None
         if self._version == "5" and code.is_failure:
-            self._tell(f"refuses a message to a device: {code}; {advice(code.value)}")
+            self._log_problem(f"refuses a message to a device: {code}; {advice_for_reason_code(code.value)}")
 
     def _on_disconnect(self, _client: Any, _userdata: Any, _flags: Any, code: Any, _properties: Any) -> None:
         if self.state in ("connected", "subscribing"):
-            reason = f"{code}; {advice(code.value)}" if self._version == "5" and code.value in _SAID else f"{code}"
+            reason = (
+                f"{code}; {advice_for_reason_code(code.value)}"
+                if self._version == "5" and code.value in _BROKER_REASON_CODES
+                else f"{code}"
+            )
             _log.warning("MQTT connection to %s was lost (%s)", self.name, reason)
         elif self.state == "connecting":
-            self._tell(self._client.refusal or closed_unanswered(self._version))
+            self._log_problem(self._client.tls_rejection or explain_close_before_connack(self._version))
         if self.state != "paused":
             self.state = "disconnected"
 
-    def _take(self, message: Publish) -> None:
+    def _on_publish_received(self, message: Publish) -> None:
         """Pass the message to the receiver. It is acknowledged at the end of `read()`."""
-        self._room = self._receiver(message.topic, message.payload)
+        self._has_capacity = self._receiver(message.topic, message.payload)
         if message.qos:
             self._to_acknowledge.append(message.packet_id)
 
@@ -187,9 +193,9 @@ class MqttConnection:
 
     def subscribe(self, filters: list[str]) -> None:
         """Replace the topic filters for this and all later connections. Only the differences are sent to the broker."""
-        self._wanted = list(filters)
+        self._filters = list(filters)
         if self.state in ("connected", "subscribing"):
-            self._ask()
+            self._sync_subscriptions()
 
     def fileno(self) -> int:
         """Return the socket's file descriptor, or -1 if there is no socket."""
@@ -219,31 +225,31 @@ class MqttConnection:
             if has_capacity() or not self.connected:
                 self.read(messages_max)
             elif events & (select.POLLRDHUP | select.POLLHUP | select.POLLERR):
-                self.give_up()
+                self.abort()
 
     def read(self, messages_max: int) -> int:
         """Pass up to `messages_max` messages to the receiver while it has capacity, and return how many were passed."""
         received = 0
         client = self._client
-        self._room = True
+        self._has_capacity = True
         self.unread = False
         try:
             while client.socket() is not None:
-                if not self._room or received >= messages_max:
+                if not self._has_capacity or received >= messages_max:
                     self.unread = True
                     break
-                packet = client.incoming.next()
+                packet = client.incoming.next_packet()
                 if isinstance(packet, Publish):
                     received += 1
-                    self._take(packet)
+                    self._on_publish_received(packet)
                 elif packet is not None:
-                    client.give(packet)
-                elif not client.fill():
+                    client.feed_packet(packet)
+                elif not client.fill_buffer():
                     break
         except OSError:
-            client.end()
+            client.feed_eof()
         except DecodeError as error:
-            self._tell(f"sends data that is not MQTT {self._version} ({error}); check the setting mqtt")
+            self._log_problem(f"sends data that is not MQTT {self._version} ({error}); check the setting mqtt")
             self._drop("disconnected")
         if self._to_acknowledge:
             client.acknowledge(self._to_acknowledge)
@@ -258,24 +264,24 @@ class MqttConnection:
         """Keep the connection alive, and reconnect when due. Call this at least about once a second."""
         if self._attempt is not None:
             if self._attempt.done:
-                self._begin(now_s, self._attempt)
+                self._finish_connect_attempt(now_s, self._attempt)
         elif self._client.socket() is not None:
             self._client.loop_misc()
-            if self.state in ("connecting", "subscribing") and now_s > self._answer_until_s:
-                self._tell("does not answer; check that it is a working MQTT broker")
+            if self.state in ("connecting", "subscribing") and now_s > self._handshake_deadline_s:
+                self._log_problem("does not answer; check that it is a working MQTT broker")
                 self._drop("disconnected")
             elif self._stuck_since_s is not None and now_s - self._stuck_since_s > STUCK_S:
-                self._tell(f"has acknowledged nothing for {STUCK_S:g} s; check that it works")
+                self._log_problem(f"has acknowledged nothing for {STUCK_S:g} s; check that it works")
                 self._drop("disconnected")
         elif now_s >= self._retry_at_s:
             self.state = "connecting"
-            self._attempt = self._client.begin(self._host, self._port)
+            self._attempt = self._client.start_connect(self._host, self._port)
 
-    def _begin(self, now_s: float, attempt: ConnectAttempt) -> None:
+    def _finish_connect_attempt(self, now_s: float, attempt: ConnectAttempt) -> None:
         """Send CONNECT over the attempt's socket, or report why the attempt failed."""
         self._attempt = None
         self._retry_at_s = now_s + self._backoff.next_s()
-        self._answer_until_s = now_s + _ANSWER_TIMEOUT_S
+        self._handshake_deadline_s = now_s + _ANSWER_TIMEOUT_S
         error = attempt.error
         if error is None:
             try:
@@ -284,24 +290,24 @@ class MqttConnection:
             except (OSError, ValueError) as failure:
                 error = failure
         if isinstance(error, ssl.SSLError):
-            self._tell(f"cannot be reached over TLS: {explained(error)}")
+            self._log_problem(f"cannot be reached over TLS: {explain_tls_error(error)}")
         else:
             reason = getattr(error, "strerror", None) or error
-            self._tell(f"cannot be reached: {reason}; check the setting mqtt, and that the broker runs")
+            self._log_problem(f"cannot be reached: {reason}; check the setting mqtt, and that the broker runs")
         self.state = "unreachable"
 
-    def _tell(self, problem: str) -> None:
+    def _log_problem(self, problem: str) -> None:
         """Log a problem with the broker, unless it is the same as on the previous attempt."""
-        if problem != self._told:
+        if problem != self._last_problem:
             _log.warning("MQTT broker %s %s; trying again", self.name, problem)
-        self._told = problem
+        self._last_problem = problem
 
     def pause(self) -> None:
         """Disconnect until `tick()` is called again. The broker queues nothing for a clean session."""
         if self.state != "paused":
             self._drop("paused")
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Drop a connection that the broker closed while reading was suspended, along with its unread messages."""
         if self.state in ("connected", "subscribing"):
             _log.warning("MQTT connection to %s was lost while reading was suspended", self.name)
@@ -316,7 +322,7 @@ class MqttConnection:
             self._stuck_since_s = time.monotonic()
         return sent
 
-    def tell(self, topic: str, payload: bytes) -> None:
+    def publish_qos0(self, topic: str, payload: bytes) -> None:
         """Publish with QoS 0 if connected. Nothing is queued for a later connection."""
         if self.connected:
             self._client.publish(topic, payload)
@@ -333,6 +339,6 @@ class MqttConnection:
         self._client.disconnect()
         self._client.loop_write()  # closes the socket once the packet is out
         if self._client.socket() is not None:  # the broker is not reading, so close the socket from this side
-            self._client.end()
+            self._client.feed_eof()
         self.state = state
         self.unread = False

@@ -12,12 +12,12 @@ import ssl
 import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
-from edgewater.tls.sockets import secured
+from edgewater.tls.sockets import start_tls
 
-__all__ = ["MqttClient"]
+__all__ = ["OneShotMqttClient"]
 
 
-class MqttClient(paho.Client):
+class OneShotMqttClient(paho.Client):
     """An MQTT 3.1.1 client with a clean session. It uses TLS if `context` is given. `name` prefixes its client id."""
 
     def __init__(self, name: str, context: ssl.SSLContext | None, timeout_s: float) -> None:
@@ -30,4 +30,4 @@ class MqttClient(paho.Client):
     def _ssl_wrap_socket(self, tcp_sock: socket.socket) -> ssl.SSLSocket:
         """Close the socket if the handshake fails. paho would leave that to the garbage collector."""
         assert self._ssl_context is not None, "called for TLS only"
-        return secured(tcp_sock, self._ssl_context, self._host, self.connect_timeout)
+        return start_tls(tcp_sock, self._ssl_context, self._host, self.connect_timeout)

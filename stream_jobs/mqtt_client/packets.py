@@ -18,7 +18,7 @@ import msgspec
 from edgewater.errors import DecodeError
 from edgewater.limits import LOG_RECORD_BYTES_MAX, MIB
 
-__all__ = ["PACKET_BYTES_MAX", "Packets", "Publish"]
+__all__ = ["PACKET_BYTES_MAX", "PacketBuffer", "Publish"]
 
 PACKET_BYTES_MAX = MIB + 128 * 1024
 _TOPIC_BYTES_MAX = 65_535
@@ -38,39 +38,39 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
     retained: bool
 
 
-class Packets:
+class PacketBuffer:
     """The bytes that one connection has received but not parsed yet."""
 
     def __init__(self, version_5: bool = False) -> None:
         self._properties = version_5
         self._bytes = b""
-        self._at = 0
-        self._cut = b""
+        self._position = 0
+        self._truncated_packet = b""
         """The start of an oversized packet, retained while the rest of it is discarded."""
-        self._rest = 0
+        self._bytes_to_discard = 0
 
     def __len__(self) -> int:
-        return len(self._bytes) - self._at
+        return len(self._bytes) - self._position
 
     def add(self, data: bytes) -> None:
         """Append received bytes."""
-        self._bytes = self._bytes[self._at :] + data if self else data
-        self._at = 0
+        self._bytes = self._bytes[self._position :] + data if self else data
+        self._position = 0
 
     def clear(self) -> None:
         """Discard all buffered bytes, for a new connection."""
-        self._bytes, self._at = b"", 0
-        self._cut, self._rest = b"", 0
+        self._bytes, self._position = b"", 0
+        self._truncated_packet, self._bytes_to_discard = b"", 0
 
-    def next(self) -> Publish | bytes | None:
+    def next_packet(self) -> Publish | bytes | None:
         """Remove and return the next packet: a parsed PUBLISH, the raw bytes of another packet, or None if it is
         incomplete.
 
         Raise DecodeError if the bytes are not valid MQTT.
         """
-        if self._cut:
-            return self._passed()
-        data, start = self._bytes, self._at
+        if self._truncated_packet:
+            return self._discard_excess()
+        data, start = self._bytes, self._position
         try:
             header_byte = data[start]
             length, position, shift = data[start + 1], start + 2, 7
@@ -88,44 +88,48 @@ class Packets:
             return None
         end = position + length
         if length > PACKET_BYTES_MAX:
-            return self._long(header_byte, position, end)
+            return self._truncate_oversized(header_byte, position, end)
         if end > len(data):
             return None
-        self._at = end
+        self._position = end
         return (
-            _publish(data, header_byte, position, end, self._properties)
+            _parse_publish(data, header_byte, position, end, self._properties)
             if header_byte & 0xF0 == _PUBLISH
             else data[start:end]
         )
 
-    def _long(self, header_byte: int, position: int, end: int) -> Publish | None:
+    def _truncate_oversized(self, header_byte: int, position: int, end: int) -> Publish | None:
         """Save the first PACKET_BYTES_MAX bytes of an oversized packet once they have arrived."""
         if header_byte & 0xF0 != _PUBLISH:
             raise DecodeError(f"an MQTT packet of {end - position} bytes that is not a PUBLISH")
         cut_at = position + PACKET_BYTES_MAX
         if cut_at > len(self._bytes):
             return None
-        self._cut, self._rest, self._at = bytes([header_byte]) + self._bytes[position:cut_at], end - cut_at, cut_at
-        return self._passed()
+        self._truncated_packet, self._bytes_to_discard, self._position = (
+            bytes([header_byte]) + self._bytes[position:cut_at],
+            end - cut_at,
+            cut_at,
+        )
+        return self._discard_excess()
 
-    def _passed(self) -> Publish | None:
+    def _discard_excess(self) -> Publish | None:
         """Discard the buffered excess of an oversized packet. Return the truncated PUBLISH once it is complete."""
-        discarded = min(self._rest, len(self))
-        self._at, self._rest = self._at + discarded, self._rest - discarded
-        if self._rest:
+        discarded = min(self._bytes_to_discard, len(self))
+        self._position, self._bytes_to_discard = self._position + discarded, self._bytes_to_discard - discarded
+        if self._bytes_to_discard:
             return None
-        truncated, self._cut = self._cut, b""
-        return _publish(truncated, truncated[0], 1, len(truncated), self._properties)
+        truncated, self._truncated_packet = self._truncated_packet, b""
+        return _parse_publish(truncated, truncated[0], 1, len(truncated), self._properties)
 
 
-def _publish(data: bytes, header_byte: int, position: int, end: int, has_properties: bool) -> Publish:
+def _parse_publish(data: bytes, header_byte: int, position: int, end: int, has_properties: bool) -> Publish:
     qos = (header_byte >> 1) & 3
     topic_at = position + 2
     topic_end = topic_at + int.from_bytes(data[position:topic_at])
     id_end = payload_at = topic_end + 2 if qos else topic_end
     if has_properties:
         # Skip the MQTT 5 properties. None is needed, because the broker is not allowed to use topic aliases.
-        payload_at = _after_properties(data, id_end, end)
+        payload_at = _skip_properties(data, id_end, end)
     if payload_at > end or qos > 1:
         raise DecodeError(
             f"a PUBLISH of {end - position} bytes with QoS {qos} lacks a topic or packet id, or has QoS above 1"
@@ -140,7 +144,7 @@ def _publish(data: bytes, header_byte: int, position: int, end: int, has_propert
     )
 
 
-def _after_properties(data: bytes, position: int, end: int) -> int:
+def _skip_properties(data: bytes, position: int, end: int) -> int:
     """Return the position of the payload, or one beyond `end` if the length of the properties is invalid."""
     length = shift = 0
     while position < end and shift < 7 * _LENGTH_BYTES_MAX:

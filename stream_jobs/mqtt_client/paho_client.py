@@ -16,10 +16,10 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from edgewater.tls.handshake_errors import explained
-from edgewater.tls.sockets import secured
+from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.sockets import start_tls
 
-from .packets import Packets
+from .packets import PacketBuffer
 
 __all__ = ["ConnectAttempt", "PahoClient"]
 
@@ -27,7 +27,7 @@ PUBLISHES_MAX = 200
 RECEIVE_MAX = 1000
 _KEEPALIVE_S = 60
 _CONNECT_TIMEOUT_S = 3.0
-_ANSWER_EXPIRES_S = 60
+_MESSAGE_EXPIRY_S = 60
 """The MQTT 5 expiry of an acknowledgement to a device. The device will have asked again long before that."""
 _NEVER_EXPIRES = 0xFFFFFFFF
 """The MQTT 5 session expiry that means never, which matches MQTT 3.1.1."""
@@ -51,13 +51,13 @@ class PahoClient(paho.Client):
         self.max_queued_messages_set(PUBLISHES_MAX)
         self._persistent = persistent
         self.prepared: Any = None
-        self.incoming = Packets(self._version_5)
+        self.incoming = PacketBuffer(self._version_5)
         self._packet = b""
         self._ended = False
-        self.refusal = ""
+        self.tls_rejection = ""
         """The broker's last TLS error, such as a rejected certificate. With TLS 1.3 it arrives after the handshake."""
 
-    def begin(self, host: str, port: int) -> ConnectAttempt:
+    def start_connect(self, host: str, port: int) -> ConnectAttempt:
         """Start opening the socket in a thread. Call `reconnect()` when the attempt is done."""
         options: dict[str, Any] = {}
         if self._version_5:
@@ -75,42 +75,42 @@ class PahoClient(paho.Client):
         """Open the TCP connection and do the TLS handshake. Raise OSError or ValueError on failure."""
         sock: Any = socket.create_connection((self._host, self._port), timeout=_CONNECT_TIMEOUT_S)
         if self._ssl_context is not None:
-            sock = secured(sock, self._ssl_context, self._host, _CONNECT_TIMEOUT_S)
+            sock = start_tls(sock, self._ssl_context, self._host, _CONNECT_TIMEOUT_S)
         self.prepared = sock
 
     def _create_socket(self) -> Any:
         prepared, self.prepared = self.prepared, None
         return prepared
 
-    def keep_to(self, receive_maximum: int) -> None:
+    def limit_in_flight(self, receive_maximum: int) -> None:
         """Apply the broker's Receive Maximum. Call this before the first publish."""
         self._max_inflight_messages = min(PUBLISHES_MAX, receive_maximum)
 
-    def opened(self) -> None:
+    def reset_buffers(self) -> None:
         """Reset the read state for a new connection."""
         self.incoming.clear()
         self._packet, self._ended = b"", False
 
-    def fill(self) -> bool:
+    def fill_buffer(self) -> bool:
         """Read from the socket into `incoming`. Return False if no data is available; raise OSError if it is closed."""
         try:
             data = super()._sock_recv(_READ_BYTES)
         except BlockingIOError:
             return False
         except ssl.SSLError as error:
-            self.refusal = f"closed the connection: {explained(error)}"
+            self.tls_rejection = f"closed the connection: {explain_tls_error(error)}"
             raise
         if not data:
             raise ConnectionError("the broker has closed the connection")
         self.incoming.add(data)
         return True
 
-    def give(self, packet: bytes) -> None:
+    def feed_packet(self, packet: bytes) -> None:
         """Make paho process exactly this packet."""
         self._packet = packet
         self.loop_read()
 
-    def end(self) -> None:
+    def feed_eof(self) -> None:
         """Make paho see the end of the stream, so that it closes the connection."""
         self._packet, self._ended = b"", True
         self.loop_read()
@@ -128,7 +128,7 @@ class PahoClient(paho.Client):
             raise
         except OSError:
             with contextlib.suppress(OSError):
-                self.fill()  # to read a TLS error that the broker sent before closing
+                self.fill_buffer()  # to read a TLS error that the broker sent before closing
             raise
 
     def send(self, topic: str, payload: bytes) -> bool:
@@ -136,7 +136,7 @@ class PahoClient(paho.Client):
         properties = None
         if self._version_5:
             properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
-            properties.MessageExpiryInterval = _ANSWER_EXPIRES_S
+            properties.MessageExpiryInterval = _MESSAGE_EXPIRY_S
         return self.publish(topic, payload, qos=1, properties=properties).rc == MQTTErrorCode.MQTT_ERR_SUCCESS
 
     def acknowledge(self, packet_ids: Sequence[int]) -> None:
@@ -152,14 +152,14 @@ class ConnectAttempt(threading.Thread):
 
     def __init__(self, client: PahoClient) -> None:
         super().__init__(name="mqtt-connect", daemon=True)
-        self._made_for = client
+        self._client = client
         self._mutex = threading.Lock()
         self._abandoned = self._done = False
         self.error: Exception | None = None
 
     def run(self) -> None:
         try:
-            self._made_for.prepare()
+            self._client.prepare()
         except (OSError, ValueError) as error:
             self.error = error
         with self._mutex:
@@ -181,6 +181,6 @@ class ConnectAttempt(threading.Thread):
                 self._close()
 
     def _close(self) -> None:
-        prepared, self._made_for.prepared = self._made_for.prepared, None
+        prepared, self._client.prepared = self._client.prepared, None
         if prepared is not None:
             prepared.close()

@@ -12,9 +12,9 @@ from typing import Any
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.packets import Publish
 
-__all__ = ["Arrival", "PersistentConnection"]
+__all__ = ["PersistentConnection", "SessionMessage"]
 
-Arrival = Publish
+SessionMessage = Publish
 """A message received in a persistent session."""
 
 
@@ -33,14 +33,14 @@ class PersistentConnection(MqttConnection):
         url: str,
         client_id: str,
         filters: list[str],
-        handler: Callable[[Arrival], bool],
+        handler: Callable[[SessionMessage], bool],
         on_session: Callable[[bool], None],
         *,
         version: str = "3.1.1",
         identity: str = "",
     ) -> None:
         super().__init__(url, client_id, filters, lambda _topic, _payload: True, version=version, identity=identity)
-        self._taker = handler
+        self._handler = handler
         self._on_session = on_session
         self._was_subscribed = False
         self._session_present = False
@@ -52,8 +52,8 @@ class PersistentConnection(MqttConnection):
             self._on_session(self._session_present)
             if self._session_present and self._was_subscribed:
                 # A second SUBSCRIBE would bring every retained message again.
-                self._subscribed.update(self._wanted)
-                self._stands()
+                self._subscribed.update(self._filters)
+                self._mark_connected()
                 return
         super()._on_connect(client, userdata, flags, code, properties)
 
@@ -62,12 +62,12 @@ class PersistentConnection(MqttConnection):
         self._was_subscribed = self.connected
         self.subscription_refused = not self.connected
 
-    def _take(self, message: Publish) -> None:
+    def _on_publish_received(self, message: Publish) -> None:
         if message.retained and self._session_present:
             if message.qos:
                 self.acknowledge([message.packet_id])
             return
-        self._room = self._taker(message)
+        self._has_capacity = self._handler(message)
 
     def acknowledge(self, packet_ids: Sequence[int]) -> None:
         """Send a PUBACK for each packet id, in order, so that the broker can delete the messages."""

@@ -14,37 +14,39 @@ from pathlib import Path
 from edgewater.limits import MIB
 from edgewater.system.status_file import StatusFile, read_status
 
-from .tracker import Devices
+from .tracker import PresenceTracker
 
-__all__ = ["ALL_BYTES_MAX", "ALL_DEVICES", "DeviceFiles"]
+__all__ = ["ALL_BYTES_MAX", "ALL_DEVICES", "PresenceFiles"]
 
 ALL_DEVICES = "all-devices"
 ALL_BYTES_MAX = 1024 * MIB
-_KEPT_S = 600
+_PERSIST_INTERVAL_S = 600
 
 
-class DeviceFiles:
+class PresenceFiles:
     """The device status files of service `name`. The constructor loads the previous process's list into `devices`."""
 
-    def __init__(self, run_dir: str, name: str, devices: Devices, now_us: int) -> None:
+    def __init__(self, run_dir: str, name: str, devices: PresenceTracker, now_us: int) -> None:
         self._devices = devices
         self._name = f"{name}-devices"
-        self._shown = StatusFile(run_dir or None, self._name, kept_every_s=_KEPT_S)
+        self._summary_file = StatusFile(run_dir or None, self._name, kept_every_s=_PERSIST_INTERVAL_S)
         self._folder = Path(run_dir, ALL_DEVICES) if run_dir else None
-        self._all: StatusFile | None = None
+        self._complete_file: StatusFile | None = None
         self._all_at_s = 0.0
         if self._folder is not None:
             summary = read_status(run_dir, self._name) or {}
             complete = read_status(self._folder, self._name, ALL_BYTES_MAX)
-            devices.recall(complete if complete and complete["pid"] == summary.get("pid") else summary, now_us)
+            devices.load_previous(complete if complete and complete["pid"] == summary.get("pid") else summary, now_us)
 
     def write(self, now_us: int) -> None:
         """Write the summary and, if it is requested and due, the complete list."""
         started_s = time.monotonic()
-        fields = self._devices.fields(now_us)
+        fields = self._devices.status_fields(now_us)
         has_more = fields["known"] > len(fields["devices"])
         if has_more and started_s >= self._all_at_s and self._folder is not None and self._folder.is_dir():
-            self._all = self._all or StatusFile(self._folder, self._name, kept_every_s=_KEPT_S, bytes_max=ALL_BYTES_MAX)
-            self._all.write(devices=self._devices.listed())
+            self._complete_file = self._complete_file or StatusFile(
+                self._folder, self._name, kept_every_s=_PERSIST_INTERVAL_S, bytes_max=ALL_BYTES_MAX
+            )
+            self._complete_file.write(devices=self._devices.list_all())
             self._all_at_s = started_s + 50 * (time.monotonic() - started_s)
-        self._shown.write(**fields)
+        self._summary_file.write(**fields)

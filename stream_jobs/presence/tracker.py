@@ -23,10 +23,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from edgewater.protocol.health_reports import Report
+from edgewater.protocol.health_reports import HealthReport
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
-__all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "Devices"]
+__all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "PresenceTracker"]
 
 SHOWN_MAX = 500
 SHOWN_BYTES_MAX = STATUS_BYTES_MAX - 16 * 1024
@@ -38,16 +38,16 @@ GONE_US = 7 * 86_400_000_000
 """A device that has been silent for this long is assumed to be decommissioned."""
 _BURST_US = 1_000_000
 """Messages that are closer together than this count as one transmission."""
-_REPORTS_US = 10_000_000
+_REPORT_INTERVAL_US = 10_000_000
 
 
 @dataclass(slots=True)
-class _Device:
+class _DevicePresence:
     name: str
     seen_us: int
     rows: int = 0
     last_seq: int = 0
-    report: Report | None = None
+    report: HealthReport | None = None
     reported_us: int = 0
     usual_us: float = 0.0
     """The moving average of the time between messages, or 0 before the second message."""
@@ -58,7 +58,7 @@ class _Device:
     watched: bool = False
     forgotten: bool = False
 
-    def heard(self, time_us: int) -> None:
+    def record_message(self, time_us: int) -> None:
         """Update the last-seen time and the estimate of the device's interval."""
         gap_us = time_us - self.seen_us
         self.seen_us = time_us
@@ -75,7 +75,7 @@ class _Device:
     @property
     def interval_us(self) -> float:
         """The expected time between messages, or 0 if it is unknown."""
-        return self.usual_us if self.report is None else max(self.usual_us, _REPORTS_US)
+        return self.usual_us if self.report is None else max(self.usual_us, _REPORT_INTERVAL_US)
 
     @property
     def regular(self) -> bool:
@@ -91,11 +91,11 @@ class _Device:
         return max(self.seen_us, self.recalled_us) + max(SILENT_TIMES * self.interval_us, least_us)
 
     @property
-    def trouble(self) -> tuple[bool, int]:
+    def severity(self) -> tuple[bool, int]:
         """The sort key for the status: first whether there is a problem, then the size of the backlog."""
         return (False, 0) if self.report is None else (bool(self.report.problem), self.report.backlog_bytes)
 
-    def fields(self) -> dict[str, Any]:
+    def status_fields(self) -> dict[str, Any]:
         fields: dict[str, Any] = {
             "device": self.name,
             "seen_at": self.seen_us / 1e6,
@@ -117,22 +117,22 @@ class _Device:
         return fields
 
 
-class Devices:
+class PresenceTracker:
     """The devices seen since the process started, ordered from least to most recently seen."""
 
     def __init__(self, devices_max: int) -> None:
         self._devices_max = devices_max
-        self._known: OrderedDict[str, _Device] = OrderedDict()
+        self._devices: OrderedDict[str, _DevicePresence] = OrderedDict()
         # Devices with a problem, and other devices with a backlog. Both are ordered by the time of their last report.
-        self._with_problem: dict[str, _Device] = {}
-        self._with_backlog: dict[str, _Device] = {}
+        self._with_problem: dict[str, _DevicePresence] = {}
+        self._with_backlog: dict[str, _DevicePresence] = {}
         self._backlogs = self._backlog_batches = self._backlog_bytes = 0
-        self._watched: list[tuple[float, int, _Device]] = []
+        self._silence_checks: list[tuple[float, int, _DevicePresence]] = []
         """A heap of the times at which to check devices for silence. Each device occurs at most once."""
         self._watches = itertools.count()
-        self._silent: dict[str, _Device] = {}
+        self._silent: dict[str, _DevicePresence] = {}
 
-    def recall(self, fields: Mapping[str, Any], now_us: int) -> None:
+    def load_previous(self, fields: Mapping[str, Any], now_us: int) -> None:
         """Load the devices from the previous process's status, so that a device that never returns is reported as
         silent.
         """
@@ -142,34 +142,34 @@ class Devices:
                 seen_us, usual_us = int(entry["seen_at"] * 1e6), float(entry["usual_s"] * 1e6)
                 if entry.get("ended") or not usual_us > 0 or seen_us < now_us - GONE_US:
                     continue
-                device = _Device(str(entry["device"]), seen_us, usual_us=usual_us, recalled_us=now_us)
+                device = _DevicePresence(str(entry["device"]), seen_us, usual_us=usual_us, recalled_us=now_us)
                 device.spread_us = 0 if entry["regular"] else usual_us
             except (KeyError, TypeError, ValueError, OverflowError, AttributeError):
                 continue  # The entry is corrupt or was written by another version.
-            self._known[device.name] = device
-            self._watch(device, now_us)
+            self._devices[device.name] = device
+            self._schedule_silence_check(device, now_us)
 
     def __len__(self) -> int:
-        return len(self._known)
+        return len(self._devices)
 
-    def _heard(self, name: str, time_us: int) -> _Device:
-        device = self._known.get(name)
+    def _touch_device(self, name: str, time_us: int) -> _DevicePresence:
+        device = self._devices.get(name)
         if device is None:
-            device = self._known[name] = _Device(name, time_us)
-            if len(self._known) > self._devices_max:
-                _, evicted = self._known.popitem(last=False)
+            device = self._devices[name] = _DevicePresence(name, time_us)
+            if len(self._devices) > self._devices_max:
+                _, evicted = self._devices.popitem(last=False)
                 evicted.forgotten = True
                 self._silent.pop(evicted.name, None)
-                self._count(evicted, -1)
+                self._count_report(evicted, -1)
         else:
-            device.heard(time_us)
-            self._known.move_to_end(name)
+            device.record_message(time_us)
+            self._devices.move_to_end(name)
             if self._silent:
                 self._silent.pop(name, None)
-            self._watch(device, time_us)
+            self._schedule_silence_check(device, time_us)
         return device
 
-    def _watch(self, device: _Device, now_us: int) -> None:
+    def _schedule_silence_check(self, device: _DevicePresence, now_us: int) -> None:
         """Schedule a check for the earliest time at which the device may be silent. Later messages do not reschedule
         it.
         """
@@ -177,22 +177,22 @@ class Devices:
             device.watched = True
             # The estimated interval may shrink in the meantime.
             at_us = min(device.silent_at_us, now_us + max(SILENT_TIMES * device.usual_us, SILENT_MIN_US))
-            heapq.heappush(self._watched, (at_us, next(self._watches), device))
+            heapq.heappush(self._silence_checks, (at_us, next(self._watches), device))
 
-    def _look_for_silent(self, now_us: int) -> None:
-        while self._watched and self._watched[0][0] <= now_us:
-            device = heapq.heappop(self._watched)[2]
+    def _run_silence_checks(self, now_us: int) -> None:
+        while self._silence_checks and self._silence_checks[0][0] <= now_us:
+            device = heapq.heappop(self._silence_checks)[2]
             device.watched = False
             if device.forgotten:
                 continue
             if device.silent_at_us <= now_us:
                 self._silent[device.name] = device
             else:
-                self._watch(device, now_us)
+                self._schedule_silence_check(device, now_us)
         while self._silent and (first := next(iter(self._silent.values()))).seen_us < now_us - GONE_US:
             del self._silent[first.name]
 
-    def _count(self, device: _Device, sign: int) -> None:
+    def _count_report(self, device: _DevicePresence, sign: int) -> None:
         """Add the device's report to the totals and the problem lists (`sign` = 1), or remove it (`sign` = -1)."""
         report = device.report
         if report is None:
@@ -207,56 +207,56 @@ class Devices:
             else:
                 del group[device.name]
 
-    def heard(self, name: str, time_us: int) -> None:
+    def record_message(self, name: str, time_us: int) -> None:
         """Record a message of any kind from the device."""
-        self._heard(name, time_us)
+        self._touch_device(name, time_us)
 
-    def batch(self, name: str, time_us: int, rows: int, seq: int) -> None:
+    def record_batch(self, name: str, time_us: int, rows: int, seq: int) -> None:
         """Record a new batch from the device, one that is not in the log yet."""
-        device = self._heard(name, time_us)
+        device = self._touch_device(name, time_us)
         device.rows += rows
         device.last_seq = seq
 
-    def report(self, name: str, time_us: int, report: Report) -> None:
+    def record_report(self, name: str, time_us: int, report: HealthReport) -> None:
         """Record the device's health report."""
-        device = self._heard(name, time_us)
-        self._count(device, -1)
+        device = self._touch_device(name, time_us)
+        self._count_report(device, -1)
         device.report, device.reported_us = report, time_us
-        self._count(device, 1)
-        self._watch(device, time_us)
+        self._count_report(device, 1)
+        self._schedule_silence_check(device, time_us)
 
-    def fields(self, now_us: int = 0) -> dict[str, Any]:
+    def status_fields(self, now_us: int = 0) -> dict[str, Any]:
         """Return the totals and the most relevant devices for the status file, with silence evaluated at `now_us`."""
-        self._look_for_silent(now_us)
+        self._run_silence_checks(now_us)
         return {
-            "known": len(self._known),
+            "known": len(self._devices),
             "silent": len(self._silent),
             "with_backlog": self._backlogs,
             "with_problem": len(self._with_problem),
             "backlog_batches": self._backlog_batches,
             "backlog_bytes": self._backlog_bytes,
-            "devices": self._shown(),
+            "devices": self._list_most_relevant(),
         }
 
-    def listed(self) -> list[dict[str, Any]]:
+    def list_all(self) -> list[dict[str, Any]]:
         """Return the status entries of all devices, most recently seen first."""
         return [
-            {**device.fields(), "problem": "", "silent": name in self._silent}
-            for name, device in reversed(self._known.items())
+            {**device.status_fields(), "problem": "", "silent": name in self._silent}
+            for name, device in reversed(self._devices.items())
         ]
 
-    def _shown(self) -> list[dict[str, Any]]:
+    def _list_most_relevant(self) -> list[dict[str, Any]]:
         unhealthy = itertools.chain(reversed(self._with_problem.values()), reversed(self._with_backlog.values()))
-        prioritized = sorted(itertools.islice(unhealthy, SHOWN_MAX), key=lambda device: device.trouble, reverse=True)
+        prioritized = sorted(itertools.islice(unhealthy, SHOWN_MAX), key=lambda device: device.severity, reverse=True)
         if self._silent:
             prioritized = [*itertools.islice(self._silent.values(), SHOWN_MAX), *prioritized]
             prioritized = list({device.name: device for device in prioritized}.values())
         names = {device.name for device in prioritized}
-        recently_seen = (device for name, device in reversed(self._known.items()) if name not in names)
+        recently_seen = (device for name, device in reversed(self._devices.items()) if name not in names)
         entries: list[dict[str, Any]] = []
         bytes_left = SHOWN_BYTES_MAX
         for device in itertools.islice(itertools.chain(prioritized, recently_seen), SHOWN_MAX):
-            fields = device.fields()
+            fields = device.status_fields()
             if device.name in self._silent:
                 fields["silent"] = True
             bytes_left -= len(json.dumps(fields)) + 1

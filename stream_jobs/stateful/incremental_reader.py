@@ -16,37 +16,37 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
-from lake.query.engine import Relation, answering
+from lake.query.engine import Relation, stream_query
 from lake.snapshot import Snapshot
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-from .state_store import Entries
+from .state_store import StateEntries
 
-__all__ = ["IN_ORDER", "NewRows", "as_time", "batches", "dicts_of"]
+__all__ = ["ORDER_BY_TIME", "IncrementalReader", "datetime_from_us", "iter_row_dicts", "stream_query_batches"]
 
-IN_ORDER = 'ORDER BY r.ts, r.device, r.epoch, r.seq, r."row"'
+ORDER_BY_TIME = 'ORDER BY r.ts, r.device, r.epoch, r.seq, r."row"'
 _BATCH_ROWS = 20_000
-_MARKS = (Column("device", "string"), Column("epoch", "long"), Column("seq", "long"))
+_POSITION_COLUMNS = (Column("device", "string"), Column("epoch", "long"), Column("seq", "long"))
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-_Mark = tuple[str | None, int]
+_Session = tuple[str | None, int]
 
 
-class NewRows:
+class IncrementalReader:
     """Tracks one reader's position in `table`. `entries` is the position that `pop_changes()` returned earlier."""
 
-    def __init__(self, table: str, entries: Entries) -> None:
+    def __init__(self, table: str, entries: StateEntries) -> None:
         self.table = table
-        self._marks: dict[_Mark, int] = {
-            msgspec.json.decode(name.removeprefix("seq "), type=_Mark): msgspec.msgpack.decode(value)
+        self._last_seqs: dict[_Session, int] = {
+            msgspec.json.decode(name.removeprefix("seq "), type=_Session): msgspec.msgpack.decode(value)
             for name, value in entries.items()
         }
-        self._moved: set[_Mark] = set()
-        self._read: set[str] = set()
-        self._held: tuple[str, ...] = ()
+        self._changed_sessions: set[_Session] = set()
+        self._read_files: set[str] = set()
+        self._uncommitted_names: tuple[str, ...] = ()
 
-    def select(self, snapshot: Snapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
+    def select_new(self, snapshot: Snapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select `columns` from the new rows, whose alias is `r`. `suffix` is SQL that follows the WHERE condition.
 
         The caller must pass each batch to `mark_read()`.
@@ -54,13 +54,13 @@ class NewRows:
         if self.table not in snapshot.tables:
             return
         files = snapshot.files(self.table)
-        new_files = [file for file in files if file not in self._read]
-        if new_files or snapshot.held_names != self._held:
+        new_files = [file for file in files if file not in self._read_files]
+        if new_files or snapshot.uncommitted_file_names != self._uncommitted_names:
             yield from self._select(snapshot, new_files, columns, f"(m.seq IS NULL OR r.seq > m.seq) {suffix}")
-        self._read = {*files}
-        self._held = snapshot.held_names
+        self._read_files = {*files}
+        self._uncommitted_names = snapshot.uncommitted_file_names
 
-    def select_passed(self, snapshot: Snapshot, suffix: str) -> Iterator[pa.RecordBatch]:
+    def select_read(self, snapshot: Snapshot, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select all columns of the rows that are already marked as read. `suffix` is as for `select_new()`."""
         if self.table in snapshot.tables:
             yield from self._select(snapshot, snapshot.files(self.table), "r.*", f"r.seq <= m.seq {suffix}")
@@ -68,47 +68,52 @@ class NewRows:
     def _select(self, snapshot: Snapshot, files: list[str], columns: str, where: str) -> Iterator[pa.RecordBatch]:
         positions = pa.table(
             {
-                "device": pa.array([device for device, _ in self._marks], pa.string()),
-                "epoch": pa.array([epoch for _, epoch in self._marks], pa.int64()),
-                "seq": pa.array([*self._marks.values()], pa.int64()),
+                "device": pa.array([device for device, _ in self._last_seqs], pa.string()),
+                "epoch": pa.array([epoch for _, epoch in self._last_seqs], pa.int64()),
+                "seq": pa.array([*self._last_seqs.values()], pa.int64()),
             }
         )
-        sql = f"""SELECT {columns} FROM {identifier(self.table)} r LEFT JOIN edgewater_marks m
+        sql = f"""SELECT {columns} FROM {quote_identifier(self.table)} r LEFT JOIN edgewater_marks m
             ON m.device IS NOT DISTINCT FROM r.device AND m.epoch = r.epoch
             WHERE r.epoch IS NOT NULL AND {where}"""  # noqa: S608 - the name is quoted, the rest is the caller's
-        relations = [snapshot.with_files(self.table, files), Relation("edgewater_marks", _MARKS, None, rows=positions)]
-        return batches(relations, sql)
+        relations = [
+            snapshot.relation_with_files(self.table, files),
+            Relation("edgewater_marks", _POSITION_COLUMNS, None, rows=positions),
+        ]
+        return stream_query_batches(relations, sql)
 
-    def passed(self, batch: pa.RecordBatch) -> None:
+    def mark_read(self, batch: pa.RecordBatch) -> None:
         """Advance the position to the highest `seq` that `batch` has for each `device` and `epoch`."""
         last = pa.Table.from_batches([batch]).group_by(["device", "epoch"]).aggregate([("seq", "max")])
         sessions = [*zip(last["device"].to_pylist(), last["epoch"].to_pylist(), strict=True)]
         for session, seq in zip(sessions, last["seq_max"].to_pylist(), strict=True):
-            if seq > self._marks.get(session, -1):
-                self._marks[session] = seq
-        self._moved.update(sessions)
+            if seq > self._last_seqs.get(session, -1):
+                self._last_seqs[session] = seq
+        self._changed_sessions.update(sessions)
 
-    def changes(self) -> Entries:
+    def pop_changes(self) -> StateEntries:
         """Return the encoded positions that have changed since the last call."""
-        sessions, self._moved = self._moved, set()
+        sessions, self._changed_sessions = self._changed_sessions, set()
         return {
-            f"seq {msgspec.json.encode(session).decode()}": msgspec.msgpack.encode(self._marks[session])
+            f"seq {msgspec.json.encode(session).decode()}": msgspec.msgpack.encode(self._last_seqs[session])
             for session in sessions
         }
 
 
-def batches(relations: list[Relation], sql: str, parameters: Sequence[object] = ()) -> Iterator[pa.RecordBatch]:
+def stream_query_batches(
+    relations: list[Relation], sql: str, parameters: Sequence[object] = ()
+) -> Iterator[pa.RecordBatch]:
     """Yield the result of a query in batches that are small enough to convert to Python rows."""
-    with answering(relations, sql, parameters, batch_rows=_BATCH_ROWS, keep=True) as result:
+    with stream_query(relations, sql, parameters, batch_rows=_BATCH_ROWS, keep=True) as result:
         yield from result
 
 
-def as_time(time_us: int) -> datetime:
+def datetime_from_us(time_us: int) -> datetime:
     """Convert microseconds since 1970 to a UTC datetime."""
     return _EPOCH + timedelta(0, 0, time_us)
 
 
-def dicts_of(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
+def iter_row_dicts(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
     """Convert a batch to dicts like `to_pylist()`, but five times faster for timestamps.
 
     A timestamp outside the supported range becomes None.
@@ -118,7 +123,9 @@ def dicts_of(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
     for column in batch.columns:
         if pa.types.is_timestamp(column.type):
             numbers = column.cast(pa.int64()).to_pylist()
-            times = {us: as_time(us) for us in {*numbers} if us is not None and TIME_US_MIN <= us <= TIME_US_MAX}
+            times = {
+                us: datetime_from_us(us) for us in {*numbers} if us is not None and TIME_US_MIN <= us <= TIME_US_MAX
+            }
             columns.append([*map(times.get, numbers)])
         else:
             columns.append(column.to_pylist())

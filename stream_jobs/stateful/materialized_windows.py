@@ -20,14 +20,14 @@ from edgewater.errors import RejectError
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.snapshot import Snapshot
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import Removal
-from lake.user_transactions.predicates import condition
-from lake.user_transactions.row_deletion import removed
+from lake.user_transactions.predicates import parse_predicate
+from lake.user_transactions.row_deletion import plan_deletion
 from stream_jobs.jobs.windows import StoredQuery
 
-from .incremental_reader import NewRows, as_time, dicts_of
-from .state_store import Entries
+from .incremental_reader import IncrementalReader, datetime_from_us, iter_row_dicts
+from .state_store import StateEntries
 
 __all__ = ["StoredWindows"]
 
@@ -56,7 +56,11 @@ class StoredWindows:
     """Of one query, which has `stored` entries before. Rows of its stream are deleted when `retention_s` old."""
 
     def __init__(
-        self, query: StoredQuery, stored: Mapping[tuple[str, str], Entries], clock: Clock, retention_s: float | None
+        self,
+        query: StoredQuery,
+        stored: Mapping[tuple[str, str], StateEntries],
+        clock: Clock,
+        retention_s: float | None,
     ) -> None:
         self.query = query
         self.name = f"table {query.table}"
@@ -66,7 +70,7 @@ class StoredWindows:
         self._kept = msgspec.msgpack.decode(kept, type=_Kept) if kept else _Kept()
         self._due = self._kept.due if self._kept.text == query.text else []
         # To a query that has changed, all rows are new.
-        self._rows = NewRows(query.stream, stored[self.name, "seq"] if self._kept.text == query.text else {})
+        self._rows = IncrementalReader(query.stream, stored[self.name, "seq"] if self._kept.text == query.text else {})
         self._look_at_s = self._took_s = 0.0
         self.failed: dict[_Span, str] = {}
         """Why; tried again with the next new rows."""
@@ -101,9 +105,9 @@ class StoredWindows:
         columns = f"r.device, r.epoch, max(r.seq) AS seq, {window} AS start, count(*) AS rows"
         sets = f"AND r.unset_clock IS NULL GROUP BY GROUPING SETS ((r.device, r.epoch), ({window}))"
         counts = Counter[datetime]()
-        for batch in [*self._rows.select(snapshot, columns, sets)]:
-            self._rows.passed(batch.filter(pc.is_valid(batch["epoch"])))
-            counts.update({row["start"]: row["rows"] for row in dicts_of(batch) if row["start"] is not None})
+        for batch in [*self._rows.select_new(snapshot, columns, sets)]:
+            self._rows.mark_read(batch.filter(pc.is_valid(batch["epoch"])))
+            counts.update({row["start"]: row["rows"] for row in iter_row_dicts(batch) if row["start"] is not None})
         spans, rows = list[_Span](), 0
         for start in sorted(counts):
             if spans and start - spans[-1][1] <= _GAP and rows < SPAN_ROWS:
@@ -116,9 +120,13 @@ class StoredWindows:
     def _computed(self, lake: Commits, snapshot: Snapshot, first: datetime, last: datetime) -> pa.Table:
         table, column = self.query.table, self.query.column
         rows = lake.check(table, snapshot.query(self.query.results(first, last)).arrow())
-        whole = first if self._retention_s is None else as_time(self._clock.time_us() - round(self._retention_s * 1e6))
+        whole = (
+            first
+            if self._retention_s is None
+            else datetime_from_us(self._clock.time_us() - round(self._retention_s * 1e6))
+        )
         if first < whole and table in snapshot.tables:
-            sql = f"SELECT DISTINCT {identifier(column)} FROM {identifier(table)} WHERE {self._between}"  # noqa: S608
+            sql = f"SELECT DISTINCT {quote_identifier(column)} FROM {quote_identifier(table)} WHERE {self._between}"  # noqa: S608
             there = snapshot.query(sql, [first, min(last, whole - timedelta.resolution)]).arrow()[column]
             if len(there):
                 _log.warning(
@@ -130,18 +138,20 @@ class StoredWindows:
 
     @property
     def _between(self) -> str:
-        return f"{identifier(self.query.column)} BETWEEN ? AND ?"
+        return f"{quote_identifier(self.query.column)} BETWEEN ? AND ?"
 
     def removals(self, snapshot: Snapshot) -> dict[str, Removal]:
         """What `replaces` says."""
         table = self.query.table
         if self.replaces is None or table not in snapshot.tables:
             return {}
-        gone = removed(snapshot, table, [condition(table, self._between, [*self.replaces], snapshot.columns(table))])
+        gone = plan_deletion(
+            snapshot, table, [parse_predicate(table, self._between, [*self.replaces], snapshot.columns(table))]
+        )
         return {} if gone is None else {table: gone.removal}
 
-    def changes(self) -> Entries:
+    def changes(self) -> StateEntries:
         """What is to be stored with the results."""
         if self._kept.text == self.query.text:
             self._kept.due = sorted({*self._due, *self.failed})
-        return {**self._rows.changes(), _DUE: msgspec.msgpack.encode(self._kept)}
+        return {**self._rows.pop_changes(), _DUE: msgspec.msgpack.encode(self._kept)}

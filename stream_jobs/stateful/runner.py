@@ -23,22 +23,22 @@ from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.names.references import is_missing_name_error
-from lake.query.engine import asking
+from lake.query.engine import open_in_memory_session
 from lake.snapshot import Snapshot
-from lake.tables.sql_quoting import identifier
+from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import Removal
-from lake.user_transactions.predicates import condition
-from lake.user_transactions.row_deletion import removed
+from lake.user_transactions.predicates import parse_predicate
+from lake.user_transactions.row_deletion import plan_deletion
 from stream_jobs.jobs.final_queries import FinalQuery
 from stream_jobs.jobs.job import Job
-from stream_jobs.jobs.keyed_state import OF_ROW, Found, Key, KeyedStep, Memory
-from stream_jobs.jobs.queries import finals_of
+from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN, Key, KeyedStateMachine, StatefulOutput, StatefulStep
+from stream_jobs.jobs.queries import list_final_queries
 from stream_jobs.jobs.windows import StoredQuery
 
-from .incremental_reader import IN_ORDER, NewRows, batches, dicts_of
+from .incremental_reader import ORDER_BY_TIME, IncrementalReader, iter_row_dicts, stream_query_batches
 from .materialized_windows import StoredWindows
-from .state_store import Entries, StoredMemory
-from .step_results import fitting_results, letters_of
+from .state_store import StateEntries, StateStore
+from .step_results import build_failure_dead_letters, conform_results
 
 __all__ = ["Follower", "FollowerThread"]
 
@@ -56,10 +56,10 @@ _FINALS = "final queries"
 class _Followed:
     """One step, what it remembers, and up to where it has read."""
 
-    def __init__(self, step: KeyedStep, stored: Mapping[tuple[str, str], Entries]) -> None:
+    def __init__(self, step: StatefulStep, stored: Mapping[tuple[str, str], StateEntries]) -> None:
         self.step = step
-        self.memory = Memory(step, stored[step.name, "key"])
-        self.rows = NewRows(step.stream.lower(), stored[step.name, "seq"])
+        self.memory = KeyedStateMachine(step, stored[step.name, "key"])
+        self.rows = IncrementalReader(step.stream.lower(), stored[step.name, "seq"])
         self.late: dict[Key, datetime] = {}
         """Keys that were taken back -> the time behind which their results are replaced."""
 
@@ -79,13 +79,13 @@ class Follower:
         self._job = job
         self._clock = clock
         self._landed = landed
-        self._stored = StoredMemory(lake, job.name)
+        self._stored = StateStore(lake, job.name)
         self._is_loaded = False
         self._steps: list[_Followed] = []
-        self._finals = finals_of(job)
+        self._finals = list_final_queries(job)
         self._retention_s = retention_s or {}
         self._windows: list[StoredWindows] = []
-        self._written: Entries = {}
+        self._written: StateEntries = {}
         """Of each final query, the time before which its results are there."""
         self._kept_s = clock.monotonic_s()
         self._told_s = float("-inf")
@@ -126,57 +126,64 @@ class Follower:
         is_loaded, self._is_loaded = self._is_loaded, False
         if not is_loaded:
             stored = self._stored.load()
-            self._steps = [_Followed(step, stored) for step in self._job.keyed]
+            self._steps = [_Followed(step, stored) for step in self._job.stateful_steps]
             self._written = stored[_FINALS, "until"]
             queries = [StoredQuery(name, one.text) for name, one in self._job.queries.items() if one.stored]
             self._windows = [
                 StoredWindows(one, stored, self._clock, self._retention_s.get(one.stream)) for one in queries
             ]
         self._lake.publish()  # who led when the last results were committed may be dead
-        snapshot, found = self._lake.snapshot(), Found()
+        snapshot, found = self._lake.snapshot(), StatefulOutput()
         for followed in self._steps:
             self._read_new(snapshot, followed, found)
         raised = len(found.failures)
-        appends = fitting_results(self._lake, found)
+        appends = conform_results(self._lake, found)
         if found.results:
             self._tell("results", [why for _, why in found.failures[raised:]])
         appends |= self._query_results(snapshot)
         results = sum(rows.num_rows for rows in appends.values())
         if found.failures:
-            appends["dead_letters"] = letters_of(self._job.name, found.failures)
+            appends["dead_letters"] = build_failure_dead_letters(self._job.name, found.failures)
         self._commit(appends, keep=self._clock.monotonic_s() >= self._kept_s + KEPT_S)
         self.results += results
         self._is_loaded = True
 
     # Steps
 
-    def _read_new(self, snapshot: Snapshot, followed: _Followed, found: Found) -> None:
-        own, any_came = Found(), False
-        for batch in followed.rows.select(snapshot, "r.*", f"AND r.unset_clock IS NULL {IN_ORDER}"):
-            followed.rows.passed(batch)
-            followed.memory.feed(dicts_of(batch), own)
+    def _read_new(self, snapshot: Snapshot, followed: _Followed, found: StatefulOutput) -> None:
+        own, any_came = StatefulOutput(), False
+        for batch in followed.rows.select_new(snapshot, "r.*", f"AND r.unset_clock IS NULL {ORDER_BY_TIME}"):
+            followed.rows.mark_read(batch)
+            followed.memory.feed(iter_row_dicts(batch), own)
             any_came = True
         for some in _batched(sorted(own.late.items(), key=lambda item: item[1])):
             self._again(snapshot, followed, dict(some), own)
         if any_came:
             self._tell(followed.step.name, [why for _, why in own.failures])
-        found.add(own)
+        found.merge(own)
 
-    def _again(self, snapshot: Snapshot, followed: _Followed, late: Mapping[Key, datetime], found: Found) -> None:
+    def _again(
+        self, snapshot: Snapshot, followed: _Followed, late: Mapping[Key, datetime], found: StatefulOutput
+    ) -> None:
         """Take these keys back to before their late rows, and give them all rows since."""
         table, step = followed.rows.table, followed.step
-        where, parameters = _of_keys(step, [(key, followed.memory.again(key, at)) for key, at in late.items()], "ts")
-        sql = f"FROM {identifier(table)} r WHERE epoch IS NOT NULL AND unset_clock IS NULL AND ({where}) {IN_ORDER}"
-        again = Found()
-        for batch in batches([snapshot.with_files(table, snapshot.files(table))], sql, parameters):
-            rows = [row for row in dicts_of(batch) if row["ts"] is not None]
+        where, parameters = _of_keys(step, [(key, followed.memory.rewind(key, at)) for key, at in late.items()], "ts")
+        sql = (
+            f"FROM {quote_identifier(table)} r WHERE epoch IS NOT NULL AND unset_clock IS NULL AND ({where}) "
+            f"{ORDER_BY_TIME}"
+        )
+        again = StatefulOutput()
+        for batch in stream_query_batches(
+            [snapshot.relation_with_files(table, snapshot.files(table))], sql, parameters
+        ):
+            rows = [row for row in iter_row_dicts(batch) if row["ts"] is not None]
             for row in rows:
                 # From its first row on: results of rows that retention has deleted stay.
                 followed.late.setdefault(tuple(row[name] for name in step.key), row["ts"] - timedelta.resolution)
             followed.memory.feed(rows, again)
         new = {_place(row) for row in found.waiting}
         again.failures = [(row, why) for row, why in again.failures if _place(row) in new]
-        found.add(again)
+        found.merge(again)
 
     # Queries
 
@@ -212,7 +219,7 @@ class Follower:
         start = msgspec.msgpack.decode(self._written[entry]) if entry in self._written else None
         if start is None and final.table in snapshot.tables:
             raise RejectError("it has rows of something else; give the table another name")
-        with asking([]) as ask:
+        with open_in_memory_session([]) as ask:
             end = ask(final.closed(landed), None)["until"][0].as_py()
         if start is not None and end <= start:
             return None
@@ -228,7 +235,7 @@ class Follower:
         late = any(followed.late for followed in self._steps) or any(one.replaces for one in self._windows)
         if not (appends or late or (keep and any(followed.memory.changed for followed in self._steps))):
             return
-        changed = {one.step.name: one.memory.changes() | one.rows.changes() for one in self._steps}
+        changed = {one.step.name: one.memory.pop_changes() | one.rows.pop_changes() for one in self._steps}
         changed |= {one.name: one.changes() for one in self._windows}
         self._stored.commit(appends, {**changed, _FINALS: self._written}, self._replaced if late else None)
         self._kept_s = self._clock.monotonic_s()
@@ -241,11 +248,11 @@ class Follower:
         """The results that keys with late rows had from there on, and those of windows with new rows."""
         found = {table: gone for windows in self._windows for table, gone in windows.removals(snapshot).items()}
         for followed in self._steps:
-            parts = [_of_keys(followed.step, some, OF_ROW) for some in _batched([*followed.late.items()])]
+            parts = [_of_keys(followed.step, some, ROW_TS_COLUMN) for some in _batched([*followed.late.items()])]
             for table in followed.step.tables:
                 if parts and table in snapshot.tables:
-                    conditions = [condition(table, *part, snapshot.columns(table)) for part in parts]
-                    if (gone := removed(snapshot, table, conditions)) is not None:
+                    conditions = [parse_predicate(table, *part, snapshot.columns(table)) for part in parts]
+                    if (gone := plan_deletion(snapshot, table, conditions)) is not None:
                         found[table] = gone.removal
         return found
 
@@ -293,10 +300,10 @@ def _place(row: Mapping[str, Any]) -> tuple[Any, ...]:
     return row["device"], row["epoch"], row["seq"], row["row"]
 
 
-def _of_keys(step: KeyedStep, keys: list[tuple[Key, datetime | None]], time: str) -> tuple[str, list[object]]:
+def _of_keys(step: StatefulStep, keys: list[tuple[Key, datetime | None]], time: str) -> tuple[str, list[object]]:
     """SQL for the rows of each key behind its time, and the values for it."""
-    same = " AND ".join(f"{identifier(name)} IS NOT DISTINCT FROM ?" for name in step.key)
-    parts = [f"({same})" if since is None else f"({same} AND {identifier(time)} > ?)" for _, since in keys]
+    same = " AND ".join(f"{quote_identifier(name)} IS NOT DISTINCT FROM ?" for name in step.key)
+    parts = [f"({same})" if since is None else f"({same} AND {quote_identifier(time)} > ?)" for _, since in keys]
     return " OR ".join(parts), [value for key, since in keys for value in (key if since is None else (*key, since))]
 
 

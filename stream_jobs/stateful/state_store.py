@@ -16,53 +16,56 @@ import pyarrow.compute as pc
 from edgewater.errors import FencedError, RetryError
 from lake.commits import Commits
 from lake.snapshot import Snapshot
-from lake.tables.schema import FOLD, JOB_MEMORY
-from lake.tables.staging import Link, Removal
+from lake.tables.schema import JOB_MEMORY, MERGE_RULE_KEY
+from lake.tables.staging import PositionUpdate, Removal
 
-__all__ = ["ALARMS_JOB", "GONE", "Entries", "StoredMemory", "remembering"]
+__all__ = ["ALARMS_JOB", "TOMBSTONE", "StateEntries", "StateStore", "list_stateful_jobs"]
 
 SCHEMA = pa.schema(
     [
-        pa.field("job", pa.string(), metadata={FOLD: b"key"}),
-        pa.field("step", pa.string(), metadata={FOLD: b"key"}),
-        pa.field("entry", pa.string(), metadata={FOLD: b"key"}),
-        pa.field("version", pa.int64(), metadata={FOLD: b"max"}),
-        pa.field("value", pa.binary(), metadata={FOLD: b"last(version)"}),
+        pa.field("job", pa.string(), metadata={MERGE_RULE_KEY: b"key"}),
+        pa.field("step", pa.string(), metadata={MERGE_RULE_KEY: b"key"}),
+        pa.field("entry", pa.string(), metadata={MERGE_RULE_KEY: b"key"}),
+        pa.field("version", pa.int64(), metadata={MERGE_RULE_KEY: b"max"}),
+        pa.field("value", pa.binary(), metadata={MERGE_RULE_KEY: b"last(version)"}),
     ]
 )
-GONE = b""
+TOMBSTONE = b""
 """The value that deletes an entry."""
-_TRIES_MAX = 20
-_CHAIN = "/memory"
+_ATTEMPTS_MAX = 20
+_POSITION_SUFFIX = "/memory"
 ALARMS_JOB = "edgewater_alarms"
 
-Entries = dict[str, bytes]
+StateEntries = dict[str, bytes]
 """The encoded state of one step, by entry name.
 
 A name is a kind followed by JSON: `key ["pump","t"]` for a key's state, or `seq ["pump",123]` for the last seq read.
 """
 
 
-def remembering(position_names: Iterable[str]) -> list[str]:
+def list_stateful_jobs(position_names: Iterable[str]) -> list[str]:
     """Return the users' jobs that have stored state, given the names of the lake's consumer positions."""
-    return sorted({name.removesuffix(_CHAIN) for name in position_names if name.endswith(_CHAIN)} - {ALARMS_JOB})
+    return sorted(
+        {name.removesuffix(_POSITION_SUFFIX) for name in position_names if name.endswith(_POSITION_SUFFIX)}
+        - {ALARMS_JOB}
+    )
 
 
-class StoredMemory:
+class StateStore:
     """The stored state of one job. Call `load()` before any other method."""
 
     def __init__(self, lake: Commits, job: str) -> None:
         self._lake = lake
         self._job = job
-        self._chain = job + _CHAIN
+        self._position_name = job + _POSITION_SUFFIX
         self._version = 0
         self.transaction = 0
 
-    def load(self) -> defaultdict[tuple[str, str], Entries]:
+    def load(self) -> defaultdict[tuple[str, str], StateEntries]:
         """Return the stored entries by (step, kind). Raise RetryError if the lake cannot be read now."""
-        self.transaction = self._lake.chain(self._chain, 0).transaction
+        self.transaction = self._lake.read_position(self._position_name, 0).transaction
         snapshot = self.snapshot()
-        state = defaultdict[tuple[str, str], Entries](dict)
+        state = defaultdict[tuple[str, str], StateEntries](dict)
         if JOB_MEMORY not in snapshot.tables:
             return state
         sql = f"""SELECT step, split_part(entry, ' ', 1) AS kind, entry, version, value FROM {JOB_MEMORY}_partials
@@ -72,7 +75,7 @@ class StoredMemory:
         for group in rows.group_by(["step", "kind"]).aggregate([]).to_pylist():
             group_rows = rows.filter((pc.field("step") == group["step"]) & (pc.field("kind") == group["kind"]))
             entries = dict(zip(group_rows["entry"].to_pylist(), group_rows["value"].to_pylist(), strict=True))
-            for name in [name for name, value in entries.items() if value == GONE]:
+            for name in [name for name, value in entries.items() if value == TOMBSTONE]:
                 del entries[name]
             state[group["step"], group["kind"]] = entries
         return state
@@ -87,7 +90,7 @@ class StoredMemory:
     def commit(
         self,
         appends: Mapping[str, pa.Table],
-        changed: Mapping[str, Entries],
+        changed: Mapping[str, StateEntries],
         removals: Callable[[Snapshot], Mapping[str, Removal]] | None = None,
     ) -> None:
         """Commit result rows and each step's changed entries in one transaction.
@@ -101,8 +104,8 @@ class StoredMemory:
         ]
         if rows:
             appends = {**appends, JOB_MEMORY: pa.Table.from_pylist(rows, SCHEMA)}
-        link = Link(
-            job=self._chain,
+        link = PositionUpdate(
+            job=self._position_name,
             partition=0,
             origin_transaction=self.transaction,
             offset=0,
@@ -110,7 +113,7 @@ class StoredMemory:
             last_record_crc=None,
             state=b"",
         )
-        for _ in range(_TRIES_MAX):
+        for _ in range(_ATTEMPTS_MAX):
             planned_removals = {} if removals is None else removals(self.snapshot())
             try:
                 self.transaction = self._lake.commit(self._lake.prepare(appends, [link], removals=planned_removals))

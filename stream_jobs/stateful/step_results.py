@@ -10,38 +10,40 @@ import pyarrow as pa
 from edgewater.errors import RejectError
 from lake.commits import Commits
 from lake.tables.schema import DEAD_LETTERS
-from stream_jobs.jobs.keyed_state import Found, Row, table_of
+from stream_jobs.jobs.keyed_state import Row, StatefulOutput, build_results_table
 
-__all__ = ["fitting_results", "letters_of"]
+__all__ = ["build_failure_dead_letters", "conform_results"]
 
-_UNFIT = (RejectError, pa.ArrowException, OverflowError, TypeError)
+_CONVERSION_ERRORS = (RejectError, pa.ArrowException, OverflowError, TypeError)
 
 
-def fitting_results(lake: Commits, output: Found) -> dict[str, pa.Table]:
+def conform_results(lake: Commits, output: StatefulOutput) -> dict[str, pa.Table]:
     """Return the results conformed to their tables. Rows that a table rejects are added to `output.failures`."""
     tables = {}
     for table, results in output.results.items():
-        if (rows := _added(lake, table, None, results, output)) is not None:
+        if (rows := _append_accepted_rows(lake, table, None, results, output)) is not None:
             tables[table] = rows
     return tables
 
 
-def _added(
-    lake: Commits, table: str, accepted: pa.Table | None, results: list[dict[str, Any]], output: Found
+def _append_accepted_rows(
+    lake: Commits, table: str, accepted: pa.Table | None, results: list[dict[str, Any]], output: StatefulOutput
 ) -> pa.Table | None:
     """Append `results` to `accepted`, and isolate by bisection those that the table rejects."""
     try:
-        rows = lake.check(table, table_of(results))
+        rows = lake.check(table, build_results_table(results))
         return rows if accepted is None else pa.concat_tables([accepted, rows], promote_options="permissive")
-    except _UNFIT as error:
+    except _CONVERSION_ERRORS as error:
         if len(results) == 1:
             output.failures.append((results[0], f"table {table} does not take this result: {error}"))
             return accepted
     middle = len(results) // 2
-    return _added(lake, table, _added(lake, table, accepted, results[:middle], output), results[middle:], output)
+    return _append_accepted_rows(
+        lake, table, _append_accepted_rows(lake, table, accepted, results[:middle], output), results[middle:], output
+    )
 
 
-def letters_of(job: str, failures: list[tuple[Row, str]]) -> pa.Table:
+def build_failure_dead_letters(job: str, failures: list[tuple[Row, str]]) -> pa.Table:
     """Return one dead letter for each failed input row or rejected result."""
     rows = []
     for row, reason in failures:

@@ -19,17 +19,17 @@ from lake.commits import Commits
 from lake.snapshot import Snapshot
 from stream_jobs.jobs.job import DEFAULT_JOB
 
-from .incremental_reader import as_time
+from .incremental_reader import datetime_from_us
 
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogClient
 
-__all__ = ["Landed"]
+__all__ = ["WatermarkTracker"]
 
-SKEW = timedelta(seconds=5)
+CLOCK_SKEW_MAX = timedelta(seconds=5)
 
 
-class Landed:
+class WatermarkTracker:
     """Tracks the watermark of one lake. Not thread-safe."""
 
     def __init__(self, lake: Commits, open_log: Callable[[], LogClient], clock: Clock) -> None:
@@ -37,28 +37,28 @@ class Landed:
         self._open_log = open_log
         self._clock = clock
         self._log: LogClient | None = None
-        self._asked: tuple[datetime, list[int]] | None = None
+        self._candidate: tuple[datetime, list[int]] | None = None
 
-    def until(self, snapshot: Snapshot) -> datetime | None:
+    def get_watermark(self, snapshot: Snapshot) -> datetime | None:
         """Return a time such that `snapshot` has every row received before it, or None if none is known yet.
 
         Raise RetryError if the message log or the lake is unavailable.
         """
-        if self._asked is None:
-            self._asked = as_time(self._clock.time_us()) - SKEW, self._ends()
-        watermark, ends = self._asked
+        if self._candidate is None:
+            self._candidate = datetime_from_us(self._clock.time_us()) - CLOCK_SKEW_MAX, self._fetch_end_offsets()
+        watermark, ends = self._candidate
         consumed = {
             key: position.offset
-            for key, position in self._lake.chains().items()
+            for key, position in self._lake.list_positions().items()
             if position.transaction <= snapshot.transaction
         }
-        consumed |= snapshot.held_offsets
+        consumed |= snapshot.uncommitted_offsets
         if any(consumed.get((DEFAULT_JOB, partition), 0) < end for partition, end in enumerate(ends)):
             return None
-        self._asked = None
+        self._candidate = None
         return watermark
 
-    def _ends(self) -> list[int]:
+    def _fetch_end_offsets(self) -> list[int]:
         log = self._log = self._log or self._open_log()
         try:
             return [log.end(LOG_BATCHES, partition) for partition in range(log.partition_count(LOG_BATCHES))]

@@ -15,21 +15,21 @@ import pyarrow as pa
 from edgewater.protocol.wire import Kind
 from lake.tables import schema
 
-from .decoding import DeadLetter, SkippedRows
+from .decoding import RejectedRecord, SkippedRows
 
-__all__ = ["DEAD_LETTERS", "SKIPPED", "dead_letter_rows", "skipped_rows"]
+__all__ = ["DEAD_LETTERS", "SKIPPED", "build_dead_letter_rows", "build_skipped_rows"]
 
 DEAD_LETTERS = "dead_letters"
 SKIPPED = "skipped"
 
 
-def dead_letter_rows(letters: Sequence[DeadLetter]) -> Any:
+def build_dead_letter_rows(letters: Sequence[RejectedRecord]) -> Any:
     """Return a table with one row for each dead letter."""
     headers = [letter.header for letter in letters]
     columns = {
         "payload": [letter.record.value if letter.payload is None else letter.payload for letter in letters],
-        "reason": [_text(letter.reason) for letter in letters],
-        "topic": [_text(letter.topic) for letter in letters],
+        "reason": [_escape_invalid_utf8(letter.reason) for letter in letters],
+        "topic": [_escape_invalid_utf8(letter.topic) for letter in letters],
         "partition": [letter.record.partition for letter in letters],
         "offset": [letter.record.offset for letter in letters],
         "device": [None if header is None else header.device for header in headers],
@@ -41,7 +41,7 @@ def dead_letter_rows(letters: Sequence[DeadLetter]) -> Any:
     return pa.table(columns, schema=schema.DEAD_LETTERS)
 
 
-def skipped_rows(entries: Sequence[SkippedRows]) -> Any:
+def build_skipped_rows(entries: Sequence[SkippedRows]) -> Any:
     """Return a table with one row for each stream of each gap record."""
     assert all(entry.header.kind is Kind.SKIP for entry in entries)
     return pa.table(
@@ -59,6 +59,6 @@ def skipped_rows(entries: Sequence[SkippedRows]) -> Any:
     )
 
 
-def _text(reason: str) -> str:
+def _escape_invalid_utf8(reason: str) -> str:
     """Escape characters that UTF-8 cannot encode, since a traceback can quote anything."""
     return reason.encode("utf-8", "backslashreplace").decode()

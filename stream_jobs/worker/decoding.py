@@ -25,26 +25,41 @@ from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, decode_columns, decode_header, decode_skipped
-from stream_jobs.jobs.arrow_columns import Batch, StreamColumns, batch_of, check_stream_columns, fitting
-from stream_jobs.jobs.job import KNOWN_STREAMS, NO_STREAM, Job
+from stream_jobs.jobs.arrow_columns import (
+    DecodedBatch,
+    StreamColumns,
+    build_batch,
+    check_stream_columns,
+    match_declared_columns,
+)
+from stream_jobs.jobs.job import KNOWN_STREAMS, RESERVED_STREAM_NAME, Job
 
-from .record_buffer import Record
+from .record_buffer import ConsumedRecord
 
-__all__ = ["Accepted", "DeadLetter", "Decoded", "Deduplicated", "Group", "SkippedRows", "decode", "deduplicate"]
+__all__ = [
+    "AcceptedRecord",
+    "BatchGroup",
+    "DecodeResult",
+    "DeduplicationResult",
+    "RejectedRecord",
+    "SkippedRows",
+    "decode_accepted",
+    "deduplicate",
+]
 
 _REASON_CHARACTERS_MAX = 1000
 
 
-class Accepted(NamedTuple):
+class AcceptedRecord(NamedTuple):
     """A batch or gap record that passed deduplication. `verdict` has the range of seqs that it newly covers."""
 
-    record: Record
+    record: ConsumedRecord
     header: Header
     body: memoryview
     verdict: Verdict
 
 
-class DeadLetter(NamedTuple):
+class RejectedRecord(NamedTuple):
     """A message that cannot be converted to rows and becomes a dead letter.
 
     Without a `header`, the dead letter has no device, epoch or seq. `job` is the job that rejected the message, or None
@@ -52,7 +67,7 @@ class DeadLetter(NamedTuple):
     Otherwise the message log's topic and the record's value are stored.
     """
 
-    record: Record
+    record: ConsumedRecord
     reason: str
     header: Header | None
     job: str | None = None
@@ -72,55 +87,55 @@ class SkippedRows(NamedTuple):
 
 
 @dataclass(slots=True)
-class Deduplicated:
+class DeduplicationResult:
     """The records that were accepted, those that were rejected, and a count of each outcome."""
 
-    accepted: list[Accepted] = field(default_factory=list)
-    dead_letters: list[DeadLetter] = field(default_factory=list)
+    accepted: list[AcceptedRecord] = field(default_factory=list)
+    dead_letters: list[RejectedRecord] = field(default_factory=list)
     outcomes: Counter[Outcome] = field(default_factory=Counter)
 
 
 @dataclass(slots=True)
-class Group:
+class BatchGroup:
     """Batches of one stream that have the same columns, with the record that each came from."""
 
     stream: str
     columns: StreamColumns
-    batches: list[Batch] = field(default_factory=list)
-    records: list[Record] = field(default_factory=list)
+    batches: list[DecodedBatch] = field(default_factory=list)
+    records: list[ConsumedRecord] = field(default_factory=list)
 
 
-_Key = str | tuple[str, frozenset[tuple[str, str]]]
+_GroupKey = str | tuple[str, frozenset[tuple[str, str]]]
 """The name of a declared stream, or the name of an undeclared stream together with its columns."""
 
 
 @dataclass(slots=True)
-class Decoded:
+class DecodeResult:
     """The decoded batches in groups, the gaps, and the records that could not be decoded."""
 
-    groups: dict[_Key, Group] = field(default_factory=dict)
+    groups: dict[_GroupKey, BatchGroup] = field(default_factory=dict)
     skipped: list[SkippedRows] = field(default_factory=list)
-    dead_letters: list[DeadLetter] = field(default_factory=list)
+    dead_letters: list[RejectedRecord] = field(default_factory=list)
 
 
-def dead_letter(record: Record, reason: str, header: Header | None, job: str | None = None) -> DeadLetter:
+def reject_record(record: ConsumedRecord, reason: str, header: Header | None, job: str | None = None) -> RejectedRecord:
     """Return a RejectedRecord whose reason is truncated to the limit."""
-    return DeadLetter(record, reason[:_REASON_CHARACTERS_MAX], header, job)
+    return RejectedRecord(record, reason[:_REASON_CHARACTERS_MAX], header, job)
 
 
-def _without_header(record: Record, problem: str) -> DeadLetter:
+def _reject_headerless_record(record: ConsumedRecord, problem: str) -> RejectedRecord:
     """Reject a record without a header, which is either a bridge's dead letter or unrecognized bytes."""
     try:
         from_bridge = decode_dead_letter(record.value)
     except DecodeError:
-        return dead_letter(record, problem, None)
+        return reject_record(record, problem, None)
     reason = from_bridge.reason
     if from_bridge.payload_bytes > len(from_bridge.payload):
         reason += f" (the first {len(from_bridge.payload)} of its {from_bridge.payload_bytes} bytes are kept)"
-    return DeadLetter(record, reason, None, None, from_bridge.topic, from_bridge.payload)
+    return RejectedRecord(record, reason, None, None, from_bridge.topic, from_bridge.payload)
 
 
-def deduplicate(dedup: PartitionDedup, records: Iterable[Record], into: Deduplicated) -> None:
+def deduplicate(dedup: PartitionDedup, records: Iterable[ConsumedRecord], into: DeduplicationResult) -> None:
     """Apply the records of one partition to `dedup`, in offset order, and add the outcome to `into`."""
     for record in records:
         header: Header | None
@@ -134,54 +149,56 @@ def deduplicate(dedup: PartitionDedup, records: Iterable[Record], into: Deduplic
         into.outcomes[verdict.outcome] += 1
         if verdict.outcome is Outcome.ACCEPTED:
             assert header is not None
-            into.accepted.append(Accepted(record, header, body, verdict))
+            into.accepted.append(AcceptedRecord(record, header, body, verdict))
         elif verdict.outcome is Outcome.MALFORMED:
-            into.dead_letters.append(_without_header(record, problem))
+            into.dead_letters.append(_reject_headerless_record(record, problem))
         elif verdict.outcome is Outcome.EXPIRED and header is not None and header.kind is not Kind.CLOSE:
             reason = f"epoch {header.epoch} of {header.device} was closed and forgotten; an old copy of its spool sends"
-            into.dead_letters.append(dead_letter(record, reason, header))
+            into.dead_letters.append(reject_record(record, reason, header))
 
 
-def decode(accepted: Iterable[Accepted], job: Job) -> Decoded:
+def decode_accepted(accepted: Iterable[AcceptedRecord], job: Job) -> DecodeResult:
     """Decode the accepted batches of the streams that `job` reads. For the default job, decode gap records too."""
-    decoded = Decoded()
+    decoded = DecodeResult()
     for item in accepted:
         try:
             if item.header.kind is Kind.BATCH:
-                if job.reads(item.header.stream):
-                    _batch(item, job, decoded)
+                if job.reads_stream(item.header.stream):
+                    _add_batch(item, job, decoded)
             elif job.is_default:
-                decoded.skipped += _skipped(item)
+                decoded.skipped += _decode_gap_record(item)
         except DecodeError as error:
             if not job.is_default:
                 continue
-            decoded.dead_letters.append(dead_letter(item.record, str(error), item.header))
+            decoded.dead_letters.append(reject_record(item.record, str(error), item.header))
             if item.header.kind is Kind.SKIP:
-                decoded.skipped.append(_unknown(item))
+                decoded.skipped.append(_build_unknown_gap(item))
     return decoded
 
 
-def _batch(item: Accepted, job: Job, decoded: Decoded) -> None:
+def _add_batch(item: AcceptedRecord, job: Job, decoded: DecodeResult) -> None:
     header = item.header
-    batch = batch_of(header, decode_columns(header, item.body), item.record.append_time_ms * 1000)
+    batch = build_batch(header, decode_columns(header, item.body), item.record.append_time_ms * 1000)
     declared = job.streams.get(header.stream)
     try:
         if declared is None:
-            group, columns = _as_sent(header.stream, batch.columns, decoded)
+            group, columns = _group_undeclared_batch(header.stream, batch.columns, decoded)
         else:
-            columns = fitting(batch.columns, declared)
+            columns = match_declared_columns(batch.columns, declared)
             existing = decoded.groups.get(header.stream)
-            group = existing or decoded.groups.setdefault(header.stream, Group(header.stream, declared))
+            group = existing or decoded.groups.setdefault(header.stream, BatchGroup(header.stream, declared))
     except RejectError as error:
         # Every job declares the built-in streams, so only the default job dead-letters their invalid batches.
         if job.is_default or header.stream not in KNOWN_STREAMS:
-            decoded.dead_letters.append(dead_letter(item.record, str(error), header, job.name))
+            decoded.dead_letters.append(reject_record(item.record, str(error), header, job.name))
         return
     group.batches.append(batch if columns is batch.columns else batch._replace(columns=columns))
     group.records.append(item.record)
 
 
-def _as_sent(stream: str, columns: list[Column], decoded: Decoded) -> tuple[Group, list[Column]]:
+def _group_undeclared_batch(
+    stream: str, columns: list[Column], decoded: DecodeResult
+) -> tuple[BatchGroup, list[Column]]:
     """Return the group for `columns`, and the columns in that group's order.
 
     Raise RejectError if the stream's name or columns cannot be used for a table.
@@ -190,22 +207,24 @@ def _as_sent(stream: str, columns: list[Column], decoded: Decoded) -> tuple[Grou
     key = (stream, frozenset(types.items()))
     group = decoded.groups.get(key)
     if group is None:
-        if stream.lower() == NO_STREAM:
-            raise RejectError(f"no stream may be named {NO_STREAM}, which is a table of its own; rename the stream")
+        if stream.lower() == RESERVED_STREAM_NAME:
+            raise RejectError(
+                f"no stream may be named {RESERVED_STREAM_NAME}, which is a table of its own; rename the stream"
+            )
         check_stream_columns(stream, types)
-        group = decoded.groups[key] = Group(stream, types)
+        group = decoded.groups[key] = BatchGroup(stream, types)
     if list(types) != list(group.columns):
         by_name = {column.name: column for column in columns}
         columns = [by_name[name] for name in group.columns]
     return group, columns
 
 
-def _unknown(item: Accepted) -> SkippedRows:
+def _build_unknown_gap(item: AcceptedRecord) -> SkippedRows:
     verdict = item.verdict
     return SkippedRows(item.header, verdict.seq_first, verdict.seq_last, None, None, item.record.append_time_ms * 1000)
 
 
-def _skipped(item: Accepted) -> list[SkippedRows]:
+def _decode_gap_record(item: AcceptedRecord) -> list[SkippedRows]:
     """Return one entry per stream, with the first and last of its newly covered seqs."""
     by_stream: dict[str, SkippedRows] = {}
     for entry in decode_skipped(item.header, item.body):
@@ -219,4 +238,4 @@ def _skipped(item: Accepted) -> list[SkippedRows]:
             )
         else:
             by_stream[entry.stream] = previous._replace(seq_last=entry.seq, rows=(previous.rows or 0) + entry.rows)
-    return list(by_stream.values()) or [_unknown(item)]
+    return list(by_stream.values()) or [_build_unknown_gap(item)]

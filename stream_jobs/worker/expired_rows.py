@@ -13,19 +13,19 @@ from collections.abc import Callable, Mapping
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from edgewater.errors import quoted
+from edgewater.errors import quote_value
 from edgewater.protocol.streams import UNSET_CLOCK
 from edgewater.system.clock import Clock
-from lake.maintenance.retention_policy import time_column
-from lake.tables.schema import columns_of
+from lake.maintenance.retention_policy import find_time_column
+from lake.tables.schema import columns_from_schema
 
-__all__ = ["PastRetention"]
+__all__ = ["ExpiredRowMonitor"]
 
-TOLD_MAX = 1000
-_NAMED = 3
+ALERTED_DEVICES_MAX = 1000
+_DEVICES_PER_ALERT = 3
 
 
-class PastRetention:
+class ExpiredRowMonitor:
     """Checks appended rows against `retention_s`, the retention period of each table."""
 
     def __init__(self, retention_s: Mapping[str, int], clock: Clock, alarm: Callable[[str], None]) -> None:
@@ -33,23 +33,23 @@ class PastRetention:
         self._retention_s = retention_s
         self._clock = clock
         self._alarm = alarm
-        self._told: set[tuple[str, str]] = set()
+        self._alerted: set[tuple[str, str]] = set()
 
-    def written(self, appends: Mapping[str, pa.Table]) -> None:
+    def check_appends(self, appends: Mapping[str, pa.Table]) -> None:
         """Count and report the expired rows among those that one transaction appended."""
         for table in self._retention_s.keys() & appends.keys():
-            expired = self._old(table, appends[table])
+            expired = self._filter_expired(table, appends[table])
             if not expired.num_rows:
                 continue
             self.rows += expired.num_rows
             devices = pc.unique(expired["device"]).to_pylist() if "device" in expired.column_names else [""]
-            new_devices = [name for name in devices if (table, name or "") not in self._told]
-            if new_devices and len(self._told) < TOLD_MAX:
-                self._told.update((table, name or "") for name in new_devices)
-                self._tell(table, expired.num_rows, [quoted(name) for name in new_devices if name])
+            new_devices = [name for name in devices if (table, name or "") not in self._alerted]
+            if new_devices and len(self._alerted) < ALERTED_DEVICES_MAX:
+                self._alerted.update((table, name or "") for name in new_devices)
+                self._send_alert(table, expired.num_rows, [quote_value(name) for name in new_devices if name])
 
-    def _old(self, table: str, rows: pa.Table) -> pa.Table:
-        name = time_column(columns_of(rows.schema, table))
+    def _filter_expired(self, table: str, rows: pa.Table) -> pa.Table:
+        name = find_time_column(columns_from_schema(rows.schema, table))
         if name is None:
             return rows.slice(0, 0)
         cutoff_us = self._clock.time_us() - self._retention_s[table] * 1_000_000
@@ -58,9 +58,9 @@ class PastRetention:
             is_expired = pc.and_(is_expired, pc.is_null(rows[UNSET_CLOCK]))
         return rows.filter(is_expired)
 
-    def _tell(self, table: str, rows: int, devices: list[str]) -> None:
-        origin = f" of {', '.join(devices[:_NAMED])}" if devices else ""
-        origin += f" and {len(devices) - _NAMED} other devices" if len(devices) > _NAMED else ""
+    def _send_alert(self, table: str, rows: int, devices: list[str]) -> None:
+        origin = f" of {', '.join(devices[:_DEVICES_PER_ALERT])}" if devices else ""
+        origin += f" and {len(devices) - _DEVICES_PER_ALERT} other devices" if len(devices) > _DEVICES_PER_ALERT else ""
         days = self._retention_s[table] / 86_400
         self._alarm(
             f"{rows:,} rows{origin} are older than the {days:g} days that table {table} keeps, and will be deleted; "

@@ -36,47 +36,47 @@ from yarl import URL
 from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.tls.service_context import context_of
+from edgewater.tls.service_context import get_service_context
 
-from .record_buffer import Record
+from .record_buffer import ConsumedRecord
 from .settings import WorkerSettings
 
-__all__ = ["FaustSource", "Taker", "group_of", "remove_pickle"]
+__all__ = ["FaustSource", "RecordSink", "get_consumer_group", "remove_pickle_codecs"]
 
 FETCH_BYTES_MAX = 4 * limits.MIB
 _COMMIT_INTERVAL_S = 2.0
 _REQUEST_TIMEOUT_S = 90.0
 _POLL_INTERVAL_MAX_S = 24 * 3600.0
-_FETCH_S = 1.0
-_LITTLE_BYTES = 16 * limits.KIB
-_GATHER_SHARE = 0.2
+_FETCH_TIMEOUT_S = 1.0
+_SMALL_FETCH_BYTES = 16 * limits.KIB
+_LINGER_FRACTION = 0.2
 """The delay after a small fetch, as a fraction of the commit interval."""
-_HEARTBEATS_A_SESSION = 5
+_HEARTBEATS_PER_SESSION = 5
 _METADATA_MAX_AGE_MS = 3000
 """How soon a worker learns of added partitions."""
 
 _log = logging.getLogger("edgewater.worker")
 
 
-class Taker(Protocol):
+class RecordSink(Protocol):
     """Receives assignments and records from Faust. See `stream_jobs.worker.service.WorkerService`."""
 
-    def revoked(self) -> None: ...
+    def on_revoked(self) -> None: ...
 
-    async def assigned(self, numbers: Sequence[int]) -> dict[int, int]: ...
+    async def on_assigned(self, numbers: Sequence[int]) -> dict[int, int]: ...
 
-    def positions(self, numbers: Sequence[int]) -> dict[int, int]: ...
+    def get_consumed_offsets(self, numbers: Sequence[int]) -> dict[int, int]: ...
 
-    async def offer(self, record: Record) -> None: ...
+    async def offer(self, record: ConsumedRecord) -> None: ...
 
 
-def remove_pickle() -> None:
+def remove_pickle_codecs() -> None:
     """Remove the pickle codecs from Faust's registry, so that requesting one raises LookupError."""
     for name in [name for name in codecs.codecs if "pickle" in name]:
         del codecs.codecs[name]
 
 
-class _Unread(dict[TP, "int | None"]):
+class _DiscardingOffsetMap(dict[TP, "int | None"]):
     """Replaces Faust's map of read offsets and stores nothing. Otherwise Faust would drop records after a seek back."""
 
     def __missing__(self, key: TP) -> None:
@@ -94,29 +94,29 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.taker: Taker = self.app.taker  # type: ignore[attr-defined]
-        self._read_offset = _Unread()
-        self._taking_up = asyncio.Lock()
-        self._taken_generation: int | None = None
+        self.taker: RecordSink = self.app.taker  # type: ignore[attr-defined]
+        self._read_offset = _DiscardingOffsetMap()
+        self._restore_lock = asyncio.Lock()
+        self._restored_generation: int | None = None
         self._group_offsets: dict[int, int] = {}
 
     async def perform_seek(self) -> None:
         """Restore the assigned partitions and seek to the lake's offsets, once per assignment."""
-        async with self._taking_up:
+        async with self._restore_lock:
             generation = self.app.consumer_generation_id
             numbers = [tp.partition for tp in self.assignment() if tp.topic == LOG_BATCHES]
-            if generation == self._taken_generation or not numbers:
+            if generation == self._restored_generation or not numbers:
                 return
-            positions = await self.taker.assigned(numbers)
+            positions = await self.taker.on_assigned(numbers)
             if positions:
-                self._taken_generation = generation
+                self._restored_generation = generation
                 self._group_offsets = {}
                 await self.seek_all(positions)
 
     async def on_partitions_revoked(self, revoked: set[TP]) -> None:
         """Discard buffered records first, because another worker may own their partitions from now on."""
-        self._taken_generation = None
-        self.taker.revoked()
+        self._restored_generation = None
+        self.taker.on_revoked()
         await super().on_partitions_revoked(revoked)
 
     async def seek_all(self, positions: Mapping[int, int]) -> None:
@@ -136,7 +136,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
         assigned = {tp.partition: tp for tp in self.assignment() if tp.topic == LOG_BATCHES}
         changed = {
             number: offset
-            for number, offset in self.taker.positions(list(assigned)).items()
+            for number, offset in self.taker.get_consumed_offsets(list(assigned)).items()
             if self._group_offsets.get(number) != offset
         }
         if not changed or not await self._commit({assigned[number]: offset for number, offset in changed.items()}):
@@ -148,13 +148,13 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
         """Replace Faust's fetch loop with one that needs no task, wait or event for each record."""
         try:
             while not (self.should_stop or fetcher.should_stop):
-                fetched, _ = await self._wait_next_records(_FETCH_S)
+                fetched, _ = await self._wait_next_records(_FETCH_TIMEOUT_S)
                 generation = self.app.consumer_generation_id
                 for tp, records in (fetched or {}).items():
                     if not self.flow_active or generation != self.app.consumer_generation_id:
                         break  # Another worker may own these partitions by now.
                     chunk = [
-                        Record(tp.partition, message.offset, message.timestamp, message.value or b"")
+                        ConsumedRecord(tp.partition, message.offset, message.timestamp, message.value or b"")
                         for message in records
                     ]
                     # A full buffer must not block a rebalance.
@@ -162,7 +162,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
                 if (
                     fetched
                     and sum(len(message.value or b"") for records in fetched.values() for message in records)
-                    < _LITTLE_BYTES
+                    < _SMALL_FETCH_BYTES
                 ):
                     # The log responds as soon as it has one record. Waiting lets the next request fetch several.
                     await self.sleep(self.app.gather_s)  # type: ignore[attr-defined]
@@ -170,7 +170,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
             if not self.transport.app.should_stop:
                 raise
 
-    async def _offer(self, records: Sequence[Record]) -> None:
+    async def _offer(self, records: Sequence[ConsumedRecord]) -> None:
         try:
             for record in records:
                 await self.taker.offer(record)
@@ -188,16 +188,16 @@ class _LakeTransport(Transport):  # type: ignore[misc,unused-ignore]
     Consumer = _LakeConsumer
 
 
-class _NoTables(TableManager):  # type: ignore[misc,unused-ignore]
+class _NoWaitTableManager(TableManager):  # type: ignore[misc,unused-ignore]
     """Skips the second that Faust waits for tables to be declared before it joins the group. There are no tables."""
 
     async def sleep(self, *_: Any, **__: Any) -> None: ...
 
 
-class _App(faust.App):  # type: ignore[misc,unused-ignore]
+class _WorkerApp(faust.App):  # type: ignore[misc,unused-ignore]
     """A Faust application that creates no local directories."""
 
-    taker: Taker
+    taker: RecordSink
     failed: Callable[[BaseException], None]
     gather_s: float
 
@@ -205,7 +205,7 @@ class _App(faust.App):  # type: ignore[misc,unused-ignore]
         return
 
 
-def group_of(job: str) -> str:
+def get_consumer_group(job: str) -> str:
     """Return the name of the consumer group that a job's workers share."""
     return f"edgewater-{job}"
 
@@ -214,15 +214,15 @@ class FaustSource:
     """Delivers the records of this worker's assigned partitions to a sink, one at a time."""
 
     def __init__(self, settings: WorkerSettings, job: str) -> None:
-        remove_pickle()
+        remove_pickle_codecs()
         self._stopped = asyncio.Event()
         self._failure: BaseException | None = None
-        self._app = _app(settings, job)
+        self._app = _create_app(settings, job)
         self._app.failed = self._fail
-        self._app.gather_s = settings.commit_interval_s * _GATHER_SHARE
+        self._app.gather_s = settings.commit_interval_s * _LINGER_FRACTION
         self._app.transport = _LakeTransport(self._app.conf.broker, self._app)
 
-    def attach(self, sink: Taker) -> None:
+    def attach(self, sink: RecordSink) -> None:
         """Set the sink. Call this once, before `run()`."""
         self._app.taker = sink
         topic = self._app.topic(
@@ -241,7 +241,7 @@ class FaustSource:
 
         async def assigned(_: Any, assigned: set[TP], **__: Any) -> None:
             if not assigned:
-                await sink.assigned([])
+                await sink.on_assigned([])
 
         self._app.on_partitions_assigned.connect(assigned, weak=False)
 
@@ -285,18 +285,18 @@ class FaustSource:
         return None if highwater is None else int(highwater)
 
 
-def _app(settings: WorkerSettings, job: str) -> Any:
+def _create_app(settings: WorkerSettings, job: str) -> Any:
     broker = [URL(f"kafka://{server.strip()}") for server in settings.bootstrap_servers.split(",")]
-    context = context_of(settings.identity)
-    app = _App(
-        group_of(job),
+    context = get_service_context(settings.identity)
+    app = _WorkerApp(
+        get_consumer_group(job),
         broker=broker,
         broker_credentials=None if context is None else faust.SSLCredentials(context),
         # `consumer_group_instance_id` is not set on purpose. A static member that rejoins gets its previous assignment
         # without a rebalance, even an empty one, so a lone worker could be left without partitions.
         broker_client_id=f"edgewater-{settings.name}",
         broker_session_timeout=settings.session_timeout_s,
-        broker_heartbeat_interval=settings.session_timeout_s / _HEARTBEATS_A_SESSION,
+        broker_heartbeat_interval=settings.session_timeout_s / _HEARTBEATS_PER_SESSION,
         broker_rebalance_timeout=max(10.0, settings.session_timeout_s),
         broker_request_timeout=max(_REQUEST_TIMEOUT_S, settings.session_timeout_s, settings.lake_timeout_s + 30),
         # An unavailable lake may block consumption for this long before the worker gives up its partitions.
@@ -309,7 +309,7 @@ def _app(settings: WorkerSettings, job: str) -> Any:
         stream_recovery_delay=0.0,
         stream_wait_empty=False,
         store="memory://",
-        TableManager=_NoTables,
+        TableManager=_NoWaitTableManager,
         topic_allow_declare=False,
         topic_disable_leader=True,
         web_enabled=False,

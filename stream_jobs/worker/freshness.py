@@ -15,33 +15,33 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["Freshness"]
+__all__ = ["FreshnessTracker"]
 
 WINDOW_TRANSACTIONS = 64
 WINDOW_S = 30.0
 
 
-class Freshness:
+class FreshnessTracker:
     """Computes latency quantiles over a sliding window of transactions."""
 
     def __init__(self) -> None:
         self._window: deque[tuple[float, int, Any, Any]] = deque(maxlen=WINDOW_TRANSACTIONS)
 
-    def published(self, at_us: int, now_s: float, samples: Sequence[tuple[Any, Any]]) -> None:
+    def record_publication(self, at_us: int, now_s: float, samples: Sequence[tuple[Any, Any]]) -> None:
         """Record that rows became visible at `at_us`. `samples` has the (ts, received_at) columns of some of them."""
         for ts, received_at in samples:
             self._window.append((now_s, at_us, ts.cast(pa.int64()), received_at.cast(pa.int64())))
 
-    def report(self, now_s: float) -> dict[str, float | None]:
+    def compute_quantiles(self, now_s: float) -> dict[str, float | None]:
         """Return p50 and p99 in seconds, measured from `ts` and from the append time. They are None without samples."""
         # Iterate over a copy, because another thread appends concurrently.
         recent = [entry for entry in tuple(self._window) if entry[0] >= now_s - WINDOW_S]
-        p50, p99 = _quantiles([(at_us, ts) for _, at_us, ts, _ in recent])
-        log_p50, log_p99 = _quantiles([(at_us, received) for _, at_us, _, received in recent])
+        p50, p99 = _compute_age_quantiles([(at_us, ts) for _, at_us, ts, _ in recent])
+        log_p50, log_p99 = _compute_age_quantiles([(at_us, received) for _, at_us, _, received in recent])
         return {"p50_s": p50, "p99_s": p99, "since_log_p50_s": log_p50, "since_log_p99_s": log_p99}
 
 
-def _quantiles(parts: Sequence[tuple[int, Any]]) -> tuple[float | None, float | None]:
+def _compute_age_quantiles(parts: Sequence[tuple[int, Any]]) -> tuple[float | None, float | None]:
     if not parts:
         return None, None
     # A device's clock can have any value. Unchecked arithmetic wraps around instead of raising.

@@ -32,12 +32,12 @@ class JobNameWatch(NameWatch):
     ) -> None:
         super().__init__(lake, self._list_job_references, get_streams)
         self._job = job
-        self._tables = [table for table in job.tables if table not in job.queries or job.queries[table].has_files]
+        self._tables = [table for table in job.tables if table not in job.queries or job.queries[table].is_materialized]
         self._fixed = list_retention_references(RETENTION_SETTING, retention)
         self._fixed += list_job_query_references(job.name, (query.text for query in job.queries.values()))
         self._fixed += [
             self._refer_from_step(step.name, Kind.STREAM_TABLE, step.stream.lower())
-            for step in job.keyed
+            for step in job.stateful_steps
             if step.stream not in KNOWN_STREAMS and step.stream.lower() not in self._tables
         ]
         self._views: dict[tuple[str, str], list[Reference]] = {}
@@ -49,7 +49,7 @@ class JobNameWatch(NameWatch):
     def _list_job_references(self, snapshot: Snapshot) -> list[Reference]:
         if not self._job.is_default:
             return self._fixed + self._list_step_references(snapshot)
-        views = [(view.job, view.query) for view in snapshot.saved.values()]
+        views = [(view.job, view.query) for view in snapshot.saved_queries.values()]
         self._views = {
             (job, sql): self._views[job, sql] if (job, sql) in self._views else list_job_query_references(job, [sql])
             for job, sql in views
@@ -59,7 +59,7 @@ class JobNameWatch(NameWatch):
     def _list_step_references(self, snapshot: Snapshot) -> list[Reference]:
         streams = self._get_streams()
         steps = [step for step in self._job.steps if step.stream not in KNOWN_STREAMS and step.stream not in streams]
-        if steps and not any(job == DEFAULT_JOB for job, _ in self._lake.chains()):
+        if steps and not any(job == DEFAULT_JOB for job, _ in self._lake.list_positions()):
             # Without the default job, streams have no tables. After a restart, only the results of a step show that
             # its stream exists. A similar stream in the log outweighs them, since the step may have been edited.
             steps = [

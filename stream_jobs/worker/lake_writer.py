@@ -28,38 +28,44 @@ from edgewater.system import tracing
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
-from lake.tables.schema import KNOWN_TABLES
-from stream_jobs.jobs.append_buffer import Check, Rows
+from lake.tables.schema import BUILTIN_TABLES
+from stream_jobs.jobs.append_buffer import Rows, SchemaCheck
 from stream_jobs.jobs.job import Job
 from stream_jobs.kafka_client import record_crc32
 
-from .expired_rows import PastRetention
-from .freshness import WINDOW_TRANSACTIONS, Freshness
-from .open_transaction import Holding
-from .record_buffer import Record
-from .resume_position import LogView, Partition, read_facts, read_later, restore
-from .shard_handover import Handovers, Waiting
-from .step import Phases, StepResult, run_step
-from .step_commit import LakeView, commit, links_of, repeated
+from .expired_rows import ExpiredRowMonitor
+from .freshness import WINDOW_TRANSACTIONS, FreshnessTracker
+from .open_transaction import OpenTransaction
+from .record_buffer import ConsumedRecord
+from .resume_position import (
+    AssignedPartition,
+    LogView,
+    fetch_partition_info,
+    read_bridge_checkpoint,
+    restore_assigned_partition,
+)
+from .shard_handover import HandoverTracker, PendingHandover
+from .step import MicroBatchResult, PhaseTimer, process_micro_batch
+from .step_commit import LakeView, build_position_updates, commit_micro_batch, retry_until_aborted
 
-__all__ = ["Counts", "LakeWriter"]
+__all__ = ["LakeWriter", "WorkerCounters"]
 
 _log = logging.getLogger("edgewater.worker")
 
 T = TypeVar("T")
 
-REFUSALS_MAX = 5
-_STARTS_MAX = 3
+REJECTIONS_MAX = 5
+_RESTORE_ATTEMPTS_MAX = 3
 TABLES_MAX = 1000
 """Incoming rows create no tables beyond this number. It guards against streams that are named after changing values."""
-_TOLD_INTERVAL_S = 10.0
-_TOLD_CHARACTERS_MAX = 300
-_FAILING_S = 10.0
+_FAILURE_LOG_INTERVAL_S = 10.0
+_ERROR_CHARACTERS_MAX = 300
+_RECOVERY_DELAY_S = 10.0
 """A step counts as recovered when it processes rows without error at least this long after its last failure."""
 
 
 @dataclass(slots=True)
-class Counts:
+class WorkerCounters:
     """Totals of what this process has written since it started."""
 
     rows: int = 0
@@ -71,7 +77,7 @@ class Counts:
     streams: frozenset[str] = frozenset()
     """The streams seen in the log, about TABLES_MAX at most. Replaced, not changed, because another thread reads it."""
 
-    def add(self, result: StepResult) -> None:
+    def add(self, result: MicroBatchResult) -> None:
         """Add the counts of one micro-batch."""
         if not result.streams <= self.streams and len(self.streams) < TABLES_MAX:
             self.streams |= result.streams
@@ -97,7 +103,7 @@ class LakeWriter:
         open_log: Callable[[], LogView],
         clock: Clock,
         alarm: Callable[[str], None],
-        check: Check | None = None,
+        check: SchemaCheck | None = None,
         tables: Callable[[], Collection[str]] = tuple,
         retention_s: Mapping[str, int] | None = None,
         held_s: float = 0.0,
@@ -109,14 +115,14 @@ class LakeWriter:
         may stay uncommitted (see `OpenTransaction`).
         """
         self.job_name = job.name
-        self.counts = Counts()
-        self.phases = Phases()
-        self.freshness = Freshness()
-        self.past_retention = PastRetention(retention_s or {}, clock, alarm)
+        self.counts = WorkerCounters()
+        self.phases = PhaseTimer()
+        self.freshness = FreshnessTracker()
+        self.expired_rows = ExpiredRowMonitor(retention_s or {}, clock, alarm)
         self.last_transaction = 0
         self.applied_transaction = 0
         self.waiting_for = ""
-        self.applying_waits_for = ""
+        self.publish_problem = ""
         self._job = job
         self._lake = lake
         self._link = link
@@ -127,25 +133,25 @@ class LakeWriter:
         self._tables = tables
         self._tables_seen: set[str] = set()
         self._log_client: LogView | None = None
-        self._clients = 0
-        self._taken_up_over = (0, 0)
+        self._client_generation = 0
+        self._restored_connection = (0, 0)
         """The client generation and that client's connection count at the time the partitions were restored."""
-        self._found_problems: dict[int, str] = {}
+        self._restore_problems: dict[int, str] = {}
         """The problem that was found when each partition was last restored."""
         self._first_table: Sequence[int] | None = None
         self._held_s = held_s
-        self._holding = Holding(held_s)
-        self._refusals = 0
+        self._open_transaction = OpenTransaction(held_s)
+        self._rejections = 0
         self.failing: dict[str, dict[str, Any]] = {}
         """The steps that are currently failing, for the status file: batch count, last error and its time."""
-        self._failed: Counter[str] = Counter()
-        self._told_at_s: dict[str, float] = {}
+        self._unlogged_failures: Counter[str] = Counter()
+        self._failure_logged_at_s: dict[str, float] = {}
         self._woken = threading.Event()
-        self._applier = ThreadPoolExecutor(1, "apply")
-        self._applying: Future[None] | None = None
+        self._publisher = ThreadPoolExecutor(1, "apply")
+        self._publish_future: Future[None] | None = None
         self._closing = threading.Lock()
         self._closed = False
-        self._handovers = Handovers(lambda number: lake.chain(job.name, number), self._log)
+        self._handovers = HandoverTracker(lambda number: lake.read_position(job.name, number), self._get_log_client)
         self._unpublished: deque[tuple[int, Sequence[tuple[Any, Any]]]] = deque(maxlen=WINDOW_TRANSACTIONS)
 
     def wake(self) -> None:
@@ -156,8 +162,8 @@ class LakeWriter:
         """Wait for publishing to finish, disconnect from the message log, and release the lake's leader lease."""
         with self._closing:
             self._closed = True
-        self._applier.shutdown(wait=True)
-        self._forget_log()
+        self._publisher.shutdown(wait=True)
+        self._close_log_client()
         try:
             self._lake.close()
         except RetryError as error:
@@ -165,113 +171,122 @@ class LakeWriter:
 
     # Partitions
 
-    def take_up(self, numbers: Sequence[int], should_abort: Callable[[], bool]) -> dict[int, Partition]:
+    def restore_partitions(
+        self, numbers: Sequence[int], should_abort: Callable[[], bool]
+    ) -> dict[int, AssignedPartition]:
         """Return the partitions as the lake has them, each at the offset to read from.
 
         Retry until this succeeds, or raise AbandonedError once `should_abort()` returns True.
         """
-        return repeated(lambda: self._take_up(numbers), should_abort, self._woken, self._report)
+        return retry_until_aborted(lambda: self._restore_once(numbers), should_abort, self._woken, self._report_problem)
 
-    def _take_up(self, numbers: Sequence[int]) -> dict[int, Partition]:
+    def _restore_once(self, numbers: Sequence[int]) -> dict[int, AssignedPartition]:
         try:
             crash_point("worker.take_up.before")
-            self._holding = Holding(self._held_s)
-            self._lake.settle([(self._job.name, number) for number in numbers])
-            log = self._log()
-            self._handovers.forget()
-            for _ in range(_STARTS_MAX):
+            self._open_transaction = OpenTransaction(self._held_s)
+            self._lake.flush_uncommitted([(self._job.name, number) for number in numbers])
+            log = self._get_log_client()
+            self._handovers.clear_cache()
+            for _ in range(_RESTORE_ATTEMPTS_MAX):
                 connections = log.connections
-                restored = self._restored(log, numbers)
+                restored = self._read_partitions(log, numbers)
                 if log.connections == connections:
                     break
             else:
                 raise RetryError("the log restarted while the partitions were being restored")
-            self._taken_up_over = self._clients, connections
+            self._restored_connection = self._client_generation, connections
             for number, (_, problem) in restored.items():
                 # Every restore finds the same problem until the next commit, so alert only once.
-                if problem and problem != self._found_problems.get(number):
+                if problem and problem != self._restore_problems.get(number):
                     self._alarm(problem)
-                self._found_problems[number] = problem
+                self._restore_problems[number] = problem
             crash_point("worker.take_up.after")
             return {number: partition for number, (partition, _) in restored.items()}
         except (RetryError, FencedError) as error:
-            self._forget_log()
+            self._close_log_client()
             if isinstance(error, FencedError):
                 raise RetryError(f"the log changed while the partitions were being restored: {error}") from None
             raise
 
-    def _restored(self, log: LogView, numbers: Sequence[int]) -> dict[int, tuple[Partition, str]]:
-        first_table = self._first_table or self._table_1(log)
+    def _read_partitions(self, log: LogView, numbers: Sequence[int]) -> dict[int, tuple[AssignedPartition, str]]:
+        first_table = self._first_table or self._load_first_shard_table(log)
         restored = {}
         for number in numbers:
-            head = self._lake.chain(self._job.name, number)
-            others = partial(self._others, log, number)
-            later = partial(read_later, log, number)
-            restored[number] = restore(number, head, read_facts(log, number, head), first_table, others, later)
+            head = self._lake.read_position(self._job.name, number)
+            others = partial(self._get_other_positions, log, number)
+            later = partial(read_bridge_checkpoint, log, number)
+            restored[number] = restore_assigned_partition(
+                number, head, fetch_partition_info(log, number, head), first_table, others, later
+            )
         return restored
 
-    def _others(self, log: LogView, number: int) -> list[Any]:
+    def _get_other_positions(self, log: LogView, number: int) -> list[Any]:
         count = log.partition_count(LOG_BATCHES)
-        return [self._lake.chain(self._job.name, other) for other in range(count) if other != number]
+        return [self._lake.read_position(self._job.name, other) for other in range(count) if other != number]
 
-    def _table_1(self, log: LogView) -> Sequence[int]:
+    def _load_first_shard_table(self, log: LogView) -> Sequence[int]:
         tables = log.tables()
         if tables is None:
             raise RetryError("the log has no shard table yet; the first bridge writes it")
         self._first_table = tables[0].partitions
         return self._first_table
 
-    def _log(self) -> LogView:
+    def _get_log_client(self) -> LogView:
         if self._log_client is None:
             self._log_client = self._open_log()
-            self._clients += 1
+            self._client_generation += 1
         return self._log_client
 
-    def _forget_log(self) -> None:
+    def _close_log_client(self) -> None:
         if self._log_client is not None:
             self._log_client.close()
             self._log_client = None
 
-    def first_offset(self, number: int, offset: int, end: int) -> int:
+    def find_first_offset(self, number: int, offset: int, end: int) -> int:
         """Return the first existing offset in `range(offset, end)`, or `end`. This reads independently of Faust."""
-        return next((record.offset for record in self._log().read(LOG_BATCHES, number, offset, end)), end)
+        return next((record.offset for record in self._get_log_client().read(LOG_BATCHES, number, offset, end)), end)
 
-    def log_start(self, number: int) -> int:
+    def fetch_start_offset(self, number: int) -> int:
         """Return the offset of the oldest record that the log still has in a partition."""
-        return self._asking(lambda: self._log().offsets(LOG_BATCHES, number)[0])
+        return self._query_log(lambda: self._get_log_client().offsets(LOG_BATCHES, number)[0])
 
     # Shard handovers
 
-    def split(
+    def split_at_handovers(
         self,
-        partitions: Mapping[int, Partition],
-        records: Mapping[int, Sequence[Record]],
+        partitions: Mapping[int, AssignedPartition],
+        records: Mapping[int, Sequence[ConsumedRecord]],
         should_abort: Callable[[], bool],
-    ) -> tuple[dict[int, Sequence[Record]], list[Waiting]]:
+    ) -> tuple[dict[int, Sequence[ConsumedRecord]], list[PendingHandover]]:
         """Return the records that can be written now, and the IN markers that must wait (see `shard_handover.py`).
 
         Raise FencedError if the log may have restarted since the partitions were restored. The caller must then discard
         its records and restore the partitions again.
         """
-        repeated(lambda: self._same_log(next(iter(records), 0)), should_abort, self._woken, self._report)
-        return repeated(
-            lambda: self._asking(lambda: self._handovers.split(partitions, records)),
+        retry_until_aborted(
+            lambda: self._check_log_not_restarted(next(iter(records), 0)),
             should_abort,
             self._woken,
-            self._report,
+            self._report_problem,
+        )
+        return retry_until_aborted(
+            lambda: self._query_log(lambda: self._handovers.split(partitions, records)),
+            should_abort,
+            self._woken,
+            self._report_problem,
         )
 
-    def _same_log(self, number: int) -> None:
+    def _check_log_not_restarted(self, number: int) -> None:
         """Raise FencedError if the client has reconnected since the partitions were restored.
 
         The log cannot be truncated without breaking its connections, and any request reveals a broken connection.
         """
-        log = self._log()
-        self._asking(lambda: log.end(LOG_BATCHES, number))
-        if (self._clients, log.connections) != self._taken_up_over:
+        log = self._get_log_client()
+        self._query_log(lambda: log.end(LOG_BATCHES, number))
+        if (self._client_generation, log.connections) != self._restored_connection:
             raise FencedError("reconnected to the log, which may have been truncated meanwhile")
 
-    def check_idle(self, partitions: Mapping[int, Partition]) -> None:
+    def check_idle(self, partitions: Mapping[int, AssignedPartition]) -> None:
         """Run the checks of the next micro-batch while no records arrive.
 
         Without this, a moving shard that waits for this worker's writes would wait until the next record.
@@ -280,35 +295,35 @@ class LakeWriter:
             FencedError: The log may have restarted, or another worker has written one of the partitions.
             RetryError: The log or the lake is unavailable.
         """
-        self._same_log(next(iter(partitions)))
-        positions = self._lake.chains()
+        self._check_log_not_restarted(next(iter(partitions)))
+        positions = self._lake.list_positions()
         for number, partition in partitions.items():
             position = positions.get((self._job.name, number))
             if position is not None and position.transaction != partition.transaction:
                 raise FencedError(f"another worker has written records of partition {number}")
 
-    def passed(self, partition: Partition, handover: Waiting) -> bool:
+    def is_handover_complete(self, partition: AssignedPartition, handover: PendingHandover) -> bool:
         """Return True if the partition can continue. Raise RetryError if the lake or the log is unavailable."""
-        return self._asking(lambda: self._handovers.passed(handover, partition.topic_id))
+        return self._query_log(lambda: self._handovers.is_complete(handover, partition.topic_id))
 
-    def _asking(self, request: Callable[[], T]) -> T:
+    def _query_log(self, request: Callable[[], T]) -> T:
         """Call `request`. If it fails, close the log client so that the next call reconnects, and raise RetryError."""
         try:
             return request()
         except (RetryError, FencedError) as error:
-            self._forget_log()
+            self._close_log_client()
             raise RetryError(str(error)) from None
 
     # Micro-batches
 
-    def step(
+    def write_micro_batch(
         self,
-        partitions: Mapping[int, Partition],
-        records: Mapping[int, Sequence[Record]],
+        partitions: Mapping[int, AssignedPartition],
+        records: Mapping[int, Sequence[ConsumedRecord]],
         should_abort: Callable[[], bool],
         *,
         hold: bool = True,
-    ) -> StepResult:
+    ) -> MicroBatchResult:
         """Process `records` and commit them in one transaction, together with any uncommitted rows.
 
         If `hold` is True, a small micro-batch may instead stay uncommitted until a later call. After FencedError or
@@ -316,37 +331,41 @@ class LakeWriter:
         """
         crash_point("worker.step.before")
         started_ns = tracing.begin()
-        transaction = self._holding
+        transaction = self._open_transaction
         advanced = [partitions[number] for number in records]
         dedups = {partition.number: partition.dedup for partition in advanced}
 
         def retry(action: Callable[[], Any]) -> Any:
-            return repeated(action, should_abort, self._woken, self._report)
+            return retry_until_aborted(action, should_abort, self._woken, self._report_problem)
 
         check_schema = self._check
 
         def check(table: str, rows: Rows) -> Rows:
             assert check_schema is not None
             if table not in self._tables_seen:
-                self._check_room(table, retry(self._tables))
+                self._check_table_limit(table, retry(self._tables))
             conformed = retry(lambda: check_schema(table, rows))
             self._tables_seen.add(table)
             return conformed
 
         transaction.appends.check = None if check_schema is None else check
-        result = run_step(self._job, dedups, records, self.phases, transaction.appends)
+        result = process_micro_batch(self._job, dedups, records, self.phases, transaction.appends)
         for partition in advanced:
             last = records[partition.number][-1]
             partition.last_crc = record_crc32(last.append_time_ms, last.value)
         now_s = self._clock.monotonic_s()
         transaction.add(advanced, now_s)
-        if hold and transaction.may_wait(records, result, now_s) and self._hold(transaction, result):
-            self._landed(result, started_ns)
+        if (
+            hold
+            and transaction.can_defer_commit(records, result, now_s)
+            and self._expose_uncommitted(transaction, result)
+        ):
+            self._record_written(result, started_ns)
             return result
-        self._holding = Holding(self._held_s)
+        self._open_transaction = OpenTransaction(self._held_s)
         crash_point("worker.prepare.before")
         try:
-            self.last_transaction = commit(
+            self.last_transaction = commit_micro_batch(
                 self._lake,
                 result.appends,
                 transaction.partitions.values(),
@@ -356,51 +375,51 @@ class LakeWriter:
                 link=self._link,
             )
         except RejectError as error:
-            self._refused(error)
-        self._refusals = 0
-        self._landed(result, started_ns, transaction=self.last_transaction)
+            self._raise_for_rejected_commit(error)
+        self._rejections = 0
+        self._record_written(result, started_ns, transaction=self.last_transaction)
         self.counts.transactions += 1
-        self.past_retention.written(result.appends)
-        if self._applying is not None:
-            self._applying.result()
+        self.expired_rows.check_appends(result.appends)
+        if self._publish_future is not None:
+            self._publish_future.result()
         self._unpublished.append((self.last_transaction, result.samples))
-        self._start_applying()
+        self._start_publishing()
         return result
 
-    def _landed(self, result: StepResult, started_ns: int, **transaction: int) -> None:
+    def _record_written(self, result: MicroBatchResult, started_ns: int, **transaction: int) -> None:
         """Update traces, counters and failures for a micro-batch that is visible to readers or soon will be."""
         for header in result.traced:
             batch_id = header.device, header.epoch, header.seq_last
             tracing.record("worker", "land", started_ns, batch_id, job=self._job.name, **transaction)
         self.counts.add(result)
-        self._tell_failures(result)
+        self._report_step_failures(result)
 
-    def _hold(self, transaction: Holding, result: StepResult) -> bool:
+    def _expose_uncommitted(self, transaction: OpenTransaction, result: MicroBatchResult) -> bool:
         """Try to make the open transaction's rows visible to readers without a commit. Return True on success."""
-        if self._applying is not None:
-            self._applying.result()
+        if self._publish_future is not None:
+            self._publish_future.result()
         try:
-            with self.phases.timed("hold"):
-                links = links_of(transaction.partitions.values(), self._job.name, self._link)
-                if not self._lake.hold(result.appends, links):
+            with self.phases.measure("hold"):
+                links = build_position_updates(transaction.partitions.values(), self._job.name, self._link)
+                if not self._lake.expose_uncommitted(result.appends, links):
                     return False
         except (RetryError, RejectError):
             return False  # The commit that follows will report the error.
-        self.freshness.published(self._clock.time_us(), self._clock.monotonic_s(), result.samples)
+        self.freshness.record_publication(self._clock.time_us(), self._clock.monotonic_s(), result.samples)
         return True
 
-    def is_due(self) -> bool:
+    def is_commit_due(self) -> bool:
         """Return True if the uncommitted rows are old enough to be committed even without new records."""
-        return self._holding.is_due(self._clock.monotonic_s())
+        return self._open_transaction.is_due(self._clock.monotonic_s())
 
     @property
-    def holds_any(self) -> bool:
+    def has_uncommitted(self) -> bool:
         """Whether any processed records are waiting for the next transaction."""
-        return bool(self._holding.partitions)
+        return bool(self._open_transaction.partitions)
 
-    def _check_room(self, table: str, tables: Collection[str]) -> None:
+    def _check_table_limit(self, table: str, tables: Collection[str]) -> None:
         names = self._tables_seen.union(tables)
-        if table not in names and table not in KNOWN_TABLES and len(names) >= TABLES_MAX:
+        if table not in names and table not in BUILTIN_TABLES and len(names) >= TABLES_MAX:
             raise LimitError(
                 "tables of the lake",
                 len(names) + 1,
@@ -408,82 +427,82 @@ class LakeWriter:
                 f"{table} would be a new one: name streams after what rows are, not after where they come from",
             )
 
-    def _tell_failures(self, result: StepResult) -> None:
+    def _report_step_failures(self, result: MicroBatchResult) -> None:
         """Update `failing`, and log at most one line per step in each _FAILURE_LOG_INTERVAL_S."""
         now_s = self._clock.monotonic_s()
         at_s = self._clock.time_us() / 1e6
         failing = dict(self.failing)
         for step in result.steps - result.failures.keys():
             # One device's rows may keep failing while those of others succeed, so one success is not enough.
-            if step in failing and at_s >= failing[step]["at"] + _FAILING_S:
+            if step in failing and at_s >= failing[step]["at"] + _RECOVERY_DELAY_S:
                 del failing[step]
         for step, (count, last_error) in result.failures.items():
             batches = count + (failing[step]["batches"] if step in failing else 0)
             failing[step] = {
                 "step": step,
                 "batches": batches,
-                "last_error": last_error[:_TOLD_CHARACTERS_MAX],
+                "last_error": last_error[:_ERROR_CHARACTERS_MAX],
                 "at": at_s,
             }
         self.failing = failing
         for step, (count, last_error) in result.failures.items():
-            self._failed[step] += count
-            if now_s >= self._told_at_s.get(step, -_TOLD_INTERVAL_S) + _TOLD_INTERVAL_S:
+            self._unlogged_failures[step] += count
+            if now_s >= self._failure_logged_at_s.get(step, -_FAILURE_LOG_INTERVAL_S) + _FAILURE_LOG_INTERVAL_S:
                 _log.warning(
                     "step %s failed for %s (see the table dead_letters); last error: %s",
                     step,
-                    count_of(self._failed.pop(step), "batch", "batches"),
-                    last_error[:_TOLD_CHARACTERS_MAX],
+                    count_of(self._unlogged_failures.pop(step), "batch", "batches"),
+                    last_error[:_ERROR_CHARACTERS_MAX],
                 )
-                self._told_at_s[step] = now_s
+                self._failure_logged_at_s[step] = now_s
 
-    def _refused(self, error: RejectError) -> NoReturn:
+    def _raise_for_rejected_commit(self, error: RejectError) -> NoReturn:
         """Handle a commit that was rejected although its rows passed the schema check.
 
         Another worker has probably changed the table in between. FencedError makes the caller repeat the micro-batch,
         and the check then rejects the rows. After REJECTIONS_MAX rejections in a row, raise StopError instead.
         """
-        self._refusals += 1
-        if self._refusals < REFUSALS_MAX:
+        self._rejections += 1
+        if self._rejections < REJECTIONS_MAX:
             raise FencedError(f"a table was changed while the step ran: {error}") from None
         raise StopError(f"the lake rejects rows that passed its schema check: {error}; please report it") from error
 
-    def apply_rest(self) -> None:
+    def publish_pending(self) -> None:
         """Publish the committed transactions of any writer in the background, unless that is already in progress."""
-        if self._applying is not None:
-            if not self._applying.done():
+        if self._publish_future is not None:
+            if not self._publish_future.done():
                 return
-            self._applying.result()  # An unexpected error is raised here and stops the worker.
-        self._start_applying()
+            self._publish_future.result()  # An unexpected error is raised here and stops the worker.
+        self._start_publishing()
 
-    def _start_applying(self) -> None:
+    def _start_publishing(self) -> None:
         # A micro-batch or a tick can still be running when `close` is called. The next worker then publishes its
         # transaction.
         with self._closing:
             if not self._closed:
-                self._applying = self._applier.submit(self._apply)
+                self._publish_future = self._publisher.submit(self._publish)
 
-    def _apply(self) -> None:
+    def _publish(self) -> None:
         crash_point("worker.apply.before")
         try:
-            with self.phases.timed("apply"):
+            with self.phases.measure("apply"):
                 self.applied_transaction = max(self.applied_transaction, self._lake.publish())
             crash_point("worker.apply.after")
         except (RetryError, FencedError) as error:
             # The commit is durable. The next publication, by this process or another, makes it visible.
-            self._report_applying(str(error))
+            self._report_publish_problem(str(error))
             return
-        self._report_applying("")
+        self._report_publish_problem("")
         while self._unpublished and self._unpublished[0][0] <= self.applied_transaction:
             _, samples = self._unpublished.popleft()
-            self.freshness.published(self._clock.time_us(), self._clock.monotonic_s(), samples)
+            self.freshness.record_publication(self._clock.time_us(), self._clock.monotonic_s(), samples)
 
-    def _report_applying(self, problem: str) -> None:
-        if problem and problem != self.applying_waits_for:
+    def _report_publish_problem(self, problem: str) -> None:
+        if problem and problem != self.publish_problem:
             _log.warning("committed, but not yet published: %s", problem)
-        self.applying_waits_for = problem
+        self.publish_problem = problem
 
-    def _report(self, problem: str) -> None:
+    def _report_problem(self, problem: str) -> None:
         if problem and problem != self.waiting_for:
             _log.warning("waiting: %s", problem)
         elif self.waiting_for and not problem:

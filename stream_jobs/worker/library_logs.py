@@ -5,21 +5,21 @@ from __future__ import annotations
 import logging
 import time
 
-__all__ = ["quieten"]
+__all__ = ["quiet_library_loggers"]
 
 _LIBRARIES = ("aiokafka", "asyncio", "faust", "kafka", "mode", "stream_jobs.worker.faust_source")
 LIBRARY_INTERVAL_S = 10.0
 
 
-def quieten() -> None:
+def quiet_library_loggers() -> None:
     """Let the libraries log only errors, and add a OneLineLogFilter to each handler of the root logger."""
     for handler in logging.getLogger().handlers:
-        handler.addFilter(OneLine())
+        handler.addFilter(OneLineLogFilter())
     for name in _LIBRARIES:
         logging.getLogger(name).setLevel(logging.ERROR)
 
 
-class OneLine(logging.Filter):
+class OneLineLogFilter(logging.Filter):
     """Reduces a library's log record to one line, and passes one record per logger in each LIBRARY_INTERVAL_S.
 
     The libraries log tracebacks, tables and every retry when the message log restarts, which is an expected event.

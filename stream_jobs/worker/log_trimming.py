@@ -26,14 +26,14 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 from stream_jobs.checkpoints.restore import read_checkpoints
-from stream_jobs.checkpoints.truncation_check import RecordReader, fits
+from stream_jobs.checkpoints.truncation_check import RecordReader, matches_log
 
-__all__ = ["INTERVAL_S", "Consumed", "Held", "Trimming", "lowest"]
+__all__ = ["INTERVAL_S", "ConsumedPosition", "LogTrimmer", "RetentionBound", "find_retention_bound"]
 
 INTERVAL_S = 60.0
 
 
-class TrimmedLog(RecordReader, Protocol):
+class TrimmableLog(RecordReader, Protocol):
     """The methods of `kafka_client.LogClient` that trimming needs."""
 
     def topic_id(self, topic: str) -> str: ...
@@ -49,7 +49,7 @@ class TrimmedLog(RecordReader, Protocol):
     def close(self) -> None: ...
 
 
-class Consumed(Protocol):
+class ConsumedPosition(Protocol):
     """A consumer's position in a partition: the next offset, the topic id, and the previous record's checksum."""
 
     @property
@@ -63,20 +63,20 @@ class Consumed(Protocol):
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Held:
+class RetentionBound:
     """A partition must be retained from `offset` on. `by` names the consumer or the rule that requires it."""
 
     offset: int
     by: str
 
 
-def lowest(
+def find_retention_bound(
     partition: int,
     written: Mapping[tuple[str, int], int],
     committed: Mapping[str, Mapping[int, int]],
     checkpoint: int | None,
     young: int,
-) -> Held:
+) -> RetentionBound:
     """Return the lowest offset of the partition that must be retained, and the reason.
 
     Args:
@@ -85,19 +85,23 @@ def lowest(
         checkpoint: The offset of the bridges' oldest checkpoint that matches the current log.
         young: The first offset that is too recent to delete.
     """
-    bounds = [Held(young, "its age"), Held(checkpoint or 0, "the bridges' oldest checkpoint")]
-    bounds += [Held(written.get((job, partition), 0), f"job {job}") for job in sorted({job for job, _ in written})]
-    bounds += [Held(offsets.get(partition, 0), f"group {group}") for group, offsets in sorted(committed.items())]
+    bounds = [RetentionBound(young, "its age"), RetentionBound(checkpoint or 0, "the bridges' oldest checkpoint")]
+    bounds += [
+        RetentionBound(written.get((job, partition), 0), f"job {job}") for job in sorted({job for job, _ in written})
+    ]
+    bounds += [
+        RetentionBound(offsets.get(partition, 0), f"group {group}") for group, offsets in sorted(committed.items())
+    ]
     return min(bounds)
 
 
-class Trimming:
+class LogTrimmer:
     """Trims the message log periodically. Not thread-safe."""
 
     def __init__(
         self,
-        open_log: Callable[[], TrimmedLog],
-        positions: Callable[[], Mapping[tuple[str, int], Consumed]],
+        open_log: Callable[[], TrimmableLog],
+        positions: Callable[[], Mapping[tuple[str, int], ConsumedPosition]],
         kept_s: float,
         clock: Clock,
     ) -> None:
@@ -108,17 +112,17 @@ class Trimming:
         self._clock = clock
         self._interval_s = min(INTERVAL_S, max(1.0, kept_s))
         self._due_s = 0.0
-        self._held: dict[int, Held] = {}
+        self._bounds: dict[int, RetentionBound] = {}
         self.records = 0
 
     def fields(self) -> dict[str, Any]:
         """Return the status fields: the number of deleted records, and each partition's retention bound."""
         return {
             "log_records_deleted": self.records,
-            "log_kept_from": {str(number): [bound.offset, bound.by] for number, bound in sorted(self._held.items())},
+            "log_kept_from": {str(number): [bound.offset, bound.by] for number, bound in sorted(self._bounds.items())},
         }
 
-    def step(self) -> str | None:
+    def trim_if_due(self) -> str | None:
         """Trim the log if the interval has passed. Return a line to log if anything was deleted.
 
         The log client's RetryError and StopError propagate.
@@ -133,13 +137,13 @@ class Trimming:
             return None
         log = self._open_log()
         try:
-            deleted = self._trimmed(log, positions)
+            deleted = self._trim_partitions(log, positions)
         finally:
             log.close()
         self.records += deleted
         return f"deleted {count_of(deleted, 'consumed record')} from the log" if deleted else None
 
-    def _trimmed(self, log: TrimmedLog, positions: Mapping[tuple[str, int], Consumed]) -> int:
+    def _trim_partitions(self, log: TrimmableLog, positions: Mapping[tuple[str, int], ConsumedPosition]) -> int:
         topic_id = log.topic_id(LOG_BATCHES)
         committed = log.committed_offsets(LOG_BATCHES)
         before_ms = self._clock.time_us() // 1000 - self._kept_ms
@@ -148,19 +152,19 @@ class Trimming:
             start, _ = log.offsets(LOG_BATCHES, partition)
             first_recent = log.offset_at(LOG_BATCHES, partition, before_ms)
             if first_recent - 1 <= start:
-                self._held[partition] = Held(first_recent, "its age")
+                self._bounds[partition] = RetentionBound(first_recent, "its age")
                 continue
             # After a truncation, the log has unconsumed records at offsets that every consumer has already passed.
             written = {
-                key: position.offset if key[1] == partition and _fits(log, partition, topic_id, position) else 0
+                key: position.offset if key[1] == partition and _matches_log(log, partition, topic_id, position) else 0
                 for key, position in positions.items()
             }
             checkpoints = [stored.checkpoint for stored in read_checkpoints(log, partition)[0]]
             oldest = min(
-                (checkpoint.offset for checkpoint in checkpoints if _fits(log, partition, topic_id, checkpoint)),
+                (checkpoint.offset for checkpoint in checkpoints if _matches_log(log, partition, topic_id, checkpoint)),
                 default=None,
             )
-            bound = self._held[partition] = lowest(partition, written, committed, oldest, first_recent)
+            bound = self._bounds[partition] = find_retention_bound(partition, written, committed, oldest, first_recent)
             if bound.offset - 1 > start:
                 crash_point("worker.trim.before")
                 log.delete_records(LOG_BATCHES, partition, bound.offset - 1)
@@ -169,6 +173,6 @@ class Trimming:
         return deleted
 
 
-def _fits(log: TrimmedLog, partition: int, topic_id: str, consumed: Consumed) -> bool:
+def _matches_log(log: TrimmableLog, partition: int, topic_id: str, consumed: ConsumedPosition) -> bool:
     """Return True if the position refers to the log's current history."""
-    return consumed.topic_id == topic_id and fits(log, partition, consumed.offset, consumed.last_record_crc)
+    return consumed.topic_id == topic_id and matches_log(log, partition, consumed.offset, consumed.last_record_crc)

@@ -20,16 +20,16 @@ from typing import Any, Protocol
 from edgewater.errors import EdgewaterError
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
-from lake.maintenance.report import Report
-from lake.maintenance.throttle import Pace
+from lake.maintenance.report import MaintenanceReport
+from lake.maintenance.throttle import MaintenanceThrottle
 
-from .log_trimming import Trimming
+from .log_trimming import LogTrimmer
 
-__all__ = ["PAUSE_S_MAX", "UpkeepThread"]
+__all__ = ["BACKOFF_S_MAX", "MaintenanceThread"]
 
 _log = logging.getLogger("edgewater.worker")
 
-PAUSE_S_MAX = 60.0
+BACKOFF_S_MAX = 60.0
 _IDLE_S = 1.0
 _CLOSE_S = 1.0
 
@@ -38,33 +38,33 @@ class _StoppedError(Exception):
     """Raised inside the thread when the worker shuts down."""
 
 
-class Steps(Protocol):
+class MaintenanceRunner(Protocol):
     """The interface that this thread needs from `lake.maintenance.scheduler`."""
 
-    report: Report
+    report: MaintenanceReport
 
     def step(self, rest: Callable[[], None]) -> str | None: ...
 
 
-class UpkeepThread:
+class MaintenanceThread:
     """The background thread. Call `start()` once, and `close()` when the worker shuts down."""
 
     def __init__(
         self,
-        factory: Callable[[], Steps],
+        factory: Callable[[], MaintenanceRunner],
         share: float,
         clock: Clock,
         alarm: Callable[[str], None],
         bytes_per_s: float = 0.0,
-        trimming: Trimming | None = None,
+        trimming: LogTrimmer | None = None,
     ) -> None:
         """`factory` is called in the thread, because its imports are slow."""
-        self._make = factory
-        self._trimming = trimming
-        self._upkeep: Steps | None = None
+        self._factory = factory
+        self._trimmer = trimming
+        self._maintenance: MaintenanceRunner | None = None
         self._alarm = alarm
         self._stopping = threading.Event()
-        self._pace = Pace(share, clock, self._wait, bytes_per_s)
+        self._throttle = MaintenanceThrottle(share, clock, self._wait, bytes_per_s)
         self._thread = threading.Thread(target=self._run, name="upkeep", daemon=True)
 
     def start(self) -> None:
@@ -79,8 +79,8 @@ class UpkeepThread:
     def fields(self) -> dict[str, Any]:
         """Return the maintenance fields of the status file."""
         return {
-            **(self._upkeep.report.fields() if self._upkeep else {}),
-            **(self._trimming.fields() if self._trimming else {}),
+            **(self._maintenance.report.to_json() if self._maintenance else {}),
+            **(self._trimmer.fields() if self._trimmer else {}),
         }
 
     def _wait(self, seconds: float) -> None:
@@ -90,8 +90,8 @@ class UpkeepThread:
     def _run(self) -> None:
         try:
             self._wait(_IDLE_S)
-            self._upkeep = self._make()
-            self._work(self._upkeep)
+            self._maintenance = self._factory()
+            self._run_loop(self._maintenance)
         except _StoppedError:
             return
         except Exception as error:
@@ -101,23 +101,23 @@ class UpkeepThread:
             )
             raise
 
-    def _work(self, maintenance: Steps) -> None:
-        backoff = Backoff(_IDLE_S, PAUSE_S_MAX)
+    def _run_loop(self, maintenance: MaintenanceRunner) -> None:
+        backoff = Backoff(_IDLE_S, BACKOFF_S_MAX)
         while True:
-            self._pace.begin()
+            self._throttle.start_work()
             try:
-                summary = maintenance.step(self._pace.rest)
-                if self._trimming is not None and maintenance.report.elected:
+                summary = maintenance.step(self._throttle.sleep)
+                if self._trimmer is not None and maintenance.report.elected:
                     # Trim even if compaction always has work. Otherwise the log would grow until its disk is full.
-                    summary = "; ".join(filter(None, (summary, self._trimming.step()))) or None
+                    summary = "; ".join(filter(None, (summary, self._trimmer.trim_if_due()))) or None
             except EdgewaterError as error:
-                maintenance.report.failed(str(error))
+                maintenance.report.record_error(str(error))
                 _log.warning("upkeep: %s", error)
                 self._wait(backoff.next_s())
                 continue
             backoff.reset()
-            self._pace.moved(maintenance.report.bytes_moved)
-            self._pace.rest()
+            self._throttle.record_bytes(maintenance.report.bytes_moved)
+            self._throttle.sleep()
             if summary:
                 _log.info("upkeep: %s", summary)
             else:

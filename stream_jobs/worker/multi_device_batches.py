@@ -7,26 +7,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from edgewater.protocol.batch_to_rows import values_of
-from edgewater.protocol.columns import column_of
+from edgewater.protocol.batch_to_rows import decode_column_values
+from edgewater.protocol.columns import build_column
 from edgewater.protocol.wire import decode_columns, decode_header, encode_batch, encode_columns
-from stream_jobs.jobs.arrow_columns import Batch, StreamColumns
+from stream_jobs.jobs.arrow_columns import DecodedBatch, StreamColumns
 
-__all__ = ["by_device"]
+__all__ = ["split_by_device"]
 
 
-def by_device(batch: Batch, columns: StreamColumns) -> Iterator[tuple[Batch, bytes]]:
+def split_by_device(batch: DecodedBatch, columns: StreamColumns) -> Iterator[tuple[DecodedBatch, bytes]]:
     """Yield each device's batch together with its encoded message. `columns` is the schema of `batch`."""
     assert batch.devices is not None
     header = batch.header
     indexes_by_device: dict[str, list[int]] = {}
-    for row, device in enumerate(values_of(batch.devices)):
+    for row, device in enumerate(decode_column_values(batch.devices)):
         indexes_by_device.setdefault(device, []).append(row)
-    values = [values_of(column) for column in batch.columns]
+    values = [decode_column_values(column) for column in batch.columns]
     for device, indexes in indexes_by_device.items():
         body = encode_columns(
             [
-                column_of(name, type_name, [column_values[row] for row in indexes])
+                build_column(name, type_name, [column_values[row] for row in indexes])
                 for (name, type_name), column_values in zip(columns.items(), values, strict=True)
             ]
         )

@@ -14,28 +14,28 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from edgewater.limits import KIB
 from edgewater.protocol.wire import Kind
-from stream_jobs.jobs.append_buffer import Appends
+from stream_jobs.jobs.append_buffer import AppendBuffer
 
-from .record_buffer import Record
-from .resume_position import Partition
-from .step import StepResult
+from .record_buffer import ConsumedRecord
+from .resume_position import AssignedPartition
+from .step import MicroBatchResult
 
-__all__ = ["LITTLE_BYTES", "Holding"]
+__all__ = ["LOW_TRAFFIC_BYTES", "OpenTransaction"]
 
-LITTLE_BYTES = 64 * KIB
+LOW_TRAFFIC_BYTES = 64 * KIB
 
 
-class Holding:
+class OpenTransaction:
     """The rows and partitions of the next transaction. Only the micro-batch thread may use it."""
 
     def __init__(self, held_s: float) -> None:
         """`held_s` is the longest time that rows may stay uncommitted. With 0, every micro-batch is committed."""
-        self.appends = Appends()
-        self.partitions: dict[int, Partition] = {}
+        self.appends = AppendBuffer()
+        self.partitions: dict[int, AssignedPartition] = {}
         self._held_s = held_s
         self._since_s = 0.0
 
-    def add(self, partitions: Iterable[Partition], now_s: float) -> None:
+    def add(self, partitions: Iterable[AssignedPartition], now_s: float) -> None:
         """Record that a micro-batch has advanced `partitions`."""
         if not self.partitions:
             self._since_s = now_s
@@ -45,7 +45,9 @@ class Holding:
         """Return True if the transaction is not empty and has been open for `held_s`."""
         return bool(self.partitions) and now_s >= self._since_s + self._held_s
 
-    def may_wait(self, records: Mapping[int, Sequence[Record]], result: StepResult, now_s: float) -> bool:
+    def can_defer_commit(
+        self, records: Mapping[int, Sequence[ConsumedRecord]], result: MicroBatchResult, now_s: float
+    ) -> bool:
         """Return True if this micro-batch may stay uncommitted.
 
         Dead letters are committed at once, because a user who sees them may want to change them. So is an OUT marker,
@@ -54,4 +56,6 @@ class Holding:
         if self.is_due(now_s) or result.dead_letters or result.skipped_rows:
             return False
         values = [record.value for items in records.values() for record in items]
-        return sum(map(len, values)) < LITTLE_BYTES and not any(value[4:5] == bytes((Kind.OUT,)) for value in values)
+        return sum(map(len, values)) < LOW_TRAFFIC_BYTES and not any(
+            value[4:5] == bytes((Kind.OUT,)) for value in values
+        )

@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock, SystemClock
-from edgewater.system.gc_tuning import collect_seldom
+from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.status_file import StatusFile
-from lake.maintenance.retention_policy import parsed_retention
+from lake.maintenance.retention_policy import parse_retention
 from stream_jobs.jobs.idle_process import stand_by
-from stream_jobs.jobs.step_watchdog import watch_steps
+from stream_jobs.jobs.step_watchdog import start_step_watchdog
 
 from .settings import WorkerSettings
-from .unowned_partitions import watch_orphans
+from .unowned_partitions import watch_unowned_partitions
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -35,23 +35,23 @@ if TYPE_CHECKING:
     from stream_jobs.stateful.runner import Follower, FollowerThread
 
     from .job_names import JobNameWatch
-    from .maintenance_thread import UpkeepThread
-    from .record_buffer import Record
+    from .maintenance_thread import MaintenanceThread
+    from .record_buffer import ConsumedRecord
     from .service import WorkerService
 
-__all__ = ["EXIT_FAILED", "EXIT_FAULT", "run_worker"]
+__all__ = ["EXIT_FAILED", "EXIT_INTERNAL_ERROR", "run_worker"]
 
 _log = logging.getLogger("edgewater.worker")
 
-_OF_THE_LOG = ("aiokafka", "faust", "kafka", "mode")
+_KAFKA_PACKAGES = ("aiokafka", "faust", "kafka", "mode")
 """An unexpected exception from one of these packages is taken to mean that the message log is unavailable."""
 EXIT_FAILED = 1
-EXIT_FAULT = 70
+EXIT_INTERNAL_ERROR = 70
 """The same status that `edgewater` uses for a bug in Edgewater (edgewater/cli/error_messages.py)."""
-_TOPICS_PAUSE_S = 0.2
+_TOPICS_POLL_INTERVAL_S = 0.2
 _CLOSE_TIMEOUT_S = 3.0
 _CANCEL_TIMEOUT_S = 1.0
-_ORPHANS_INTERVAL_S = 5.0
+_UNOWNED_CHECK_INTERVAL_S = 5.0
 
 
 def run_worker(
@@ -68,13 +68,13 @@ def run_worker(
     if not job.is_default and settings.name == WorkerSettings.name:
         settings = dataclasses.replace(settings, name=f"{WorkerSettings.name}-{job.name}")
     begins(job, settings)
-    if not job.is_default and (job.steps or job.keyed):
-        watch_steps(settings.step_timeout_s, settings.step_memory_bytes_max)
+    if not job.is_default and (job.steps or job.stateful_steps):
+        start_step_watchdog(settings.step_timeout_s, settings.step_memory_bytes_max)
     if job.steps or job.is_default:
-        return _run(_Process(settings, job).run())
-    _keep_queries(settings, job)
-    if job.follows_the_lake:
-        _follow(settings, job)
+        return _run_event_loop(_WorkerProcess(settings, job).run())
+    _save_job_views(settings, job)
+    if job.reads_from_lake:
+        _run_without_consumer(settings, job)
     elif stays and settings.run_dir:
         stand_by(
             settings.run_dir,
@@ -84,7 +84,7 @@ def run_worker(
     return 0
 
 
-def _follow(settings: WorkerSettings, job: Job) -> None:
+def _run_without_consumer(settings: WorkerSettings, job: Job) -> None:
     """Run stateful steps and materialized views until a signal. They read the lake, so no consumer is needed."""
     from lake.commits import open_commits
 
@@ -94,36 +94,36 @@ def _follow(settings: WorkerSettings, job: Job) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopping.set())
     status = StatusFile(settings.run_dir or None, settings.name)
-    with open_commits(settings.lake) as lake, JobNameWatch(lake, job, parsed_retention(settings.retention)) as names:
-        runner = _follower(lake, job, settings)
+    with open_commits(settings.lake) as lake, JobNameWatch(lake, job, parse_retention(settings.retention)) as names:
+        runner = _create_stateful_runner(lake, job, settings)
         runner.run(stopping, lambda fields: status.write(job=job.name, **fields, **names.fields()))
     status.write(job=job.name, **{**runner.fields(), "state": "stopped"})
 
 
-def _follower(lake: Commits, job: Job, settings: WorkerSettings) -> Follower:
+def _create_stateful_runner(lake: Commits, job: Job, settings: WorkerSettings) -> Follower:
     from stream_jobs.stateful.runner import Follower
-    from stream_jobs.stateful.watermark import Landed
+    from stream_jobs.stateful.watermark import WatermarkTracker
 
-    watermark = Landed(lake, lambda: _connected(settings), SystemClock())
-    return Follower(lake, job, SystemClock(), watermark.until, parsed_retention(settings.retention))
+    watermark = WatermarkTracker(lake, lambda: _connect_to_log(settings), SystemClock())
+    return Follower(lake, job, SystemClock(), watermark.get_watermark, parse_retention(settings.retention))
 
 
-def _keep_queries(settings: WorkerSettings, job: Job) -> None:
+def _save_job_views(settings: WorkerSettings, job: Job) -> None:
     from lake.commits import open_commits
     from lake.names.checker import check_names
-    from stream_jobs.jobs.queries import keep_queries
+    from stream_jobs.jobs.queries import save_views
 
     from .job_names import list_job_query_references
 
     with open_commits(settings.lake, create=True) as lake:
-        keep_queries(lake, job)
-        if not job.follows_the_lake:  # This process does not stay to check again.
+        save_views(lake, job)
+        if not job.reads_from_lake:  # This process does not stay to check again.
             references = list_job_query_references(job.name, (query.text for query in job.queries.values()))
             for warning in check_names(lake.snapshot(), references):
                 _log.warning("%s", warning)
 
 
-def _run(main: Coroutine[Any, Any, int]) -> int:
+def _run_event_loop(main: Coroutine[Any, Any, int]) -> int:
     """Run `main` like `asyncio.run`, but wait only _CANCEL_TIMEOUT_S for cancelled tasks.
 
     `asyncio.run` could hang forever, because aiokafka's tasks swallow a cancellation that arrives while they connect to
@@ -141,65 +141,65 @@ def _run(main: Coroutine[Any, Any, int]) -> int:
             loop.run_until_complete(asyncio.wait(tasks, timeout=_CANCEL_TIMEOUT_S))
 
 
-def _is_fault(error: BaseException) -> bool:
+def _is_internal_error(error: BaseException) -> bool:
     """Return True if `error` is a bug in Edgewater, not a problem of the machine, the lake's disk or the log."""
     if isinstance(error, (EdgewaterError, OSError, MemoryError)):
         return False
-    return type(error).__module__.partition(".")[0] not in _OF_THE_LOG
+    return type(error).__module__.partition(".")[0] not in _KAFKA_PACKAGES
 
 
-class _Taker:
+class _ErrorRecordingSink:
     """Wraps the service for Faust and records internal errors, which would otherwise surface only as a StopError."""
 
     def __init__(self, service: WorkerService) -> None:
         self._service = service
-        self.revoked = service.revoked
-        self.positions = service.positions
-        self.faults: list[Exception] = []
+        self.on_revoked = service.on_revoked
+        self.get_consumed_offsets = service.get_consumed_offsets
+        self.internal_errors: list[Exception] = []
 
-    async def assigned(self, numbers: Sequence[int]) -> dict[int, int]:
+    async def on_assigned(self, numbers: Sequence[int]) -> dict[int, int]:
         try:
-            return await self._service.assigned(numbers)
+            return await self._service.on_assigned(numbers)
         except Exception as error:
-            self._keep(error)
+            self._record_error(error)
             raise
 
-    async def offer(self, record: Record) -> None:
+    async def offer(self, record: ConsumedRecord) -> None:
         try:
             await self._service.offer(record)
         except Exception as error:
-            self._keep(error)
+            self._record_error(error)
             raise
 
-    def _keep(self, error: Exception) -> None:
-        if _is_fault(error):
-            self.faults.append(error)
+    def _record_error(self, error: Exception) -> None:
+        if _is_internal_error(error):
+            self.internal_errors.append(error)
 
 
-def _connected(settings: WorkerSettings) -> LogClient:
+def _connect_to_log(settings: WorkerSettings) -> LogClient:
     from stream_jobs.kafka_client import LogClient
 
     return LogClient(settings.bootstrap_servers, timeout_s=settings.log_timeout_s, identity=settings.identity)
 
 
-def _tell(failures: Sequence[BaseException]) -> None:
+def _log_failures(failures: Sequence[BaseException]) -> None:
     """Log why the worker is exiting."""
     for error in failures:
         if isinstance(error, EdgewaterError):
             _log.error("%s", error)
             continue
-        hint = "; this is a bug in Edgewater: please report it" if _is_fault(error) else ""
+        hint = "; this is a bug in Edgewater: please report it" if _is_internal_error(error) else ""
         _log.error("unexpected %s: %s%s", type(error).__name__, error, hint, exc_info=error)
 
 
-class _Process:
+class _WorkerProcess:
     """Builds and runs the components of a worker that consumes the message log."""
 
     def __init__(self, settings: WorkerSettings, job: Job) -> None:
         self._settings = settings
         self._job = job
         self._stop = asyncio.Event()
-        self._retention_s = parsed_retention(settings.retention)
+        self._retention_s = parse_retention(settings.retention)
         self._status = StatusFile(settings.run_dir or None, settings.name)
 
     async def run(self) -> int:
@@ -207,55 +207,55 @@ class _Process:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
-        if not await self._topics():
+        if not await self._wait_for_topics():
             return 0
-        service, source, sink, maintenance, stateful_runner, names = self._parts()
-        collect_seldom()
+        service, source, sink, maintenance, stateful_runner, names = self._build_components()
+        tune_garbage_collector()
         tasks = {
             asyncio.create_task(source.run(), name="log"),
             asyncio.create_task(service.run(), name="steps"),
             asyncio.create_task(self._stop.wait(), name="signal"),
-            asyncio.create_task(self._watch_orphans(service), name="orphans"),
+            asyncio.create_task(self._watch_unowned_partitions(service), name="orphans"),
         }
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         failures = [error for task in done if (error := task.exception()) is not None]
         if failures:
-            failures += sink.faults[-1:]
-        _tell(failures)
+            failures += sink.internal_errors[-1:]
+        _log_failures(failures)
         for component in (maintenance, stateful_runner, names):
             if component is not None:
                 component.close()
         if not failures:
             await service.stop()
         await source.close(_CLOSE_TIMEOUT_S)
-        if any(map(_is_fault, failures)):
-            return EXIT_FAULT
+        if any(map(_is_internal_error, failures)):
+            return EXIT_INTERNAL_ERROR
         return EXIT_FAILED if failures or not self._stop.is_set() else 0
 
-    async def _watch_orphans(self, service: Any) -> None:
-        from .faust_source import group_of
+    async def _watch_unowned_partitions(self, service: Any) -> None:
+        from .faust_source import get_consumer_group
 
-        group = group_of(self._job.name)
+        group = get_consumer_group(self._job.name)
 
         def fetch_unowned_partitions() -> set[int]:
-            client = _connected(self._settings)
+            client = _connect_to_log(self._settings)
             try:
                 return client.unowned_partitions(group, LOG_BATCHES)
             finally:
                 client.close()
 
-        await watch_orphans(
+        await watch_unowned_partitions(
             lambda: service.owns_any,
             fetch_unowned_partitions,
-            max(_ORPHANS_INTERVAL_S, self._settings.session_timeout_s),
+            max(_UNOWNED_CHECK_INTERVAL_S, self._settings.session_timeout_s),
         )
 
-    async def _topics(self) -> bool:
+    async def _wait_for_topics(self) -> bool:
         """Wait until the first bridge has created the topics and the shard table. Return False if stopped first."""
         has_logged = False
         while not self._stop.is_set():
             try:
-                await asyncio.get_running_loop().run_in_executor(None, self._look_for_topics)
+                await asyncio.get_running_loop().run_in_executor(None, self._check_topics)
             except RetryError as error:
                 if not has_logged:
                     _log.info("waiting for the log and its topics: %s", error)
@@ -263,13 +263,13 @@ class _Process:
             else:
                 return True
             try:
-                await asyncio.wait_for(self._stop.wait(), _TOPICS_PAUSE_S)
+                await asyncio.wait_for(self._stop.wait(), _TOPICS_POLL_INTERVAL_S)
             except TimeoutError:
                 continue
         return False
 
-    def _look_for_topics(self) -> None:
-        client = _connected(self._settings)
+    def _check_topics(self) -> None:
+        client = _connect_to_log(self._settings)
         try:
             client.check_topics()
             if client.tables() is None:
@@ -277,32 +277,34 @@ class _Process:
         finally:
             client.close()
 
-    def _parts(self) -> tuple[WorkerService, Any, _Taker, UpkeepThread | None, FollowerThread | None, JobNameWatch]:
+    def _build_components(
+        self,
+    ) -> tuple[WorkerService, Any, _ErrorRecordingSink, MaintenanceThread | None, FollowerThread | None, JobNameWatch]:
         from lake.commits import open_commits
-        from lake.tables.staging import Link
-        from stream_jobs.jobs.queries import keep_queries
+        from lake.tables.staging import PositionUpdate
+        from stream_jobs.jobs.queries import save_views
         from stream_jobs.stateful.runner import FollowerThread
 
         from .faust_source import FaustSource
         from .job_names import JobNameWatch
         from .lake_writer import LakeWriter
-        from .log_trimming import Trimming
-        from .maintenance_thread import UpkeepThread
+        from .log_trimming import LogTrimmer
+        from .maintenance_thread import MaintenanceThread
         from .service import WorkerService
 
         settings, job = self._settings, self._job
         commits = open_commits(settings.lake, create=True)
         if not job.is_default:
-            keep_queries(commits, job)
+            save_views(commits, job)
 
         def open_log() -> LogClient:
-            return _connected(settings)
+            return _connect_to_log(settings)
 
         def make_writer(clock: Clock, alarm: Callable[[str], None]) -> LakeWriter:
             return LakeWriter(
                 job=job,
                 lake=commits,
-                link=Link,
+                link=PositionUpdate,
                 open_log=open_log,
                 clock=clock,
                 alarm=alarm,
@@ -331,20 +333,20 @@ class _Process:
         service = WorkerService(settings, make_writer, source, report)
         names = JobNameWatch(commits, job, self._retention_s, lambda: service.writer.counts.streams)
         names.start()
-        sink = _Taker(service)
+        sink = _ErrorRecordingSink(service)
         source.attach(sink)
         if settings.upkeep:
-            trimmer = Trimming(open_log, commits.chains, settings.log_kept_s, SystemClock())
-            maintenance = UpkeepThread(
+            trimmer = LogTrimmer(open_log, commits.list_positions, settings.log_kept_s, SystemClock())
+            maintenance = MaintenanceThread(
                 lambda: commits.maintenance(self._retention_s),
                 settings.upkeep_share,
                 SystemClock(),
-                service.alarm,
+                service.raise_alert,
                 settings.upkeep_bytes_per_s,
                 trimmer if settings.trim_log else None,
             )
             maintenance.start()
-        if job.follows_the_lake:
-            stateful_runner = FollowerThread(_follower(commits, job, settings), service.alarm)
+        if job.reads_from_lake:
+            stateful_runner = FollowerThread(_create_stateful_runner(commits, job, settings), service.raise_alert)
             stateful_runner.start()
         return service, source, sink, maintenance, stateful_runner, names

@@ -18,13 +18,13 @@ from typing import NamedTuple
 from edgewater import limits
 from edgewater.protocol.wire import declared_body_bytes
 
-__all__ = ["Buffer", "Offer", "Record"]
+__all__ = ["ConsumedRecord", "OfferResult", "RecordBuffer"]
 
-_RECORD_BYTES = 200
+_RECORD_OVERHEAD_BYTES = 200
 """The memory that a record needs besides its message. Counting it also bounds a flood of tiny messages."""
 
 
-class Record(NamedTuple):
+class ConsumedRecord(NamedTuple):
     """One record of the message log. `append_time_ms` is set by the log's clock."""
 
     partition: int
@@ -33,12 +33,12 @@ class Record(NamedTuple):
     value: bytes
 
 
-def memory_bytes(value: bytes) -> int:
+def estimate_memory_bytes(value: bytes) -> int:
     """Return the memory that a message may need once it is decoded. The result is bounded even for invalid bytes."""
-    return _RECORD_BYTES + max(len(value), min(declared_body_bytes(value), limits.BODY_RAW_BYTES_MAX))
+    return _RECORD_OVERHEAD_BYTES + max(len(value), min(declared_body_bytes(value), limits.BODY_RAW_BYTES_MAX))
 
 
-class Offer(Enum):
+class OfferResult(Enum):
     """The outcome of offering a record to the buffer."""
 
     TAKEN = "taken"
@@ -52,24 +52,24 @@ class Offer(Enum):
     """The partition is not assigned to this worker, or not yet. The record was dropped."""
 
 
-class Buffer:
+class RecordBuffer:
     """Holds the records of each assigned partition in offset order."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self._expected: dict[int, int] = {}
-        self._records: dict[int, list[Record]] = {}
-        self._held: set[int] = set()
+        self._records: dict[int, list[ConsumedRecord]] = {}
+        self._paused: set[int] = set()
         self._bytes = 0
-        self._step_bytes = 0
+        self._in_progress_bytes = 0
 
     @property
     def bytes(self) -> int:
         """The size of all records, including the micro-batch in progress."""
-        return self._bytes + self._step_bytes
+        return self._bytes + self._in_progress_bytes
 
     @property
-    def waiting_bytes(self) -> int:
+    def pending_bytes(self) -> int:
         """The size of the records that are not yet part of a micro-batch."""
         return self._bytes
 
@@ -78,60 +78,60 @@ class Buffer:
         """Whether the caller must stop offering records."""
         return self.bytes >= self.bytes_max
 
-    def expected(self, partition: int) -> int | None:
+    def get_expected_offset(self, partition: int) -> int | None:
         """Return the partition's next expected offset, or None if the partition is not assigned."""
         return self._expected.get(partition)
 
-    def expect(self, positions: Mapping[int, int]) -> None:
+    def reset(self, positions: Mapping[int, int]) -> None:
         """Drop all pending records, and accept only these partitions from these offsets on."""
         self._expected = dict(positions)
         self._records = {}
-        self._held.clear()
+        self._paused.clear()
         self._bytes = 0
 
     def skip_to(self, partition: int, offset: int) -> None:
         """Expect `offset` next, because the log no longer has the records before it."""
         self._expected[partition] = offset
 
-    def hold(self, partition: int, offset: int) -> None:
+    def pause(self, partition: int, offset: int) -> None:
         """Drop the partition's pending records and accept none until `resume()`, which continues at `offset`."""
-        self._held.add(partition)
+        self._paused.add(partition)
         self._expected[partition] = offset
-        self._bytes -= sum(memory_bytes(record.value) for record in self._records.pop(partition, ()))
+        self._bytes -= sum(estimate_memory_bytes(record.value) for record in self._records.pop(partition, ()))
 
-    def release(self, partition: int) -> int:
+    def resume(self, partition: int) -> int:
         """Accept the partition's records again, and return the offset to read from."""
-        self._held.discard(partition)
+        self._paused.discard(partition)
         return self._expected[partition]
 
-    def offer(self, record: Record) -> Offer:
+    def offer(self, record: ConsumedRecord) -> OfferResult:
         """Add the record if it has the expected offset."""
         expected = self._expected.get(record.partition)
         if expected is None:
-            return Offer.FOREIGN
-        if record.partition in self._held:
-            return Offer.HELD
+            return OfferResult.FOREIGN
+        if record.partition in self._paused:
+            return OfferResult.HELD
         if record.offset != expected:
-            return Offer.OLD if record.offset < expected else Offer.AHEAD
+            return OfferResult.OLD if record.offset < expected else OfferResult.AHEAD
         self._expected[record.partition] = expected + 1
         self._records.setdefault(record.partition, []).append(record)
-        self._bytes += memory_bytes(record.value)
-        return Offer.TAKEN
+        self._bytes += estimate_memory_bytes(record.value)
+        return OfferResult.TAKEN
 
-    def take(self, bytes_max: int) -> dict[int, list[Record]]:
+    def take_micro_batch(self, bytes_max: int) -> dict[int, list[ConsumedRecord]]:
         """Remove and return about `bytes_max` of records. They count towards the limit until `finish_micro_batch()`."""
-        batch: dict[int, list[Record]] = {}
+        batch: dict[int, list[ConsumedRecord]] = {}
         for partition in list(self._records):
             records = self._records.pop(partition)
             for index, record in enumerate(records):
-                if self._step_bytes >= bytes_max:
+                if self._in_progress_bytes >= bytes_max:
                     self._records[partition] = records[index:]
                     break
-                self._step_bytes += (size := memory_bytes(record.value))
+                self._in_progress_bytes += (size := estimate_memory_bytes(record.value))
                 self._bytes -= size
                 batch.setdefault(partition, []).append(record)
         return batch
 
-    def done(self) -> None:
+    def finish_micro_batch(self) -> None:
         """Free the capacity that the last micro-batch used."""
-        self._step_bytes = 0
+        self._in_progress_bytes = 0

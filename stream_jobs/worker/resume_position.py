@@ -18,15 +18,25 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header
-from stream_jobs.checkpoints.restore import counting_checkpoint, header_of, read_checkpoints
+from stream_jobs.checkpoints.restore import find_valid_checkpoint, read_checkpoints, try_decode_header
 
-__all__ = ["Head", "Later", "LogFacts", "LogView", "Partition", "read_facts", "read_later", "restore", "resume_at"]
+__all__ = [
+    "AssignedPartition",
+    "BridgeCheckpointState",
+    "CommittedPosition",
+    "LogView",
+    "PartitionLogInfo",
+    "choose_resume_offset",
+    "fetch_partition_info",
+    "read_bridge_checkpoint",
+    "restore_assigned_partition",
+]
 
 
-class Later(NamedTuple):
+class BridgeCheckpointState(NamedTuple):
     """The bridges' view of a partition whose oldest records have been deleted.
 
     Attributes:
@@ -40,7 +50,7 @@ class Later(NamedTuple):
     start_ms: int | None
 
 
-class _Consumed(Protocol):
+class _FetchedRecord(Protocol):
     @property
     def offset(self) -> int: ...
 
@@ -66,16 +76,16 @@ class LogView(Protocol):
 
     def end(self, topic: str, partition: int) -> int: ...
 
-    def read(self, topic: str, partition: int, start: int, end: int) -> Iterable[_Consumed]: ...
+    def read(self, topic: str, partition: int, start: int, end: int) -> Iterable[_FetchedRecord]: ...
 
-    def tables(self) -> tuple[Table, Table] | None: ...
+    def tables(self) -> tuple[ShardTable, ShardTable] | None: ...
 
     def partition_count(self, topic: str) -> int: ...
 
     def close(self) -> None: ...
 
 
-class Head(Protocol):
+class CommittedPosition(Protocol):
     """The lake's position for one job and partition. Before the first commit, `state` is empty and `transaction` 0."""
 
     @property
@@ -95,7 +105,7 @@ class Head(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class LogFacts:
+class PartitionLogInfo:
     """The current state of one partition in the message log.
 
     `start` is the first offset, and `end` is the offset after the last record. `last_crc` is the checksum of the record
@@ -109,7 +119,7 @@ class LogFacts:
 
 
 @dataclass(slots=True)
-class Partition:
+class AssignedPartition:
     """A partition that this worker owns: its deduplication state, and the values that its next commit must include."""
 
     number: int
@@ -117,9 +127,9 @@ class Partition:
     transaction: int
     topic_id: str
     last_crc: int
-    whole_bytes: int = 0
+    full_state_bytes: int = 0
     """The size of the last full deduplication state that this worker committed, or 0 if there is none."""
-    changes_bytes: tuple[int, ...] = ()
+    delta_sizes: tuple[int, ...] = ()
     """The size of each delta since then that the lake stores in a file of its own."""
 
     @property
@@ -128,7 +138,7 @@ class Partition:
         return self.dedup.next_offset
 
 
-def read_facts(log: LogView, partition: int, position: Head | None) -> LogFacts:
+def fetch_partition_info(log: LogView, partition: int, position: CommittedPosition | None) -> PartitionLogInfo:
     """Query the log about a partition. The log client's errors, such as RetryError, propagate."""
     topic_id = log.topic_id(LOG_BATCHES)
     start, end = log.offsets(LOG_BATCHES, partition)
@@ -136,25 +146,25 @@ def read_facts(log: LogView, partition: int, position: Head | None) -> LogFacts:
     if position is not None and start < position.offset <= end:
         for record in log.read(LOG_BATCHES, partition, position.offset - 1, position.offset):
             last_crc = record.crc32
-    return LogFacts(topic_id, start, end, last_crc)
+    return PartitionLogInfo(topic_id, start, end, last_crc)
 
 
-def read_later(log: Any, partition: int, start: int) -> Later | None:
+def read_bridge_checkpoint(log: Any, partition: int, start: int) -> BridgeCheckpointState | None:
     """Return the bridges' state for a partition that now begins at `start`, or None if no checkpoint is usable."""
     checkpoints, _ = read_checkpoints(log, partition)
-    usable, _ = counting_checkpoint(log, partition, checkpoints, log.topic_id(LOG_BATCHES))
+    usable, _ = find_valid_checkpoint(log, partition, checkpoints, log.topic_id(LOG_BATCHES))
     if usable is None or usable.checkpoint.offset < start:
         return None
     headers = []
     start_ms = None
     for record in log.read(LOG_BATCHES, partition, start, usable.checkpoint.offset):
         start_ms = record.append_time_ms if start_ms is None else start_ms
-        if (header := header_of(record.value)[0]) is not None:
+        if (header := try_decode_header(record.value)[0]) is not None:
             headers.append(header)
-    return Later(PartitionDedup.from_bytes(usable.checkpoint.state), headers, start_ms)
+    return BridgeCheckpointState(PartitionDedup.from_bytes(usable.checkpoint.state), headers, start_ms)
 
 
-def resume_at(partition: int, head: Head | None, facts: LogFacts) -> tuple[int, str]:
+def choose_resume_offset(partition: int, head: CommittedPosition | None, facts: PartitionLogInfo) -> tuple[int, str]:
     """Return the offset to read from, and a description of the problem with the log ("" if there is none)."""
     name = f"log {LOG_BATCHES}/{partition}"
     if head is None:
@@ -184,14 +194,14 @@ def resume_at(partition: int, head: Head | None, facts: LogFacts) -> tuple[int, 
     return head.offset, ""
 
 
-def restore(
+def restore_assigned_partition(
     partition: int,
-    head: Head | None,
-    facts: LogFacts,
+    head: CommittedPosition | None,
+    facts: PartitionLogInfo,
     first_table: Sequence[int],
-    others: Callable[[], Iterable[Head | None]] = tuple,
-    later: Callable[[int], Later | None] = lambda _: None,
-) -> tuple[Partition, str]:
+    others: Callable[[], Iterable[CommittedPosition | None]] = tuple,
+    later: Callable[[int], BridgeCheckpointState | None] = lambda _: None,
+) -> tuple[AssignedPartition, str]:
     """Return the partition at the offset to read from, and a description of the problem with the log, or "".
 
     `others` returns the job's positions in its other partitions, which may have owned some of the shards. It is called
@@ -201,11 +211,13 @@ def restore(
     """
     committed = head if head is not None and head.state else None
     dedup = PartitionDedup(partition, first_table) if committed is None else PartitionDedup.from_bytes(committed.state)
-    offset, problem = resume_at(partition, committed, facts)
+    offset, problem = choose_resume_offset(partition, committed, facts)
     same_log = committed is None or committed.topic_id == facts.topic_id
     if same_log and facts.start > (committed.offset if committed else 0):
         if (bridge_state := later(facts.start)) is not None:
-            lost_batches = dedup.pass_hole(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
+            lost_batches = dedup.skip_deleted_records(
+                bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms
+            )
             problem += f"; at most {lost_batches} batches are lost, and their producer sessions continue"
     elif problem:
         # Reread the log. If its beginning has been deleted, the bridges know where the shards were at that point. The
@@ -213,9 +225,9 @@ def restore(
         bridge_state = later(facts.start) if facts.start else None
         if bridge_state is not None or not facts.start:
             states = [other.state for other in others() if other is not None and other.state]
-            dedup.read_again(first_table, [PartitionDedup.from_bytes(state) for state in states])
+            dedup.rewind(first_table, [PartitionDedup.from_bytes(state) for state in states])
         if bridge_state is not None:
-            dedup.pass_hole(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
+            dedup.skip_deleted_records(bridge_state.dedup, offset, bridge_state.headers, bridge_state.start_ms)
     dedup.next_offset = offset
     transaction = 0 if head is None else head.transaction
-    return Partition(partition, dedup, transaction, facts.topic_id, facts.last_crc or 0), problem
+    return AssignedPartition(partition, dedup, transaction, facts.topic_id, facts.last_crc or 0), problem

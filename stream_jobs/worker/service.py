@@ -30,33 +30,33 @@ from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.system.clock import Clock, SystemClock
 
 from .lake_writer import LakeWriter
-from .open_transaction import LITTLE_BYTES
-from .record_buffer import Buffer, Offer, Record
-from .resume_position import Partition
+from .open_transaction import LOW_TRAFFIC_BYTES
+from .record_buffer import ConsumedRecord, OfferResult, RecordBuffer
+from .resume_position import AssignedPartition
 from .settings import WorkerSettings
-from .shard_handover import Waiting
-from .status import status_fields
-from .step_commit import GivenUpError
+from .shard_handover import PendingHandover
+from .status import build_status_fields
+from .step_commit import AbandonedError
 
-__all__ = ["Source", "WorkerService"]
+__all__ = ["RecordSource", "WorkerService"]
 
 _log = logging.getLogger("edgewater.worker")
 
-ALARMS_MAX = 20
+ALERTS_MAX = 20
 SEEKS_MAX = 3
-TRICKLE_INTERVALS = 4
-TRICKLE_S_MAX = 2.0
-_AT_ONCE_S = 0.001
+LOW_TRAFFIC_INTERVALS = 4
+LOW_TRAFFIC_S_MAX = 2.0
+_TIMER_TOLERANCE_S = 0.001
 """A deadline this close counts as reached. The event loop does not sleep for tiny durations and would spin forever."""
 _SEEK_INTERVAL_S = 1.0
 _TICK_S = 0.5
-_LOOK_INTERVAL_S = 5.0
+_IDLE_CHECK_INTERVAL_S = 5.0
 """How often an idle worker checks whether the log has restarted or another worker has written its partitions."""
 
 T = TypeVar("T")
 
 
-class Source(Protocol):
+class RecordSource(Protocol):
     """The consumer that delivers records: Faust, or a fake in tests."""
 
     async def seek(self, positions: Mapping[int, int]) -> None:
@@ -75,65 +75,65 @@ class WorkerService:
         self,
         settings: WorkerSettings,
         make_writer: Callable[[Clock, Callable[[str], None]], LakeWriter],
-        source: Source,
+        source: RecordSource,
         report: Callable[[Mapping[str, Any]], None],
         clock: Clock | None = None,
     ) -> None:
         """`make_writer` is called with the clock and an alert callback. `report` is called with the status fields."""
         self._settings = settings
         self._clock = clock or SystemClock()
-        self._alarms: deque[dict[str, Any]] = deque(maxlen=ALARMS_MAX)
-        self._alarm_count = 0
-        self.writer = make_writer(self._clock, self.alarm)
+        self._alerts: deque[dict[str, Any]] = deque(maxlen=ALERTS_MAX)
+        self._alert_count = 0
+        self.writer = make_writer(self._clock, self.raise_alert)
         self._source = source
         self._report = report
-        self._buffer = Buffer(settings.buffer_bytes_max)
-        self._partitions: dict[int, Partition] = {}
+        self._buffer = RecordBuffer(settings.buffer_bytes_max)
+        self._partitions: dict[int, AssignedPartition] = {}
         self._generation = 0
-        self._stepper = ThreadPoolExecutor(1, "step")
+        self._executor = ThreadPoolExecutor(1, "step")
         self._lock = asyncio.Lock()
-        self._room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         self._arrived = asyncio.Event()
         self._due = asyncio.Event()
         self._oldest_s = 0.0
-        self._stepped_s = float("-inf")
-        self._look_at_s = 0.0
+        self._last_micro_batch_s = float("-inf")
+        self._next_idle_check_s = 0.0
         self._seeks: dict[int, tuple[float, int]] = {}
-        self._written: dict[int, int] = {}
-        self._waiting: dict[int, Waiting] = {}
-        self._fenced = 0
+        self._written_offsets: dict[int, int] = {}
+        self._pending_handovers: dict[int, PendingHandover] = {}
+        self._fenced_count = 0
         self._assigned_once = False
         self._stopping = False
-        self._ended = False
+        self._stopped = False
 
-    def alarm(self, text: str) -> None:
+    def raise_alert(self, text: str) -> None:
         """Log a service alert and keep it for the status file. Any thread may call this."""
         _log.error("ALARM %s", text)
-        self._alarm_count += 1
-        self._alarms.append({"at": self._clock.time_us() / 1e6, "text": text})
+        self._alert_count += 1
+        self._alerts.append({"at": self._clock.time_us() / 1e6, "text": text})
 
     # Assignments
 
     @property
-    def owns_any(self) -> bool:
+    def owns_partitions(self) -> bool:
         """Whether the group has assigned any partition to this worker."""
         return bool(self._partitions)
 
-    def revoked(self) -> None:
+    def on_revoked(self) -> None:
         """Drop buffered records and abort pending lake operations, since other workers may now own the partitions."""
         self._generation += 1
-        self._buffer.expect({})
+        self._buffer.reset({})
         self._seeks.clear()
-        self._waiting.clear()
-        self._room.set()
+        self._pending_handovers.clear()
+        self._has_capacity.set()
         self.writer.wake()
 
-    async def assigned(self, numbers: Sequence[int]) -> dict[int, int]:
+    async def on_assigned(self, numbers: Sequence[int]) -> dict[int, int]:
         """Restore the assigned partitions, and return the offsets to read from.
 
         Raise StopError if the lake or the log does not respond within `lake_timeout_s`.
         """
-        self.revoked()
+        self.on_revoked()
         generation = self._generation
         async with self._lock:
             deadline_s = self._clock.monotonic_s() + self._settings.lake_timeout_s
@@ -142,8 +142,8 @@ class WorkerService:
                 return generation != self._generation or self._clock.monotonic_s() > deadline_s
 
             try:
-                partitions = await self._in_thread(lambda: self.writer.take_up(numbers, should_abort))
-            except GivenUpError as error:
+                partitions = await self._run_in_thread(lambda: self.writer.restore_partitions(numbers, should_abort))
+            except AbandonedError as error:
                 if generation != self._generation:
                     return {}
                 raise StopError(
@@ -152,76 +152,78 @@ class WorkerService:
                 ) from None
             if generation != self._generation:
                 return {}
-            positions = self._adopt(partitions)
+            positions = self._set_partitions(partitions)
         _log.info("partitions %s", ", ".join(f"{number} from {offset}" for number, offset in sorted(positions.items())))
         self._assigned_once = True
         self.write_status()
         return positions
 
-    def _adopt(self, partitions: dict[int, Partition]) -> dict[int, int]:
+    def _set_partitions(self, partitions: dict[int, AssignedPartition]) -> dict[int, int]:
         self._partitions = partitions
         positions = {number: partition.offset for number, partition in partitions.items()}
-        self._buffer.expect(positions)
-        self._waiting.clear()
-        self._written = dict(positions)
+        self._buffer.reset(positions)
+        self._pending_handovers.clear()
+        self._written_offsets = dict(positions)
         self._seeks.clear()
         return positions
 
-    def positions(self, numbers: Sequence[int]) -> dict[int, int]:
+    def get_consumed_offsets(self, numbers: Sequence[int]) -> dict[int, int]:
         """Return the lake's offsets for those of the partitions that this worker owns. They are used to display lag."""
-        return {number: self._written[number] for number in numbers if number in self._written}
+        return {number: self._written_offsets[number] for number in numbers if number in self._written_offsets}
 
     async def _reload(self, reason: str) -> None:
         """Discard the in-memory state and restore the same partitions again. The caller must hold the lock."""
         self._generation += 1
         generation = self._generation
         numbers = list(self._partitions)
-        self._buffer.expect({})
-        self._room.set()
+        self._buffer.reset({})
+        self._has_capacity.set()
         _log.warning("restoring partitions %s again: %s", sorted(numbers), reason)
         try:
-            partitions = await self._in_thread(
-                lambda: self.writer.take_up(numbers, lambda: self._stopping or generation != self._generation)
+            partitions = await self._run_in_thread(
+                lambda: self.writer.restore_partitions(
+                    numbers, lambda: self._stopping or generation != self._generation
+                )
             )
-        except GivenUpError as error:
+        except AbandonedError as error:
             _log.info("restore aborted: %s", error)  # If a rebalance interrupted this, it restores the new assignment.
             return
         if generation == self._generation:
-            await self._source.seek(self._adopt(partitions))
+            await self._source.seek(self._set_partitions(partitions))
 
     # Records
 
-    async def offer(self, record: Record) -> None:
+    async def offer(self, record: ConsumedRecord) -> None:
         """Buffer a record, and return once the buffer has capacity for another."""
         verdict = self._buffer.offer(record)
-        if verdict is Offer.TAKEN:
+        if verdict is OfferResult.TAKEN:
             if not self._arrived.is_set():
                 self._oldest_s = self._clock.monotonic_s()
                 self._arrived.set()
-            if self._buffer.waiting_bytes >= self._settings.step_bytes_max:
+            if self._buffer.pending_bytes >= self._settings.step_bytes_max:
                 self._due.set()
             if self._seeks:
                 self._seeks.pop(record.partition, None)
-        elif verdict is Offer.AHEAD:
+        elif verdict is OfferResult.AHEAD:
             await self._seek_back(record)
         while self._buffer.full and not self._stopping:
-            self._room.clear()
-            await self._room.wait()
+            self._has_capacity.clear()
+            await self._has_capacity.wait()
 
-    async def _seek_back(self, record: Record) -> None:
+    async def _seek_back(self, record: ConsumedRecord) -> None:
         now_s = self._clock.monotonic_s()
-        expected = self._buffer.expected(record.partition)
+        expected = self._buffer.get_expected_offset(record.partition)
         assert expected is not None
         sought_s, attempts = self._seeks.get(record.partition, (-_SEEK_INTERVAL_S, 0))
         if now_s < sought_s + _SEEK_INTERVAL_S:
             return  # The record was fetched before the seek took effect.
-        if attempts >= SEEKS_MAX and await self._is_hole(record, expected):
-            await self._pass_hole(record, expected)
+        if attempts >= SEEKS_MAX and await self._are_offsets_missing(record, expected):
+            await self._skip_missing_offsets(record, expected)
             return
         self._seeks[record.partition] = (now_s, attempts + 1)
         await self._source.seek({record.partition: expected})
 
-    async def _pass_hole(self, record: Record, expected: int) -> None:
+    async def _skip_missing_offsets(self, record: ConsumedRecord, expected: int) -> None:
         """Continue after offsets that the log does not have.
 
         If they were deleted from the start of the log, restore the partitions, which determines where each producer
@@ -230,41 +232,41 @@ class WorkerService:
         self._seeks.pop(record.partition, None)
         async with self._lock:
             try:
-                deleted = await self._in_thread(lambda: self.writer.log_start(record.partition)) > expected
+                deleted = await self._run_in_thread(lambda: self.writer.fetch_start_offset(record.partition)) > expected
             except (RetryError, FencedError):
                 return
-            if self._buffer.expected(record.partition) != expected:
+            if self._buffer.get_expected_offset(record.partition) != expected:
                 return
             if deleted:
                 await self._reload(f"the log has deleted {expected} to {record.offset - 1} of {record.partition}")
                 return
-        self.alarm(
+        self.raise_alert(
             f"the log has no records {expected} to {record.offset - 1} of partition {record.partition}; "
             f"continuing at {record.offset}"
         )
         self._buffer.skip_to(record.partition, record.offset)
         await self.offer(record)
 
-    async def _is_hole(self, record: Record, expected: int) -> bool:
+    async def _are_offsets_missing(self, record: ConsumedRecord, expected: int) -> bool:
         """Return True if the log has nothing between `expected` and `record`, and `expected` is still current."""
         async with self._lock:
             try:
-                first = await self._in_thread(
-                    lambda: self.writer.first_offset(record.partition, expected, record.offset + 1)
+                first = await self._run_in_thread(
+                    lambda: self.writer.find_first_offset(record.partition, expected, record.offset + 1)
                 )
             except (RetryError, FencedError):
                 return False
-        return first == record.offset and self._buffer.expected(record.partition) == expected
+        return first == record.offset and self._buffer.get_expected_offset(record.partition) == expected
 
     # Micro-batches
 
     async def run(self) -> None:
         """Process micro-batches until `stop()` is called. Raise StopError if an operator must intervene."""
         ticker = asyncio.create_task(self._tick_forever())
-        pump = asyncio.create_task(self._pump())
+        pump = asyncio.create_task(self._run_micro_batches())
         try:
             done, _ = await asyncio.wait({ticker, pump}, return_when=asyncio.FIRST_COMPLETED)
-            with contextlib.suppress(GivenUpError):  # A task was still queued when `stop` shut the worker down.
+            with contextlib.suppress(AbandonedError):  # A task was still queued when `stop` shut the worker down.
                 for task in done:
                     task.result()
         finally:
@@ -272,43 +274,45 @@ class WorkerService:
                 task.cancel()
             await asyncio.gather(ticker, pump, return_exceptions=True)
 
-    async def _pump(self) -> None:
-        await self._in_thread(self.writer.apply_rest)
+    async def _run_micro_batches(self) -> None:
+        await self._run_in_thread(self.writer.publish_pending)
         while not self._stopping:
             await self._arrived.wait()
-            while (wait_s := self._due_at_s() - self._clock.monotonic_s()) > _AT_ONCE_S and not self._stopping:
+            while (
+                wait_s := self._get_next_due_s() - self._clock.monotonic_s()
+            ) > _TIMER_TOLERANCE_S and not self._stopping:
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self._due.wait(), min(wait_s, self._settings.commit_interval_s))
                     break
-            self._stepped_s = self._clock.monotonic_s()
-            await self._step()
-            await self._go_on()
+            self._last_micro_batch_s = self._clock.monotonic_s()
+            await self._run_micro_batch()
+            await self._resume_after_handovers()
 
-    def _due_at_s(self) -> float:
+    def _get_next_due_s(self) -> float:
         """Return the time at which the next micro-batch is due.
 
         With low traffic, a transaction costs more than its rows, so micro-batches are spaced further apart. A record
         that arrives after an idle period is not delayed by that spacing.
         """
         interval_s = self._settings.commit_interval_s
-        is_low_traffic = self._buffer.waiting_bytes < LITTLE_BYTES
-        spacing_s = min(TRICKLE_S_MAX, TRICKLE_INTERVALS * interval_s) if is_low_traffic else 0.0
-        return max(self._oldest_s + interval_s, self._stepped_s + spacing_s)
+        is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
+        spacing_s = min(LOW_TRAFFIC_S_MAX, LOW_TRAFFIC_INTERVALS * interval_s) if is_low_traffic else 0.0
+        return max(self._oldest_s + interval_s, self._last_micro_batch_s + spacing_s)
 
-    def _rearm(self) -> None:
+    def _reset_triggers(self) -> None:
         """Schedule the records that arrived during a micro-batch: as usual, or immediately if they fill another."""
         self._due.clear()
-        if self._buffer.waiting_bytes >= self._settings.step_bytes_max:
+        if self._buffer.pending_bytes >= self._settings.step_bytes_max:
             self._due.set()
-        if not self._buffer.waiting_bytes:
+        if not self._buffer.pending_bytes:
             self._arrived.clear()
 
-    async def _step(self) -> None:
+    async def _run_micro_batch(self) -> None:
         async with self._lock:
-            buffered = self._buffer.take(self._settings.step_bytes_max)
-            is_due = self.writer.holds_any if self._stopping else self.writer.is_due()
+            buffered = self._buffer.take_micro_batch(self._settings.step_bytes_max)
+            is_due = self.writer.has_uncommitted if self._stopping else self.writer.is_commit_due()
             if not buffered and not is_due:
-                self._rearm()
+                self._reset_triggers()
                 return
             self._oldest_s = self._clock.monotonic_s()
             generation = self._generation
@@ -316,76 +320,78 @@ class WorkerService:
             def should_abort() -> bool:
                 return generation != self._generation
 
-            records: Mapping[int, Sequence[Record]] = {}
+            records: Mapping[int, Sequence[ConsumedRecord]] = {}
             try:
-                records, handovers = await self._in_thread(
-                    lambda: self.writer.split(self._partitions, buffered, should_abort)
+                records, handovers = await self._run_in_thread(
+                    lambda: self.writer.split_at_handovers(self._partitions, buffered, should_abort)
                 )
                 if generation == self._generation:
-                    self._hold(handovers)
+                    self._pause_for_handovers(handovers)
                 if records or is_due:
-                    await self._in_thread(
-                        lambda: self.writer.step(self._partitions, records, should_abort, hold=not self._stopping)
+                    await self._run_in_thread(
+                        lambda: self.writer.write_micro_batch(
+                            self._partitions, records, should_abort, hold=not self._stopping
+                        )
                     )
             except FencedError as error:
-                self._fenced += 1
+                self._fenced_count += 1
                 if generation == self._generation:
                     await self._reload(str(error))
-            except GivenUpError as error:
+            except AbandonedError as error:
                 _log.warning("a transaction was abandoned: %s", error)
             else:
                 for number in records:
-                    self._written[number] = self._partitions[number].offset
+                    self._written_offsets[number] = self._partitions[number].offset
             finally:
-                self._buffer.done()
-                self._room.set()
-                self._rearm()
+                self._buffer.finish_micro_batch()
+                self._has_capacity.set()
+                self._reset_triggers()
 
-    def _hold(self, handovers: Sequence[Waiting]) -> None:
+    def _pause_for_handovers(self, handovers: Sequence[PendingHandover]) -> None:
         for handover in handovers:
             _log.info("%s", handover)
-            self._waiting[handover.partition] = handover
-            self._buffer.hold(handover.partition, handover.offset)
+            self._pending_handovers[handover.partition] = handover
+            self._buffer.pause(handover.partition, handover.offset)
 
-    async def _go_on(self) -> None:
+    async def _resume_after_handovers(self) -> None:
         """Resume the partitions whose shard handover is complete."""
-        if not self._waiting or self._lock.locked():
+        if not self._pending_handovers or self._lock.locked():
             return
         async with self._lock:
             generation = self._generation
-            handovers = list(self._waiting.values())
+            handovers = list(self._pending_handovers.values())
 
             def find_completed() -> list[int]:
                 return [
                     handover.partition
                     for handover in handovers
-                    if self.writer.passed(self._partitions[handover.partition], handover)
+                    if self.writer.is_handover_complete(self._partitions[handover.partition], handover)
                 ]
 
             try:
-                numbers = await self._in_thread(find_completed)
+                numbers = await self._run_in_thread(find_completed)
             except RetryError as error:
                 _log.info("cannot check whether a shard handover is complete: %s", error)
                 return
             if numbers and generation == self._generation:
                 for number in numbers:
-                    del self._waiting[number]
-                await self._source.seek({number: self._buffer.release(number) for number in numbers})
+                    del self._pending_handovers[number]
+                await self._source.seek({number: self._buffer.resume(number) for number in numbers})
 
     async def stop(self) -> None:
         """Write the buffered records if that is possible within `stop_timeout_s`, then make `run()` return."""
         self._stopping = True
         self._arrived.set()
         self._due.set()
-        self._room.set()
+        self._has_capacity.set()
         try:
-            await asyncio.wait_for(self._step(), self._settings.stop_timeout_s)
-        except (TimeoutError, GivenUpError):
+            await asyncio.wait_for(self._run_micro_batch(), self._settings.stop_timeout_s)
+        except (TimeoutError, AbandonedError):
             _log.warning("the buffered records were not written; they are read again at the next start")
         self._generation += 1
         self.writer.wake()
-        self._ended = True
-        self._stepper.shutdown(wait=False)
+        self._stopped = True
+        self._executor.shutdown(wait=False)
         closing = asyncio.get_running_loop().run_in_executor(None, self.writer.close)
         try:
             await asyncio.wait_for(asyncio.shield(closing), max(1.0, self._settings.stop_timeout_s))
@@ -393,12 +399,12 @@ class WorkerService:
             _log.warning("the lake did not close in time; committed transactions are published at the next start")
         self.write_status("stopped")
 
-    async def _in_thread(self, action: Callable[[], T]) -> T:
-        if self._ended:
-            raise GivenUpError("the worker has ended")
+    async def _run_in_thread(self, action: Callable[[], T]) -> T:
+        if self._stopped:
+            raise AbandonedError("the worker has ended")
         # The caller may be cancelled, but the action continues. There is only one thread, so the next action waits for
         # it.
-        future = asyncio.get_running_loop().run_in_executor(self._stepper, action)
+        future = asyncio.get_running_loop().run_in_executor(self._executor, action)
         return await asyncio.shield(future)
 
     # Status
@@ -407,35 +413,35 @@ class WorkerService:
         while True:
             await asyncio.sleep(_TICK_S)
             await self._check_rewound()
-            await self._go_on()
-            if self.writer.is_due():
+            await self._resume_after_handovers()
+            if self.writer.is_commit_due():
                 self._arrived.set()
                 self._due.set()
             # Publish even when idle: this worker may hold the lease while another worker's transactions are pending.
-            self.writer.apply_rest()
+            self.writer.publish_pending()
             self.write_status()
 
     async def _check_rewound(self) -> None:
         if self._lock.locked():
             return
         for number in list(self._partitions):
-            expected, end = self._buffer.expected(number), self._source.end_offset(number)
+            expected, end = self._buffer.get_expected_offset(number), self._source.end_offset(number)
             if expected is not None and end is not None and end < expected:
                 async with self._lock:
                     await self._reload(f"partition {number} ends at {end}, expected was {expected}")
                 return
-        if not self._buffer.waiting_bytes and self._clock.monotonic_s() >= self._look_at_s:
-            self._look_at_s = self._clock.monotonic_s() + _LOOK_INTERVAL_S
-            await self._look()
+        if not self._buffer.pending_bytes and self._clock.monotonic_s() >= self._next_idle_check_s:
+            self._next_idle_check_s = self._clock.monotonic_s() + _IDLE_CHECK_INTERVAL_S
+            await self._check_idle()
 
-    async def _look(self) -> None:
+    async def _check_idle(self) -> None:
         async with self._lock:
             generation = self._generation
             partitions = dict(self._partitions)
             if not partitions:
                 return
             try:
-                await self._in_thread(lambda: self.writer.check_idle(partitions))
+                await self._run_in_thread(lambda: self.writer.check_idle(partitions))
             except RetryError as error:
                 _log.info("cannot check the log and the lake for changes: %s", error)
             except FencedError as error:
@@ -451,26 +457,26 @@ class WorkerService:
         """
         unread = {}
         for number in partitions:
-            expected, end = self._buffer.expected(number), self._source.end_offset(number)
-            if expected is not None and end is not None and end > expected and number not in self._waiting:
+            expected, end = self._buffer.get_expected_offset(number), self._source.end_offset(number)
+            if expected is not None and end is not None and end > expected and number not in self._pending_handovers:
                 unread[number] = expected
-        if unread and not self._buffer.waiting_bytes:
+        if unread and not self._buffer.pending_bytes:
             await self._source.seek(unread)
 
     def write_status(self, state: str = "") -> None:
         """Report the status. Nothing is reported before the first assignment, because a status signals readiness."""
         if not self._assigned_once:
             return
-        self._report(self._fields(state))
+        self._report(self._build_status(state))
 
-    def _fields(self, state: str) -> dict[str, Any]:
-        ends = {number: self._source.end_offset(number) for number in self._written}
+    def _build_status(self, state: str) -> dict[str, Any]:
+        ends = {number: self._source.end_offset(number) for number in self._written_offsets}
         return {
-            **status_fields(self.writer, self._written, ends, self._clock.monotonic_s()),
+            **build_status_fields(self.writer, self._written_offsets, ends, self._clock.monotonic_s()),
             **({"state": state} if state else {}),
-            "alarms": list(self._alarms),
-            "alarm_count": self._alarm_count,
-            "fenced": self._fenced,
-            "moving": [str(handover) for _, handover in sorted(self._waiting.items())],
+            "alarms": list(self._alerts),
+            "alarm_count": self._alert_count,
+            "fenced": self._fenced_count,
+            "moving": [str(handover) for _, handover in sorted(self._pending_handovers.items())],
             "buffer_bytes": self._buffer.bytes,
         }

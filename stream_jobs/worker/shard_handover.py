@@ -25,15 +25,15 @@ from typing import NamedTuple
 from edgewater.errors import DecodeError
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.protocol.wire import Kind, message_header
+from edgewater.protocol.wire import Kind, parse_message_header
 
-from .record_buffer import Record
-from .resume_position import Head, LogView, Partition, read_facts, resume_at
+from .record_buffer import ConsumedRecord
+from .resume_position import AssignedPartition, CommittedPosition, LogView, choose_resume_offset, fetch_partition_info
 
-__all__ = ["Handovers", "Waiting", "waiting_at"]
+__all__ = ["HandoverTracker", "PendingHandover", "parse_in_marker"]
 
 
-class Waiting(NamedTuple):
+class PendingHandover(NamedTuple):
     """The location of an IN marker, and of the OUT marker that the lake must consume first."""
 
     partition: int
@@ -50,43 +50,43 @@ class Waiting(NamedTuple):
         )
 
 
-def waiting_at(record: Record) -> Waiting | None:
+def parse_in_marker(record: ConsumedRecord) -> PendingHandover | None:
     """Return the handover that `record` announces, or None if it is not an IN marker."""
     if record.value[4:5] != bytes((Kind.IN,)):
         return None
     try:
-        header = message_header(record.value)
+        header = parse_message_header(record.value)
     except DecodeError:
         return None
-    return Waiting(
+    return PendingHandover(
         record.partition, record.offset, header.shard, header.table_number, header.out_partition, header.out_offset
     )
 
 
-class Handovers:
+class HandoverTracker:
     """Tracks the shard handovers of one job. Only the micro-batch thread may use it."""
 
-    def __init__(self, head_of: Callable[[int], Head | None], log: Callable[[], LogView]) -> None:
+    def __init__(self, head_of: Callable[[int], CommittedPosition | None], log: Callable[[], LogView]) -> None:
         """`head_of` returns the job's committed position in a partition, and `log` returns a log client."""
-        self._head_of = head_of
+        self._get_position = head_of
         self._log = log
-        self._reached: dict[tuple[int, str], int] = {}
-        self._decoded: tuple[int, int, PartitionDedup] | None = None
+        self._reached_offsets: dict[tuple[int, str], int] = {}
+        self._cached_state: tuple[int, int, PartitionDedup] | None = None
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Forget the cached offsets, which may have moved backwards when the partitions are restored."""
-        self._reached.clear()
+        self._reached_offsets.clear()
 
     def split(
-        self, partitions: Mapping[int, Partition], records: Mapping[int, Sequence[Record]]
-    ) -> tuple[dict[int, Sequence[Record]], list[Waiting]]:
+        self, partitions: Mapping[int, AssignedPartition], records: Mapping[int, Sequence[ConsumedRecord]]
+    ) -> tuple[dict[int, Sequence[ConsumedRecord]], list[PendingHandover]]:
         """Return the records that can be written now, and the handover at which each blocked partition waits."""
-        ready: dict[int, Sequence[Record]] = {}
-        pending: list[Waiting] = []
+        ready: dict[int, Sequence[ConsumedRecord]] = {}
+        pending: list[PendingHandover] = []
         for number, items in records.items():
             count = len(items)
             for index, record in enumerate(items):
-                handover = waiting_at(record)
+                handover = parse_in_marker(record)
                 if handover is None or handover.table_number <= partitions[number].dedup.table_number(handover.shard):
                     continue
                 if not self._may_pass(partitions[number], handover):
@@ -98,30 +98,30 @@ class Handovers:
                 ready[number] = items[:count]
         return ready, pending
 
-    def _may_pass(self, partition: Partition, waiting: Waiting) -> bool:
-        return waiting.out_partition == partition.number or self.passed(waiting, partition.topic_id)
+    def _may_pass(self, partition: AssignedPartition, waiting: PendingHandover) -> bool:
+        return waiting.out_partition == partition.number or self.is_complete(waiting, partition.topic_id)
 
-    def _go_on_from_lake(self, partition: Partition, waiting: Waiting) -> None:
+    def _go_on_from_lake(self, partition: AssignedPartition, waiting: PendingHandover) -> None:
         """Carry over the shard's acknowledged seqs from the lake's state of the old partition.
 
         After a truncation of the log, they can be higher than those in the IN marker.
         """
-        head = self._head_of(waiting.out_partition)
+        head = self._get_position(waiting.out_partition)
         if head is None or not head.state or waiting.out_partition == partition.number:
             return
-        if self._decoded is None or self._decoded[:2] != (waiting.out_partition, head.transaction):
-            self._decoded = waiting.out_partition, head.transaction, PartitionDedup.from_bytes(head.state)
-        partition.dedup.keep_acknowledged(waiting.shard, self._decoded[2])
+        if self._cached_state is None or self._cached_state[:2] != (waiting.out_partition, head.transaction):
+            self._cached_state = waiting.out_partition, head.transaction, PartitionDedup.from_bytes(head.state)
+        partition.dedup.merge_acknowledged(waiting.shard, self._cached_state[2])
 
-    def passed(self, handover: Waiting, topic_id: str) -> bool:
+    def is_complete(self, handover: PendingHandover, topic_id: str) -> bool:
         """Return True if every record up to the OUT marker is either in the lake or no longer in the log."""
         key = handover.out_partition, topic_id
-        if self._reached.get(key, -1) > handover.out_offset:
+        if self._reached_offsets.get(key, -1) > handover.out_offset:
             return True
-        head = self._head_of(handover.out_partition)
-        if head is not None and head.state and head.topic_id == topic_id and self._is_of_this_log(key[0], head):
+        head = self._get_position(handover.out_partition)
+        if head is not None and head.state and head.topic_id == topic_id and self._matches_current_log(key[0], head):
             if head.offset > handover.out_offset:
-                self._reached[key] = head.offset
+                self._reached_offsets[key] = head.offset
                 return True
             dedup = PartitionDedup.from_bytes(head.state)
             if not dedup.owns_shard(handover.shard) and dedup.table_number(handover.shard) >= handover.table_number:
@@ -129,7 +129,7 @@ class Handovers:
         start, _ = self._log().offsets(LOG_BATCHES, handover.out_partition)
         return start > handover.out_offset
 
-    def _is_of_this_log(self, partition: int, head: Head) -> bool:
+    def _matches_current_log(self, partition: int, head: CommittedPosition) -> bool:
         """Return True if the log continues from `head`. A truncated log has different records at the same offsets."""
-        _, problem = resume_at(partition, head, read_facts(self._log(), partition, head))
+        _, problem = choose_resume_offset(partition, head, fetch_partition_info(self._log(), partition, head))
         return not problem

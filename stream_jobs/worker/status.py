@@ -8,22 +8,22 @@ from typing import Any
 
 from .lake_writer import LakeWriter
 
-__all__ = ["status_fields"]
+__all__ = ["build_status_fields"]
 
 _PAGE_BYTES = 4096
 
 
-def status_fields(
+def build_status_fields(
     writer: LakeWriter, written: Mapping[int, int], ends: Mapping[int, int | None], now_s: float
 ) -> dict[str, Any]:
     """Return JSON-serializable fields. `written` has the lake's offset of each partition, and `ends` the log's."""
     counts = writer.counts
-    waiting_for = writer.waiting_for or writer.applying_waits_for
+    waiting_for = writer.waiting_for or writer.publish_problem
     return {
         "state": "waiting" if waiting_for else "running",
         "waiting_for": waiting_for,
         "job": writer.job_name,
-        "partitions": {str(number): _partition(written[number], ends[number]) for number in sorted(written)},
+        "partitions": {str(number): _describe_partition(written[number], ends[number]) for number in sorted(written)},
         "rows_landed": counts.rows,
         "batches_landed": counts.batches,
         "transactions": counts.transactions,
@@ -32,26 +32,26 @@ def status_fields(
         "dead_letters": counts.dead_letters,
         "failing": list(writer.failing.values()),
         "skipped_rows": counts.skipped_rows,
-        "rows_past_retention": writer.past_retention.rows,
+        "rows_past_retention": writer.expired_rows.rows,
         "outcomes": dict(counts.outcomes),
-        "freshness": writer.freshness.report(now_s),
-        "cpu_s": _rounded(writer.phases.cpu_s),
-        "elapsed_s": _rounded(writer.phases.elapsed_s),
+        "freshness": writer.freshness.compute_quantiles(now_s),
+        "cpu_s": _round_phase_times(writer.phases.cpu_s),
+        "elapsed_s": _round_phase_times(writer.phases.elapsed_s),
         "process_cpu_s": round(time.process_time(), 3),
-        "rss_bytes": _resident_bytes(),
+        "rss_bytes": _read_resident_bytes(),
     }
 
 
-def _partition(offset: int, end: int | None) -> dict[str, int | None]:
+def _describe_partition(offset: int, end: int | None) -> dict[str, int | None]:
     return {"offset": offset, "end": end, "lag": None if end is None else max(0, end - offset)}
 
 
-def _rounded(seconds: Mapping[str, float]) -> dict[str, float]:
+def _round_phase_times(seconds: Mapping[str, float]) -> dict[str, float]:
     # Iterate over a copy, because other threads may add a phase concurrently.
     return {phase: round(value, 4) for phase, value in sorted(dict(seconds).items())}
 
 
-def _resident_bytes() -> int | None:
+def _read_resident_bytes() -> int | None:
     """Return the resident memory of this process, or None if the system does not report it."""
     try:
         with open("/proc/self/statm", encoding="ascii") as statm:

@@ -22,24 +22,32 @@ import pyarrow.compute as pc
 from edgewater.errors import DecodeError
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.streams import IMPORTED, REPLAYED
-from edgewater.protocol.wire import Header, Kind, message_header
+from edgewater.protocol.wire import Header, Kind, parse_message_header
 from edgewater.system import tracing
-from stream_jobs.jobs.append_buffer import Appends, joined
-from stream_jobs.jobs.arrow_columns import Batch, StreamColumns, arrow_table
-from stream_jobs.jobs.job import Failure, Job, run_steps
+from stream_jobs.jobs.append_buffer import AppendBuffer, concat_chunks
+from stream_jobs.jobs.arrow_columns import DecodedBatch, StreamColumns, build_arrow_table
+from stream_jobs.jobs.job import Job, StepFailure, run_steps
 
-from .dead_letter_rows import DEAD_LETTERS, SKIPPED, dead_letter_rows, skipped_rows
-from .decoding import DeadLetter, Decoded, Deduplicated, Group, dead_letter, decode, deduplicate
-from .multi_device_batches import by_device
-from .record_buffer import Record
+from .dead_letter_rows import DEAD_LETTERS, SKIPPED, build_dead_letter_rows, build_skipped_rows
+from .decoding import (
+    BatchGroup,
+    DecodeResult,
+    DeduplicationResult,
+    RejectedRecord,
+    decode_accepted,
+    deduplicate,
+    reject_record,
+)
+from .multi_device_batches import split_by_device
+from .record_buffer import ConsumedRecord
 
-__all__ = ["Phases", "StepResult", "run_deduplicated", "run_step"]
+__all__ = ["MicroBatchResult", "PhaseTimer", "process_deduplicated", "process_micro_batch"]
 
 _SAMPLE_ROWS = 1024
-_FROM_FILES = pa.array([IMPORTED, REPLAYED])
+_FILE_IMPORT_FUNCTIONS = pa.array([IMPORTED, REPLAYED])
 
 
-class Phases:
+class PhaseTimer:
     """Accumulates seconds per phase: the calling thread's CPU time, and elapsed time, which includes other threads."""
 
     def __init__(self) -> None:
@@ -47,7 +55,7 @@ class Phases:
         self.elapsed_s: defaultdict[str, float] = defaultdict(float)
 
     @contextmanager
-    def timed(self, phase: str) -> Iterator[None]:
+    def measure(self, phase: str) -> Iterator[None]:
         """Add the duration of the `with` block to `phase`."""
         cpu_s, elapsed_s = time.thread_time(), time.monotonic()
         try:
@@ -58,7 +66,7 @@ class Phases:
 
 
 @dataclass(slots=True)
-class StepResult:
+class MicroBatchResult:
     """The rows that a micro-batch appends, and its statistics.
 
     Attributes:
@@ -83,118 +91,123 @@ class StepResult:
     """The streams of all accepted batches, including those that the job does not read."""
 
 
-def run_step(
+def process_micro_batch(
     job: Job,
     dedups: Mapping[int, PartitionDedup],
-    records: Mapping[int, Sequence[Record]],
-    phases: Phases,
-    appends: Appends | None = None,
-) -> StepResult:
+    records: Mapping[int, Sequence[ConsumedRecord]],
+    phases: PhaseTimer,
+    appends: AppendBuffer | None = None,
+) -> MicroBatchResult:
     """Deduplicate and decode `records`, and run the job's steps on the accepted batches.
 
     `records` are grouped by partition, in offset order. If `appends` is given, the results are added to the rows that
     it already has.
     """
-    deduplicated = Deduplicated()
-    with phases.timed("fold"):
+    deduplicated = DeduplicationResult()
+    with phases.measure("fold"):
         for partition, items in records.items():
             deduplicate(dedups[partition], items, deduplicated)
-    result = run_deduplicated(job, deduplicated, phases, appends)
+    result = process_deduplicated(job, deduplicated, phases, appends)
     result.streams = {batch.header.stream for batch in deduplicated.accepted if batch.header.kind is Kind.BATCH}
     if tracing.ON:
         result.traced = [record.header for record in deduplicated.accepted if record.header.kind is Kind.BATCH]
     return result
 
 
-def run_deduplicated(
-    job: Job, deduplicated: Deduplicated, phases: Phases, appends: Appends | None = None
-) -> StepResult:
+def process_deduplicated(
+    job: Job, deduplicated: DeduplicationResult, phases: PhaseTimer, appends: AppendBuffer | None = None
+) -> MicroBatchResult:
     """Decode records that have passed deduplication, and run the job's steps on them."""
-    with phases.timed("decode"):
-        decoded = decode(deduplicated.accepted, job)
-    processor = _Run(job, phases, appends or Appends(), deduplicated, decoded)
+    with phases.measure("decode"):
+        decoded = decode_accepted(deduplicated.accepted, job)
+    processor = _GroupProcessor(job, phases, appends or AppendBuffer(), deduplicated, decoded)
     for group in decoded.groups.values():
-        processor.group(group)
-    return processor.finished()
+        processor.process(group)
+    return processor.finish()
 
 
-class _Run:
+class _GroupProcessor:
     """Runs a job's steps on groups of decoded batches, and collects the result of the micro-batch."""
 
     def __init__(
-        self, job: Job, phases: Phases, appends: Appends, deduplicated: Deduplicated, decoded: Decoded
+        self,
+        job: Job,
+        phases: PhaseTimer,
+        appends: AppendBuffer,
+        deduplicated: DeduplicationResult,
+        decoded: DecodeResult,
     ) -> None:
         self._job = job
         self._phases = phases
         self._decoded = decoded
-        self._letters = (deduplicated.dead_letters if job.is_default else []) + decoded.dead_letters
+        self._dead_letters = (deduplicated.dead_letters if job.is_default else []) + decoded.dead_letters
         self._appends = appends
-        self._result = StepResult(outcomes=deduplicated.outcomes)
+        self._result = MicroBatchResult(outcomes=deduplicated.outcomes)
 
-    def group(self, group: Group) -> None:
+    def process(self, group: BatchGroup) -> None:
         """Convert the group to an Arrow table and run the job's steps on it."""
-        with self._phases.timed("arrow"):
-            rows, batches, records, rejected = _table(group.batches, group.records, group.columns)
+        with self._phases.measure("arrow"):
+            rows, batches, records, rejected = _convert_valid_batches(group.batches, group.records, group.columns)
         if self._job.is_default:
-            self._letters += rejected
+            self._dead_letters += rejected
         if rows is None:
             return
-        with self._phases.timed("steps"):
+        with self._phases.measure("steps"):
             batch_rows = [batch.header.rows for batch in batches]
             output = run_steps(self._job, group.stream, rows, batch_rows, into=self._appends)
-        names = [step.name for step in self._job.steps_of(group.stream)]
+        names = [step.name for step in self._job.get_steps(group.stream)]
         self._result.steps.update(names)
         # For each batch, the number of its rows that each failing step rejected.
         rejections: dict[int, list[int]] = {}
         for failure in output.failures:
             batch, record = batches[failure.batch], records[failure.batch]
             if batch.devices is None:
-                self._put_aside(failure, batch, record)
+                self._add_dead_letter(failure, batch, record)
                 rejected_rows = batch.header.rows
             else:
-                rejected_rows = self._one_device_at_a_time(failure.step, group, batch, record)
+                rejected_rows = self._retry_per_device(failure.step, group, batch, record)
             rejections.setdefault(failure.batch, []).append(rejected_rows)
         rejected_by_all = [min(counts) for counts in rejections.values() if len(counts) == len(names)]
         self._result.rows += rows.num_rows - sum(rejected_by_all)
         self._result.batches += len(batches) - len(rejected_by_all)
         if "ts" in rows.column_names and pa.types.is_timestamp(rows["ts"].type):
-            self._result.samples.append(_sample(rows))
+            self._result.samples.append(_sample_timestamps(rows))
 
-    def _put_aside(self, failure: Failure, batch: Batch, record: Record) -> None:
-        self._letters.append(DeadLetter(record, failure.reason, batch.header, self._job.name))
+    def _add_dead_letter(self, failure: StepFailure, batch: DecodedBatch, record: ConsumedRecord) -> None:
+        self._dead_letters.append(RejectedRecord(record, failure.reason, batch.header, self._job.name))
         count, _ = self._result.failures.get(failure.step, (0, ""))
         self._result.failures[failure.step] = (count + 1, failure.text)
 
-    def _one_device_at_a_time(self, step: str, group: Group, batch: Batch, record: Record) -> int:
+    def _retry_per_device(self, step: str, group: BatchGroup, batch: DecodedBatch, record: ConsumedRecord) -> int:
         """Rerun a step on each device's rows of the batch, and return the number of rows that still fail."""
-        job = self._job.only(step)
+        job = self._job.isolate_step(step)
         assert job is not None, step
-        parts = list(by_device(batch, group.columns))
-        rows = arrow_table([part for part, _ in parts], group.columns)
+        parts = list(split_by_device(batch, group.columns))
+        rows = build_arrow_table([part for part, _ in parts], group.columns)
         output = run_steps(job, group.stream, rows, [part.header.rows for part, _ in parts], into=self._appends)
         for failure in output.failures:
             part, message = parts[failure.batch]
-            self._put_aside(failure, part, record._replace(value=message))
+            self._add_dead_letter(failure, part, record._replace(value=message))
         return sum(parts[failure.batch][0].header.rows for failure in output.failures)
 
-    def finished(self) -> StepResult:
+    def finish(self) -> MicroBatchResult:
         """Append the dead letters and gaps to their tables, and return the result."""
         result = self._result
         skipped = self._decoded.skipped
-        if self._letters:
-            self._appends.put(DEAD_LETTERS, dead_letter_rows(self._letters))
+        if self._dead_letters:
+            self._appends.add_unchecked(DEAD_LETTERS, build_dead_letter_rows(self._dead_letters))
         if skipped:
-            self._appends.put(SKIPPED, skipped_rows(skipped))
-        result.dead_letters = len(self._letters)
+            self._appends.add_unchecked(SKIPPED, build_skipped_rows(skipped))
+        result.dead_letters = len(self._dead_letters)
         result.skipped_rows = sum(entry.rows or 0 for entry in skipped)
-        result.appends = {name: joined(parts) for name, parts in self._appends.tables.items()}
+        result.appends = {name: concat_chunks(parts) for name, parts in self._appends.tables.items()}
         return result
 
 
-def _sample(rows: Any) -> tuple[Any, Any]:
+def _sample_timestamps(rows: Any) -> tuple[Any, Any]:
     if "function" in rows.column_names:
         # Rows that were imported from a file are as old as the file. Their age is not latency.
-        rows = rows.filter(pc.invert(pc.is_in(rows["function"].cast(pa.string()), _FROM_FILES)))
+        rows = rows.filter(pc.invert(pc.is_in(rows["function"].cast(pa.string()), _FILE_IMPORT_FUNCTIONS)))
     if rows["unset_clock"].null_count < rows.num_rows:
         # The age of a row from an unset clock is unknown.
         rows = rows.filter(pc.is_null(rows["unset_clock"]))
@@ -203,18 +216,23 @@ def _sample(rows: Any) -> tuple[Any, Any]:
     return sampled["ts"], sampled["received_at"]
 
 
-_Table = tuple[Any, Sequence[Batch], Sequence[Record], list[DeadLetter]]
+_ConversionResult = tuple[Any, Sequence[DecodedBatch], Sequence[ConsumedRecord], list[RejectedRecord]]
 
 
-def _table(batches: Sequence[Batch], records: Sequence[Record], columns: StreamColumns) -> _Table:
+def _convert_valid_batches(
+    batches: Sequence[DecodedBatch], records: Sequence[ConsumedRecord], columns: StreamColumns
+) -> _ConversionResult:
     """Return the table of all valid batches, those batches, their records, and a dead letter for each other batch."""
     try:
-        return arrow_table(batches, columns), batches, records, []
+        return build_arrow_table(batches, columns), batches, records, []
     except DecodeError as error:
         if len(batches) == 1:
-            return None, [], [], [dead_letter(records[0], str(error), message_header(records[0].value))]
+            return None, [], [], [reject_record(records[0], str(error), parse_message_header(records[0].value))]
     middle = len(batches) // 2
-    halves = [_table(batches[part], records[part], columns) for part in (slice(None, middle), slice(middle, None))]
+    halves = [
+        _convert_valid_batches(batches[part], records[part], columns)
+        for part in (slice(None, middle), slice(middle, None))
+    ]
     tables = [half[0] for half in halves if half[0] is not None]
     return (
         pa.concat_tables(tables).unify_dictionaries().combine_chunks() if tables else None,

@@ -18,33 +18,33 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.crash_points import crash_point
 from lake.transaction_log.records import INLINE_CHANGE_BYTES_MAX
 
-from .resume_position import Partition
-from .step import Phases
+from .resume_position import AssignedPartition
+from .step import PhaseTimer
 
-__all__ = ["GivenUpError", "LakeView", "commit", "links_of", "repeated"]
+__all__ = ["AbandonedError", "LakeView", "build_position_updates", "commit_micro_batch", "retry_until_aborted"]
 
 RETRY_FIRST_S = 0.1
-RETRY_MOST_S = 5.0
-WHOLE_BYTES = 16 * KIB
+RETRY_MAX_S = 5.0
+DELTA_THRESHOLD_BYTES = 16 * KIB
 """A deduplication state below this size is always stored in full, inside the commit record."""
-CHANGES_SHARE = 1.0
+DELTAS_FRACTION_MAX = 1.0
 """The state is stored in full again when its deltas add up to more than this fraction of its size."""
-CHANGES_MAX = 32
+DELTAS_MAX = 32
 """The state is also stored in full again after this many deltas."""
 
 T = TypeVar("T")
 
 
-class GivenUpError(RetryError):
+class AbandonedError(RetryError):
     """The operation was abandoned, because the partitions were revoked or the worker is stopping."""
 
 
 class LakeView(Protocol):
     """The methods of the lake's commit interface (`lake.commits`) that the worker needs."""
 
-    def chain(self, job: str, partition: int) -> Any: ...
+    def read_position(self, job: str, partition: int) -> Any: ...
 
-    def chains(self) -> Mapping[tuple[str, int], Any]: ...
+    def list_positions(self) -> Mapping[tuple[str, int], Any]: ...
 
     def prepare(self, appends: Mapping[str, Any], links: Sequence[Any]) -> Any: ...
 
@@ -52,14 +52,14 @@ class LakeView(Protocol):
 
     def publish(self) -> int: ...
 
-    def hold(self, appends: Mapping[str, Any], links: Sequence[Any]) -> bool: ...
+    def expose_uncommitted(self, appends: Mapping[str, Any], links: Sequence[Any]) -> bool: ...
 
-    def settle(self, chains: Collection[tuple[str, int]] | None = None) -> int: ...
+    def flush_uncommitted(self, chains: Collection[tuple[str, int]] | None = None) -> int: ...
 
     def close(self) -> None: ...
 
 
-def repeated(
+def retry_until_aborted(
     action: Callable[[], T], should_abort: Callable[[], bool], woken: threading.Event, report: Callable[[str], None]
 ) -> T:
     """Call `action`, and retry with backoff while it raises RetryError.
@@ -67,28 +67,28 @@ def repeated(
     `report` is called with each error message, and with "" on success. Setting `woken` ends a backoff early. Raise
     AbandonedError once `should_abort()` returns True.
     """
-    backoff = Backoff(RETRY_FIRST_S, RETRY_MOST_S)
+    backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
     while True:
         try:
             result = action()
         except RetryError as error:
             report(str(error))
             if should_abort():
-                raise GivenUpError(f"given up: {error}") from None
+                raise AbandonedError(f"given up: {error}") from None
             woken.wait(backoff.next_s())
             woken.clear()
             if should_abort():
-                raise GivenUpError(f"given up: {error}") from None
+                raise AbandonedError(f"given up: {error}") from None
         else:
             report("")
             return result
 
 
-def links_of(partitions: Iterable[Partition], job: str, link: Callable[..., Any]) -> list[Any]:
+def build_position_updates(partitions: Iterable[AssignedPartition], job: str, link: Callable[..., Any]) -> list[Any]:
     """Return an update for each partition that advances its position in the lake to its deduplication state."""
     links = []
     for partition in partitions:
-        state, is_change = _state_of(partition)
+        state, is_change = _encode_dedup_state(partition)
         links.append(
             link(
                 job=job,
@@ -104,13 +104,13 @@ def links_of(partitions: Iterable[Partition], job: str, link: Callable[..., Any]
     return links
 
 
-def commit(
+def commit_micro_batch(
     lake: LakeView,
     appends: Mapping[str, Any],
-    partitions: Iterable[Partition],
+    partitions: Iterable[AssignedPartition],
     *,
     job: str,
-    phases: Phases,
+    phases: PhaseTimer,
     retry: Callable[[Callable[[], Any]], Any],
     link: Callable[..., Any],
 ) -> int:
@@ -120,35 +120,37 @@ def commit(
     transaction.
     """
     advanced = list(partitions)
-    with phases.timed("state"):
-        links = links_of(advanced, job, link)
-    with phases.timed("parquet"):
+    with phases.measure("state"):
+        links = build_position_updates(advanced, job, link)
+    with phases.measure("parquet"):
         prepared = retry(lambda: lake.prepare(appends, links))
     crash_point("worker.decide.before")
-    with phases.timed("decide"):
+    with phases.measure("decide"):
         transaction: int = retry(lambda: lake.commit(prepared))
     crash_point("worker.decide.after")
     for partition, update in zip(advanced, links, strict=True):
         partition.transaction = transaction
         if not getattr(update, "is_change", False):
-            partition.whole_bytes, partition.changes_bytes = len(update.state), ()
+            partition.full_state_bytes, partition.delta_sizes = len(update.state), ()
         elif len(update.state) > INLINE_CHANGE_BYTES_MAX:
-            partition.changes_bytes += (len(update.state),)
+            partition.delta_sizes += (len(update.state),)
         else:
             continue  # The next delta includes this one again.
-        partition.dedup.kept()
+        partition.dedup.mark_saved()
     return transaction
 
 
-def _state_of(partition: Partition) -> tuple[bytes, bool]:
+def _encode_dedup_state(partition: AssignedPartition) -> tuple[bytes, bool]:
     """Return the deduplication state to store, and whether it is a delta.
 
     Deltas save space in a large fleet, where most devices have sent nothing since the last transaction.
     """
-    delta = partition.dedup.changes() if partition.whole_bytes >= WHOLE_BYTES else None
+    delta = partition.dedup.encode_delta() if partition.full_state_bytes >= DELTA_THRESHOLD_BYTES else None
     if delta is not None:
-        total_bytes = sum(partition.changes_bytes) + len(delta)
-        if total_bytes <= partition.whole_bytes * CHANGES_SHARE and len(partition.changes_bytes) < CHANGES_MAX:
+        total_bytes = sum(partition.delta_sizes) + len(delta)
+        if total_bytes <= partition.full_state_bytes * DELTAS_FRACTION_MAX and len(partition.delta_sizes) < DELTAS_MAX:
             return delta, True
     full_state = partition.dedup.to_bytes()
-    return (full_state if len(full_state) < WHOLE_BYTES else partition.dedup.to_bytes(changed_later=True)), False
+    return (
+        full_state if len(full_state) < DELTA_THRESHOLD_BYTES else partition.dedup.to_bytes(changed_later=True)
+    ), False

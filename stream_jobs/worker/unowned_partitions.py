@@ -18,12 +18,14 @@ from collections.abc import Callable
 
 from edgewater.errors import RetryError, StopError
 
-__all__ = ["watch_orphans"]
+__all__ = ["watch_unowned_partitions"]
 
 _log = logging.getLogger("edgewater.worker")
 
 
-async def watch_orphans(owns_any: Callable[[], bool], unowned: Callable[[], set[int]], interval_s: float) -> None:
+async def watch_unowned_partitions(
+    owns_any: Callable[[], bool], unowned: Callable[[], set[int]], interval_s: float
+) -> None:
     """Poll until cancelled, and raise StopError if partitions remain without an owner.
 
     `unowned` is called in a separate thread, and must return an empty set during a rebalance.

@@ -59,7 +59,7 @@ class Worker:
         return self.process.wait(DEADLINE_S)
 
 
-class Story:
+class CountingScenario:
     """Tracks the records sent to the application and the counts that it has produced."""
 
     def __init__(self, log: Log, name: str, producer: KafkaProducer, directory: Path) -> None:
@@ -125,13 +125,15 @@ class Story:
 
 
 @pytest.fixture
-def story(any_log: Log, admin: KafkaAdminClient, fresh: Callable[[str], str], tmp_path: Path) -> Iterator[Story]:
+def story(
+    any_log: Log, admin: KafkaAdminClient, fresh: Callable[[str], str], tmp_path: Path
+) -> Iterator[CountingScenario]:
     """A separate application with its own topics."""
     name = fresh("counting")
     made(admin, f"{name}-input", PARTITIONS)
     made(admin, f"{name}-output", PARTITIONS)
     with producing(any_log) as producer:
-        story = Story(any_log, name, producer, tmp_path)
+        story = CountingScenario(any_log, name, producer, tmp_path)
         try:
             yield story
         finally:
@@ -140,7 +142,7 @@ def story(any_log: Log, admin: KafkaAdminClient, fresh: Callable[[str], str], tm
 
 @pytest.mark.long
 @shows("Faust (aiokafka)", "table with changelog; two workers; rebalance; kill -9 and take-over")
-def test_counts_are_exact_until_a_worker_is_killed_and_complete_afterwards(story: Story) -> None:
+def test_counts_are_exact_until_a_worker_is_killed_and_complete_afterwards(story: CountingScenario) -> None:
     first = story.start()
     until(lambda: first.has(4), what="the first worker alone")
     story.send(30)

@@ -11,7 +11,7 @@ from typing import Any
 import lake
 from edgewater.cli.error_messages import EXIT_FAILED
 from edgewater.system.status_file import read_status
-from edgewater_server.demo.verify import Comparison, compare
+from edgewater_server.demo.verify import LedgerComparison, compare_with_ledgers
 from tests.kit.chaos_runs import RUNS_VARIABLE, RunWatch
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import Services
@@ -151,13 +151,13 @@ class Chain:
             until(lambda agent=agent: (self.revive(), not agent.alive)[1], timeout_s, f"the end of {device}")
             assert agent.returncode == 0, f"{device} ended with {agent.returncode}:\n{agent.tail()}"
 
-    def landed(self, timeout_s: float = 2 * DEADLINE_S) -> Comparison:
+    def landed(self, timeout_s: float = 2 * DEADLINE_S) -> LedgerComparison:
         """Wait until the lake has every accepted row, and return the last comparison even if it shows differences."""
-        last: list[Comparison] = []
+        last: list[LedgerComparison] = []
 
         def settled() -> bool:
             self.revive()
-            last[:] = [compare(self.spools(), self.lake)]
+            last[:] = [compare_with_ledgers(self.spools(), self.lake)]
             return last[0].equal or last[0].doubled > 0 or last[0].foreign > 0
 
         with contextlib.suppress(AssertionError):

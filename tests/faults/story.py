@@ -88,7 +88,7 @@ def chaos(
 def _settled(chain: Chain, services: Services) -> bool:
     facts = log_facts(services.bootstrap_servers)
     with lake.open(chain.lake) as here:
-        return all(here._commits.chain(JOB, number).offset >= end for number, end in facts.ends.items())
+        return all(here._commits.read_position(JOB, number).offset >= end for number, end in facts.ends.items())
 
 
 def back_pressure(services: Services, directory: Path, for_s: float) -> tuple[str, Peaks]:

@@ -23,7 +23,7 @@ from edgewater.protocol.wire import decode_header
 from edgewater_server.demo.verify import ledger_rows
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.faults.chain import FUNCTION
 from tests.kit.chaos_checker import LogFacts, SnapshotWatch, end_violations, snapshot_violations, spool_epochs
 from tests.kit.chaos_runs import CALLS_UNDER_WAY_MAX, RUNS_VARIABLE, WAVE, Run, RunWatch
@@ -72,15 +72,15 @@ class Landed:
         here.close()
         self.log = LogFacts({0: BATCHES}, {0: self.dedup}, {(DEVICE, self.epoch): BATCHES})
 
-    def _link(self, number: int) -> Link:
-        return Link(
+    def _link(self, number: int) -> PositionUpdate:
+        return PositionUpdate(
             job="readings", partition=0, origin_transaction=self._head(), offset=number + 1, topic_id="t",
             last_record_crc=None, state=self.dedup.to_bytes(),
         )  # fmt: skip
 
     def _head(self) -> int:
         with lake.open(self.lake) as here:
-            return here._commits.chain("readings", 0).transaction
+            return here._commits.read_position("readings", 0).transaction
 
     def snapshot(self) -> lake.Snapshot:
         """Return the latest snapshot."""

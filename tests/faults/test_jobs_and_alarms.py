@@ -91,7 +91,7 @@ def equal_afterwards(folder):
     def equal(snapshot):
         rows = snapshot.query("FROM readings ORDER BY ts").dicts()
         wanted = modelled(rows) | {"edgewater_alarms": [(row["ts"], 10.0) for row in rows if row["value"] == 10]}
-        if not (wanted.keys() <= {*snapshot.tables, *snapshot.saved} and told.exists()):
+        if not (wanted.keys() <= {*snapshot.tables, *snapshot.saved_queries} and told.exists()):
             return False
         sql = "SELECT COLUMNS('^(ts|since)$'), value FROM {} ORDER BY 1"
         found = {name: [tuple(row.values()) for row in snapshot.query(sql.format(name)).dicts()] for name in wanted}

@@ -20,7 +20,16 @@ import traceback
 from collections.abc import Callable
 
 from . import device_targets, log_targets, text_targets
-from .engine import INPUT_BYTES_MAX, KEPT_BYTES_MAX, Found, Target, corpus_of, explore, kept, led_to
+from .engine import (
+    INPUT_BYTES_MAX,
+    KEPT_BYTES_MAX,
+    FuzzFailure,
+    Target,
+    explore,
+    load_corpus,
+    run_input,
+    save_to_corpus,
+)
 
 TARGETS = {target.name: target for module in (device_targets, log_targets, text_targets) for target in module.TARGETS}
 _HANGS_S = 20.0
@@ -28,7 +37,7 @@ _HANGS_S = 20.0
 _SIZE_BYTES = 4
 
 
-def _told(memory: mmap.mmap) -> Callable[[bytes], None]:
+def _input_recorder(memory: mmap.mmap) -> Callable[[bytes], None]:
     """Return a function that copies each input to shared memory and starts a timer that kills the process on a hang."""
 
     def record_input(data: bytes) -> None:
@@ -40,29 +49,29 @@ def _told(memory: mmap.mmap) -> Callable[[bytes], None]:
     return record_input
 
 
-def _one(target: Target, seconds: float, seed: int, memory: mmap.mmap, keep: int) -> int:
+def _fuzz_target(target: Target, seconds: float, seed: int, memory: mmap.mmap, keep: int) -> int:
     """Fuzz one target in the child process and return its exit status."""
     try:
-        tried, outcomes = explore(target, seconds, seed, _told(memory))
-    except Found as failure:
+        tried, outcomes = explore(target, seconds, seed, _input_recorder(memory))
+    except FuzzFailure as failure:
         print(f"FOUND    {failure}", flush=True)
         return 1
-    corpus_outcomes = {led_to(target, data) for data in corpus_of(target)}
+    corpus_outcomes = {run_input(target, data) for data in load_corpus(target)}
     new = sorted((data for outcome, data in outcomes.items() if outcome not in corpus_outcomes), key=len)
     for data in [candidate for candidate in new if len(candidate) <= KEPT_BYTES_MAX][:keep]:
-        kept(target, data, "led")
+        save_to_corpus(target, data, "led")
     print(f"{target.name:<18} {tried:>9,} inputs, {len(outcomes):>4} places, {len(new)} of them new", flush=True)
     return 0
 
 
-def _watched(target: Target, seconds: float, seed: int, keep: int) -> int:
+def _fuzz_in_child(target: Target, seconds: float, seed: int, keep: int) -> int:
     """Fuzz a target in a forked child, which avoids repeating slow imports. Return 1 if it found a failure."""
     memory = mmap.mmap(-1, _SIZE_BYTES + INPUT_BYTES_MAX)
     child = os.fork()
     if not child:
         status = 70
         try:
-            status = _one(target, seconds, seed, memory, keep)
+            status = _fuzz_target(target, seconds, seed, memory, keep)
         except BaseException:  # noqa: BLE001 - this process ends here, whatever it is
             traceback.print_exc()
         finally:
@@ -72,7 +81,7 @@ def _watched(target: Target, seconds: float, seed: int, keep: int) -> int:
     if status in (0, 1):
         return status
     size = int.from_bytes(memory[:_SIZE_BYTES], "little")
-    path = kept(target, memory[_SIZE_BYTES : _SIZE_BYTES + size], "found")
+    path = save_to_corpus(target, memory[_SIZE_BYTES : _SIZE_BYTES + size], "found")
     print(f"FOUND    target {target.name}: its process ended with {status}; the input is {path}", flush=True)
     return 1
 
@@ -89,7 +98,7 @@ def main() -> int:
     logging.disable(logging.CRITICAL)
     print(f"seed {seed}", flush=True)
     seconds = arguments.minutes * 60 / len(chosen)
-    failures = sum([_watched(target, seconds, seed, arguments.keep) for target in chosen])
+    failures = sum([_fuzz_in_child(target, seconds, seed, arguments.keep) for target in chosen])
     print(f"{failures} findings" if failures else "nothing found")
     return int(failures > 0)
 

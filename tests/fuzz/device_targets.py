@@ -16,14 +16,14 @@ from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
 from lake.query.result import Result
 from stream_jobs.checkpoints.records import decode_checkpoint
-from stream_jobs.jobs.arrow_columns import Batch, arrow_table, check_stream_columns
-from stream_jobs.mappings.decode import Decoder
-from stream_jobs.mqtt_client.packets import Packets
-from stream_jobs.worker.decoding import Deduplicated, deduplicate
-from stream_jobs.worker.record_buffer import Record
+from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table, check_stream_columns
+from stream_jobs.mappings.decode import MessageDecoder
+from stream_jobs.mqtt_client.packets import PacketBuffer
+from stream_jobs.worker.decoding import DeduplicationResult, deduplicate
+from stream_jobs.worker.record_buffer import ConsumedRecord
 
 from .engine import Target
-from .known import MAPPINGS, PACKED, only_shows
+from .known import MAPPINGS, PACKED, assert_safe_for_terminal
 
 __all__ = ["TARGETS"]
 
@@ -49,9 +49,9 @@ def sealed(data: bytes) -> bytes:
 def message(data: bytes) -> object:
     """Process a batch, gap record, close record or marker as the bridge and the worker do."""
     whole = sealed(data)
-    deduplicated = Deduplicated()
+    deduplicated = DeduplicationResult()
     dedup = PartitionDedup(0, [0] * limits.SHARDS)
-    deduplicate(dedup, [Record(0, 0, 1_790_000_000_000, value) for value in (data,)], deduplicated)
+    deduplicate(dedup, [ConsumedRecord(0, 0, 1_790_000_000_000, value) for value in (data,)], deduplicated)
     header, body = wire.decode_header(whole)
     verdict = dedup.apply(1, 1_790_000_000_000, header, bytes(body))
     assert PartitionDedup.from_bytes(dedup.to_bytes()).to_bytes() == dedup.to_bytes()
@@ -66,9 +66,9 @@ def landed(header: wire.Header, columns: list[wire.Column]) -> object:
     """Convert the columns to the worker's table and format it as a query result."""
     types = {column.name: column.type for column in columns}
     check_stream_columns(header.stream, types)
-    table = arrow_table([Batch(header, columns, _RECEIVED_US)], types)
+    table = build_arrow_table([DecodedBatch(header, columns, _RECEIVED_US)], types)
     table.validate(full=True)
-    only_shows(str(Result(table.slice(0, 3))))
+    assert_safe_for_terminal(str(Result(table.slice(0, 3))))
     return sorted(set(types.values()))
 
 
@@ -109,12 +109,12 @@ def packets(data: bytes) -> object:
     """Decode MQTT 3.1.1 and 5 packets from a broker. Splitting the bytes anywhere must give the same packets."""
     kinds = []
     for version_5 in (False, True):
-        whole, cut = Packets(version_5), Packets(version_5)
+        whole, cut = PacketBuffer(version_5), PacketBuffer(version_5)
         whole.add(data)
         found: list[object] = []
         refused = ""
         try:
-            while (packet := whole.next()) is not None:
+            while (packet := whole.next_packet()) is not None:
                 found.append(packet)
         except DecodeError as error:
             refused = str(error)
@@ -122,7 +122,7 @@ def packets(data: bytes) -> object:
         try:
             for at in range(0, len(data), 7):
                 cut.add(data[at : at + 7])
-                while (packet := cut.next()) is not None:
+                while (packet := cut.next_packet()) is not None:
                     again.append(packet)
             assert not refused
         except DecodeError as error:
@@ -137,13 +137,13 @@ def payload(data: bytes) -> object:
     """Map a third-party message: one byte that selects the mapping, then the topic, NUL and the payload."""
     topic, _, rest = data[1:].partition(b"\0")
     mapping = MAPPINGS[data[0] % len(MAPPINGS) if data else 0]
-    items = Decoder(mapping, 65_536).decode(topic.decode("utf-8", "backslashreplace"), rest, _RECEIVED_US)
+    items = MessageDecoder(mapping, 65_536).decode(topic.decode("utf-8", "backslashreplace"), rest, _RECEIVED_US)
     return mapping.name, min(len(items), 3), any(item.time_received for item in items)
 
 
 def topic(data: bytes) -> object:
     """Parse a device's MQTT topic. The device name must be safe in paths, topics and tables."""
-    kind, device = topics.device_of(data.decode("utf-8", "backslashreplace"))
+    kind, device = topics.split_device_topic(data.decode("utf-8", "backslashreplace"))
     assert device not in (".", "..")
     assert not set(device) & set("/\\\0 \n+#")
     return kind

@@ -24,7 +24,7 @@ from pathlib import Path
 
 from edgewater.errors import RejectError
 
-__all__ = ["CORPUS", "Found", "Target", "corpus_of", "explore", "led_to"]
+__all__ = ["CORPUS", "FuzzFailure", "Target", "explore", "load_corpus", "run_input"]
 
 CORPUS = Path(__file__).parent / "corpus"
 INPUT_BYTES_MAX = 16 * 1024
@@ -47,7 +47,7 @@ class Target:
     tokens: tuple[bytes, ...] = ()
 
 
-class Found(AssertionError):  # noqa: N818 - it is a test failure
+class FuzzFailure(AssertionError):  # noqa: N818 - it is a test failure
     """An input caused a failure. It has been saved to the corpus."""
 
     def __init__(self, target: Target, data: bytes, what: str) -> None:
@@ -55,12 +55,12 @@ class Found(AssertionError):  # noqa: N818 - it is a test failure
         super().__init__(f"target {target.name}: {what}; input {data[:80]!r} ({len(data)} bytes)")
 
 
-def corpus_of(target: Target) -> list[bytes]:
+def load_corpus(target: Target) -> list[bytes]:
     """Return the saved inputs in a fixed order."""
     return [path.read_bytes() for path in sorted((CORPUS / target.name).glob("*"))]
 
 
-def kept(target: Target, data: bytes, kind: str) -> Path:
+def save_to_corpus(target: Target, data: bytes, kind: str) -> Path:
     """Write `data` into the corpus."""
     path = CORPUS / target.name / f"{kind}-{hashlib.sha256(data).hexdigest()[:12]}"
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -68,12 +68,12 @@ def kept(target: Target, data: bytes, kind: str) -> Path:
     return path
 
 
-def _words(message: object) -> str:
+def _message_signature(message: object) -> str:
     """Return the words of a message that do not depend on the input."""
     return " ".join(_WORD.findall(_VARIES.sub("", str(message)))[:20])
 
 
-def led_to(target: Target, data: bytes) -> str:
+def run_input(target: Target, data: bytes) -> str:
     """Run one input and return its outcome. Raise FuzzFailure for an unexpected error or excessive time or memory."""
     cost = ""
     for _ in range(2):  # The first run may be slow because it imports a library.
@@ -81,17 +81,17 @@ def led_to(target: Target, data: bytes) -> str:
         try:
             outcome = f"taken {target.run(data)}"
         except target.refusals as error:
-            outcome = f"{type(error).__name__} {_words(error)}"
+            outcome = f"{type(error).__name__} {_message_signature(error)}"
         except Exception as error:
-            kept(target, data, "found")
-            raise Found(target, data, repr(error)[:300]) from error
+            save_to_corpus(target, data, "found")
+            raise FuzzFailure(target, data, repr(error)[:300]) from error
         took_s = time.thread_time() - began_s
         grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - memory) << 10
         if took_s < SECONDS_MAX and grown < MEMORY_BYTES_MAX:
             return outcome
         cost = f"it took {took_s:.1f} s and {grown >> 20} MiB"
-    kept(target, data, "found")
-    raise Found(target, data, cost)
+    save_to_corpus(target, data, "found")
+    raise FuzzFailure(target, data, cost)
 
 
 def explore(
@@ -104,13 +104,13 @@ def explore(
     generator = random.Random(seed)
     outcomes: dict[str, bytes] = {}
     tried, until_s = 0, time.monotonic() + seconds
-    inputs = corpus_of(target) or [b""]
+    inputs = load_corpus(target) or [b""]
     unreplayed = list(inputs)
     while time.monotonic() < until_s:
-        data = unreplayed.pop() if unreplayed else changed(generator, inputs, target.tokens)
+        data = unreplayed.pop() if unreplayed else mutate(generator, inputs, target.tokens)
         before(data)
         tried += 1
-        outcome = led_to(target, data)
+        outcome = run_input(target, data)
         shortest = outcomes.get(outcome)
         if shortest is None or len(data) < len(shortest):
             outcomes[outcome] = data
@@ -119,15 +119,15 @@ def explore(
     return tried, outcomes
 
 
-def changed(generator: random.Random, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> bytes:
+def mutate(generator: random.Random, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> bytes:
     """Return one of `inputs`, preferring newer ones, with one to six mutations."""
     data = bytearray(inputs[max(generator.randrange(len(inputs)), generator.randrange(len(inputs)))])
     for _ in range(generator.choice((1, 1, 1, 2, 3, 6))):
-        _change(generator, data, inputs, tokens)
+        _mutate_once(generator, data, inputs, tokens)
     return bytes(data[:INPUT_BYTES_MAX])
 
 
-def _change(generator: random.Random, data: bytearray, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> None:
+def _mutate_once(generator: random.Random, data: bytearray, inputs: Sequence[bytes], tokens: Sequence[bytes]) -> None:
     offset = generator.randrange(len(data) + 1)
     kind = generator.randrange(9)
     if kind == 0 and offset < len(data):

@@ -6,9 +6,9 @@ import unicodedata
 from pathlib import Path
 
 from edgewater.protocol import acknowledgements, health_reports, shard_tables
-from stream_jobs.mappings.config import read_mappings
+from stream_jobs.mappings.config import parse_mappings
 
-__all__ = ["MAPPINGS", "MAPPINGS_TEXT", "PACKED", "only_shows"]
+__all__ = ["MAPPINGS", "MAPPINGS_TEXT", "PACKED", "assert_safe_for_terminal"]
 
 MAPPINGS_TEXT = """
 [[mappings]]
@@ -42,11 +42,13 @@ time = "t"
 stream = "events"
 columns = { a = "string", b = "int64", t = "timestamp", x = "float64", ok = { type = "bool", field = "a" } }
 """
-MAPPINGS = read_mappings(Path("m.toml"), MAPPINGS_TEXT)
+MAPPINGS = parse_mappings(Path("m.toml"), MAPPINGS_TEXT)
 
 _EPOCH = 911_234_005_414_707_205
 PACKED = (
-    acknowledgements.encode(acknowledgements.make_hello(b"12345678", (acknowledgements.HeldEpoch(_EPOCH, 5, True),))),
+    acknowledgements.encode(
+        acknowledgements.make_hello(b"12345678", (acknowledgements.SpooledEpoch(_EPOCH, 5, True),))
+    ),
     acknowledgements.encode(acknowledgements.make_acknowledgement(b"12345678", ((_EPOCH, 4),), 1_790_000_000_000_000)),
     health_reports.encode_report(
         health_reports.make_report(time_us=1, backlog_batches=2, backlog_bytes=3, rows_dropped=4, problem="disk full")
@@ -55,7 +57,7 @@ PACKED = (
 )
 
 
-def only_shows(text: str) -> None:
+def assert_safe_for_terminal(text: str) -> None:
     """Assert that `text` has no control characters other than newlines."""
     controls = [
         character

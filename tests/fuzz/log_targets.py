@@ -8,17 +8,23 @@ import zlib
 import crc32c
 
 from edgewater.errors import DecodeError, RejectError, StopError
-from edgewater_server.log_server.batch_records import check_keys, filter_batch
-from edgewater_server.log_server.batches import HEADER_BYTES, append_header, parse_header, record_at, validate
+from edgewater_server.log_server.batch_records import count_missing_keys, filter_batch
+from edgewater_server.log_server.batches import (
+    HEADER_BYTES,
+    find_record_by_time,
+    parse_header,
+    stamp_header,
+    validate_batch,
+)
 from edgewater_server.log_server.codec import decode_request
 from edgewater_server.log_server.error_codes import ProtocolError
 from edgewater_server.log_server.index import SparseIndex
-from edgewater_server.log_server.memory_budget import Room
+from edgewater_server.log_server.memory_budget import MemoryBudget
 from edgewater_server.log_server.producers import ProducerTable
-from edgewater_server.log_server.request_frames import BACKLOG_BYTES, Frames
-from edgewater_server.log_server.segment_summary import decode_seal
+from edgewater_server.log_server.request_frames import BACKLOG_BYTES, FrameReader
+from edgewater_server.log_server.segment_summary import decode_summary
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
-from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import decode_record, encode_record
 
 from .engine import Target
@@ -30,22 +36,22 @@ _FRAME_BYTES_MAX = 1 << 20
 
 def frames(data: bytes) -> object:
     """Split a connection's bytes into requests and decode them. All reserved memory must be released."""
-    room, shared = Room(_FRAME_BYTES_MAX), memoryview(bytearray(BACKLOG_BYTES))
-    reader = Frames(shared, lambda _: _FRAME_BYTES_MAX, room)
+    room, shared = MemoryBudget(_FRAME_BYTES_MAX), memoryview(bytearray(BACKLOG_BYTES))
+    reader = FrameReader(shared, lambda _: _FRAME_BYTES_MAX, room)
     found = []
     try:
         for at in range(0, len(data), 4096):
             piece = data[at : at + 4096]
-            reader.space()[: len(piece)] = piece
-            reader.received(len(piece))
+            reader.get_buffer()[: len(piece)] = piece
+            reader.on_received(len(piece))
             while reader.next_key() is not None:
-                request = decode_request(reader.take())
+                request = decode_request(reader.pop_frame())
                 found.append((request.key, request.version))
-            reader.keep()
+            reader.copy_leftover()
     finally:
-        reader.drop()
-        assert room.held == 0
-    return found[:3], reader.is_part
+        reader.discard()
+        assert room.used == 0
+    return found[:3], reader.has_partial_frame
 
 
 def request(data: bytes) -> object:
@@ -63,10 +69,10 @@ def batch(data: bytes) -> object:
     struct.pack_into(">i", whole, 8, len(data) - 12)
     struct.pack_into(">I", whole, 17, crc32c.crc32c(bytes(whole[21:])))
     sent = bytes(whole)
-    header, packed = append_header(validate(sent), sent, 7, None)
+    header, packed = stamp_header(validate_batch(sent), sent, 7, None)
     stored = packed + sent[HEADER_BYTES:]
-    record_at(header, stored, 1001)
-    without_keys = check_keys(header, stored)
+    find_record_by_time(header, stored, 1001)
+    without_keys = count_missing_keys(header, stored)
     kept = filter_batch(header, stored, lambda offset, _: bool(offset & 1), horizon_ms=5, now_ms=9)
     if kept.batch:
         assert parse_header(kept.batch).next_offset == header.next_offset
@@ -77,7 +83,7 @@ def sidecars(data: bytes) -> object:
     """Read the files next to a segment: its summary (with a corrected checksum), its index and its producers."""
     found = []
     sealed = data + struct.pack("<I", crc32c.crc32c(data))
-    for decode in (SparseIndex.from_bytes, ProducerTable.from_bytes, lambda _: decode_seal(sealed)):
+    for decode in (SparseIndex.from_bytes, ProducerTable.from_bytes, lambda _: decode_summary(sealed)):
         try:
             found.append(type(decode(data)).__name__)
         except DecodeError as error:
@@ -93,16 +99,16 @@ def transaction(data: bytes) -> object:
     """Apply a transaction log record with a corrected checksum, and pass the resulting state through a checkpoint."""
     record = decode_record(_sealed(data), 1)
     assert decode_record(encode_record(record), 1) == record
-    log_state = LogState(Parameters())
+    log_state = LogState(LakeParameters())
     verdict = log_state.apply(record)
     content = encode_checkpoint(log_state)
-    assert encode_checkpoint(decode_checkpoint(content, 1, Parameters())) == content
+    assert encode_checkpoint(decode_checkpoint(content, 1, LakeParameters())) == content
     return type(record.body).__name__, verdict
 
 
 def checkpoint(data: bytes) -> object:
     """Read a transaction log checkpoint with a corrected checksum."""
-    found = decode_checkpoint(_sealed(data), 1, Parameters())
+    found = decode_checkpoint(_sealed(data), 1, LakeParameters())
     return bool(found.chains), bool(found.tables), found.lease is not None
 
 

@@ -10,7 +10,7 @@ import pytest
 from edgewater.errors import DecodeError
 
 from .__main__ import TARGETS
-from .engine import CORPUS, Found, Target, corpus_of, explore, led_to
+from .engine import CORPUS, FuzzFailure, Target, explore, load_corpus, run_input
 
 SECONDS = 0.6
 CORPUS_BYTES_MAX = 300_000
@@ -19,10 +19,10 @@ CORPUS_BYTES_MAX = 300_000
 @pytest.mark.parametrize("name", TARGETS)
 def test_target_survives_its_corpus_and_new_inputs(name: str, seed: int, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL)
-    inputs = corpus_of(TARGETS[name])
+    inputs = load_corpus(TARGETS[name])
     assert inputs, f"no corpus for {name}"
     for data in inputs:
-        led_to(TARGETS[name], data)
+        run_input(TARGETS[name], data)
     tried, places = explore(TARGETS[name], SECONDS, seed)
     assert tried >= 1
     assert places
@@ -46,6 +46,6 @@ def test_fuzzer_finds_and_saves_an_input_that_breaks_a_buggy_parser(
 
     monkeypatch.setattr("tests.fuzz.engine.CORPUS", tmp_path)
     target = Target("believes", believes)
-    with pytest.raises(Found, match="IndexError") as found:
+    with pytest.raises(FuzzFailure, match="IndexError") as found:
         explore(target, 20, seed=1)
-    assert corpus_of(target) == [found.value.data]
+    assert load_corpus(target) == [found.value.data]

@@ -10,27 +10,27 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from edge_agent.file_import.replay_batcher import shown
+from edge_agent.file_import.replay_batcher import to_storable_text
 from edge_agent.file_import.replay_file import ReplayFile
-from edgewater.cli.settings import declaration
-from edgewater.errors import RejectError, StopError, quoted
-from edgewater.file_formats import Options
+from edgewater.cli.settings import import_settings_class
+from edgewater.errors import RejectError, StopError, quote_value
+from edgewater.file_formats import FileOptions
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
-from edgewater.settings.loading import load
+from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import SECTIONS
-from edgewater.text.escaping import escaped, escaped_lines
-from edgewater_server.status.raw_values import Observed
-from edgewater_server.status.report import observe
-from edgewater_server.status.report_text import View
-from stream_jobs.mappings.config import read_mappings
+from edgewater.text.escaping import escape_lines, escape_text
+from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.report import build_status_report
+from edgewater_server.status.report_text import StatusRenderer
+from stream_jobs.mappings.config import parse_mappings
 
 from .engine import Target
-from .known import only_shows
+from .known import assert_safe_for_terminal
 
 __all__ = ["TARGETS"]
 
 _FOLDER = tempfile.TemporaryDirectory(prefix="edgewater-fuzz-")
-_DECLARED = {section: declaration(section) for section in SECTIONS}
+_DECLARED = {section: import_settings_class(section) for section in SECTIONS}
 
 
 def _file(name: str, data: bytes) -> Path:
@@ -44,9 +44,9 @@ def settings(data: bytes) -> object:
     path = _file("edgewater.toml", data)
     for section, declared in _DECLARED.items():
         try:
-            load(declared, section, file=path, environment={})
+            load_settings(declared, section, file=path, environment={})
         except StopError as error:
-            only_shows(escaped_lines(str(error)))
+            assert_safe_for_terminal(escape_lines(str(error)))
             raise
     return "settings"
 
@@ -55,13 +55,13 @@ def variable(data: bytes) -> object:
     """Load settings from an environment variable `SECTION__NAME=value`."""
     name, _, value = data.decode("utf-8", "surrogateescape").partition("=")
     for section, declared in _DECLARED.items():
-        load(declared, section, environment={f"EDGEWATER_{name}": value})
+        load_settings(declared, section, environment={f"EDGEWATER_{name}": value})
     return "variable"
 
 
 def mappings(data: bytes) -> object:
     """Parse the mappings of a settings file."""
-    found = read_mappings(Path("m.toml"), data.decode("utf-8", "replace"))
+    found = parse_mappings(Path("m.toml"), data.decode("utf-8", "replace"))
     return min(len(found), 3)
 
 
@@ -85,12 +85,12 @@ def url(data: bytes) -> object:
 def replayed(data: bytes) -> object:
     """Read a replayed file. Each row is read or rejected with a reason, and the digests must match."""
     file = ReplayFile(str(_file("replayed", data)))
-    plan = file.plan(Options(time=("time",)))
-    parts = list(file.parts(2))
+    plan = file.plan(FileOptions(time=("time",)))
+    parts = list(file.read_blocks(2))
     for part in parts:
-        position, digest = file.position_of(part.line)
+        position, digest = file.position_after(part.line)
         assert file.digests([position]) == {position: digest}
-        assert all(shown(bad.text) is not None and bad.reason for bad in part.bad)
+        assert all(to_storable_text(bad.text) is not None and bad.reason for bad in part.bad)
     rows, bad = sum(len(part.rows) for part in parts), sum(len(part.bad) for part in parts)
     return plan.table.format, min(len(plan.columns), 3), min(rows, 3), min(bad, 3)
 
@@ -104,20 +104,20 @@ def status(data: bytes) -> object:
     files: dict[str, Any] = {name: one for name, one in found.items() if isinstance(one, dict)} if isinstance(
         found, dict) else {}  # fmt: skip
     alive = dict.fromkeys(files, True)
-    document = observe(Observed("data", 1e9, files, alive, dict.fromkeys(files), {}), None)
-    only_shows(View(document, width=100).render())
+    document = build_status_report(StackObservation("data", 1e9, files, alive, dict.fromkeys(files), {}), None)
+    assert_safe_for_terminal(StatusRenderer(document, width=100).render())
     return document["ok"], len(document["problems"]) > 0, len(document["processes"]) > 0
 
 
 def text(data: bytes) -> object:
     """Escape arbitrary text. The result must be one safe line, and printable text must be unchanged."""
     given = data.decode("utf-8", "surrogateescape")
-    line = escaped(given)
-    only_shows(line)
+    line = escape_text(given)
+    assert_safe_for_terminal(line)
     assert "\n" not in line
     assert not given.isprintable() or line == given
-    assert escaped(line) == line
-    only_shows(quoted(given))
+    assert escape_text(line) == line
+    assert_safe_for_terminal(quote_value(given))
     return line == given
 
 

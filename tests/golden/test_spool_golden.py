@@ -8,7 +8,7 @@ from pathlib import Path
 from edge_agent.spool.spool import SpoolSettings, read_ledger
 from edge_agent.spool_file import FILE_NAME, SCHEMA
 from edgewater.protocol import wire
-from edgewater.protocol.wire import Kind, Reason, Skipped
+from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
 from tests.kit.spooled import accepted, batch, open_spool, value_of
 
 GOLDEN = Path(__file__).parent / "spool" / "v1.sqlite"
@@ -33,7 +33,7 @@ def contents(folder: Path) -> list[tuple[int, int, int, bytes]]:
     spool = open_spool(folder, first_random=1000)
     found = [
         (held.epoch, held.seq_first, held.seq_last, held.message)
-        for epoch in spool.epochs()
+        for epoch in spool.list_sessions()
         for held in spool.read(epoch.epoch, 1, 1 << 20, 100)
     ]
     spool.close()
@@ -43,14 +43,14 @@ def contents(folder: Path) -> list[tuple[int, int, int, bytes]]:
 def test_version_1_spool_is_read_correctly(tmp_path: Path) -> None:
     shutil.copy(GOLDEN, tmp_path / FILE_NAME)
     spool = open_spool(tmp_path)
-    epochs = [(epoch.epoch, epoch.priority, epoch.acknowledged, epoch.last_seq) for epoch in spool.epochs()]
+    epochs = [(epoch.epoch, epoch.priority, epoch.acknowledged, epoch.last_seq) for epoch in spool.list_sessions()]
     assert epochs == [(FIRST, 1, 2, 7), (ALARMS, 0, 0, 1), (SECOND, 1, 0, 1)]
     spool.close()
     found = {(epoch, first, last): message for epoch, first, last, message in contents(tmp_path)}
     assert list(found) == [(FIRST, 3, 4), (FIRST, 5, 5), (FIRST, 6, 6), (FIRST, 7, 7), (ALARMS, 1, 1), (SECOND, 1, 1)]
     skip, body = wire.decode_header(found.pop((FIRST, 3, 4)))
-    assert (skip.kind, skip.reason) == (Kind.SKIP, Reason.DROPPED)
-    assert wire.decode_skipped(skip, body) == [Skipped(3, "readings", 3), Skipped(4, "readings", 4)]
+    assert (skip.kind, skip.reason) == (Kind.SKIP, GapReason.DROPPED)
+    assert wire.decode_skipped(skip, body) == [SkippedBatch(3, "readings", 3), SkippedBatch(4, "readings", 4)]
     assert [value_of(message) for message in found.values()] == [5.0, 6.0, 7.0, 8.0, 9.0]
     assert [value_of(message) for message in read_ledger(tmp_path)] == [float(number) for number in range(1, 10)]
 

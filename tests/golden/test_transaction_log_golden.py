@@ -14,7 +14,7 @@ from edgewater.errors import StopError
 from edgewater.system.clock import ManualClock
 from lake.commits import _Identity
 from lake.stores import paths
-from lake.transaction_log.records import RECORD_FORMAT, VERSION, seal
+from lake.transaction_log.records import RECORD_FORMAT, VERSION, encode_checksummed
 from tests.kit.lake_log import AT_US
 from tests.simulation.lake_transaction.sabotages import Edit, Sabotage, sabotaged
 
@@ -57,7 +57,7 @@ def test_golden_lake_reads_the_same_from_checkpoint_and_records(root: Path) -> N
     progress = _opened(root)._commits.progress()
     assert (progress.transaction, progress.published, progress.waiting) == (4, 2, 1)
     assert progress.chains == (("readings", 0), ("readings", 1))
-    head = _opened(root)._commits.chain("readings", 0)
+    head = _opened(root)._commits.read_position("readings", 0)
     assert (head.transaction, head.offset, head.state) == (2, 42, b"\x00state")
     assert _opened(root).snapshot().versions == {"readings": 1}
     (root / CHECKPOINT).unlink()
@@ -74,7 +74,7 @@ def test_every_document_has_its_format_and_the_current_version(path: str) -> Non
 
 def test_lake_identity_matches_the_golden_bytes() -> None:
     identity = _Identity("edgewater-lake", VERSION, "4d" * 16, AT_US, 65_536, 3_600)
-    assert seal(identity) == _golden(paths.IDENTITY)
+    assert encode_checksummed(identity) == _golden(paths.IDENTITY)
 
 
 @pytest.mark.parametrize("kind", ["lease", "decision", "abort", "publication"])
@@ -95,7 +95,7 @@ def test_newer_document_stops_reading_and_writing(path: str, root: Path) -> None
     said = re.escape(NEWER[path]) + ", this Edgewater reads up to 1; upgrade Edgewater wherever it uses this lake"
     for use in (
         lambda: _opened(root).snapshot(),
-        lambda: _opened(root)._commits.chain("readings", 0),
+        lambda: _opened(root)._commits.read_position("readings", 0),
         lambda: _opened(root)._commits.prepare({}),
         lambda: _opened(root)._commits.publish(),  # noqa: PLW0108 - opening is what fails
     ):

@@ -10,8 +10,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-ROOMS = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
-_MADE = {".git", ".venv", ".cache", "build", "dist", "__pycache__", ".mypy_cache", ".ruff_cache", ".pytest_cache"}
+PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
+_GENERATED_FOLDERS = {
+    ".git",
+    ".venv",
+    ".cache",
+    "build",
+    "dist",
+    "__pycache__",
+    ".mypy_cache",
+    ".ruff_cache",
+    ".pytest_cache",
+}
 
 
 @functools.cache
@@ -33,7 +43,7 @@ def project_files() -> tuple[Path, ...]:
         names = result.stdout.decode().split("\0")
         paths = {ROOT / name for name in names if name}
     else:
-        paths = {path for path in ROOT.rglob("*") if not _MADE & set(path.relative_to(ROOT).parts)}
+        paths = {path for path in ROOT.rglob("*") if not _GENERATED_FOLDERS & set(path.relative_to(ROOT).parts)}
     return tuple(sorted(path for path in paths if path.is_file()))
 
 
@@ -45,18 +55,18 @@ def python_files(*folder_names: str) -> list[Path]:
     ]
 
 
-def tree(path: Path) -> ast.Module:
+def parse_file(path: Path) -> ast.Module:
     """Parse a file. Trees are not cached, because that slows the garbage collector more than reparsing costs."""
     return ast.parse(path.read_text("utf-8"), str(path))
 
 
-def statements(node: ast.AST) -> Iterator[ast.stmt]:
+def walk_statements(node: ast.AST) -> Iterator[ast.stmt]:
     """Yield all statements in the node at any depth, ten times faster than `ast.walk`."""
     for field in ("body", "orelse", "finalbody", "handlers", "cases"):
         for inner in getattr(node, field, ()):
             if isinstance(inner, ast.stmt):
                 yield inner
-            yield from statements(inner)
+            yield from walk_statements(inner)
 
 
 def module_name(path: Path) -> str:
@@ -66,14 +76,14 @@ def module_name(path: Path) -> str:
 
 
 @functools.cache
-def imports(path: Path) -> tuple[tuple[str, int], ...]:
+def list_imports(path: Path) -> tuple[tuple[str, int], ...]:
     """Return each absolute import with its line. `from a import b` gives `a.b`, so that submodules are included."""
     return tuple(_imports(path))
 
 
 def _imports(path: Path) -> Iterator[tuple[str, int]]:
     package = path.relative_to(ROOT).with_suffix("").parts[:-1]
-    for node in statements(tree(path)):
+    for node in walk_statements(parse_file(path)):
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield alias.name, node.lineno

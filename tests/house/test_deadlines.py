@@ -4,7 +4,7 @@ import ast
 
 import pytest
 
-from tests.house.sources import python_files, relative, tree
+from tests.house.sources import parse_file, python_files, relative
 from tests.kit.wait import DEADLINE_S
 
 DEADLINE_POSITIONS = {"until": 1, "ready": 0, "wait": 0, "result": 0, "settimeout": 0, "wait_for": 1}
@@ -62,7 +62,7 @@ def test_no_test_waits_for_a_literal_number_of_seconds():
         f"{relative(path)}:{line}"
         for path in python_files("tests")
         if not relative(path).startswith(EXEMPT)
-        for line in find_literal_deadlines(tree(path))
+        for line in find_literal_deadlines(parse_file(path))
     ]
     assert not places, "leave the timeout out, or use DEADLINE_S of tests.kit.wait or a multiple of it"
 

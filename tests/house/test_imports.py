@@ -8,12 +8,12 @@ from collections import defaultdict
 
 import pytest
 
-from tests.house.sources import ROOMS, ROOT, imports, python_files, relative
+from tests.house.sources import PACKAGES, ROOT, list_imports, python_files, relative
 
-CLOUD = ("amqtt", "aiokafka", "cryptography", "deltalake", "duckdb", "faust", "kafka", "obstore", "pyarrow")
+SERVER_LIBRARIES = ("amqtt", "aiokafka", "cryptography", "deltalake", "duckdb", "faust", "kafka", "obstore", "pyarrow")
 """Libraries that a device must never load."""
 
-EDGES = {
+IMPORTERS_MAX = {
     # Faust's transport, and its compiled reader of records, which mappings use without loading Faust.
     "aiokafka": {"stream_jobs": 2},
     # The broker, and a client's connection to it: both subclass amqtt's.
@@ -39,7 +39,7 @@ EDGES = {
 }
 """For each library, how many modules of each package may import it. Packages that are not listed may not."""
 
-NAMED = {
+ALLOWED_IMPORTERS = {
     "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/fast_decode.py"},
     "amqtt": {"edgewater_server/mqtt_broker/broker.py", "edgewater_server/mqtt_broker/connection.py"},
     "cryptography": {"edgewater_server/ca/x509.py"},
@@ -58,26 +58,26 @@ NAMED = {
 """For some libraries, the only modules that may import them."""
 
 
-@pytest.mark.parametrize("library", sorted(EDGES))
+@pytest.mark.parametrize("library", sorted(IMPORTERS_MAX))
 def test_library_is_imported_only_by_its_adapter_modules(library: str) -> None:
     """This keeps each library replaceable, and its workarounds in one place."""
     found: dict[str, set[str]] = defaultdict(set)
-    for room in ROOMS:
+    for room in PACKAGES:
         for path in python_files(room):
-            if any(name.split(".")[0] == library for name, _ in imports(path)):
+            if any(name.split(".")[0] == library for name, _ in list_imports(path)):
                 found[room].add(relative(path))
-    allowed = EDGES[library]
+    allowed = IMPORTERS_MAX[library]
     wrong = {room: sorted(files) for room, files in found.items() if len(files) > allowed.get(room, 0)}
     assert not wrong, f"{library} may be imported by {allowed}; it is imported by {wrong}"
-    if library in NAMED:
+    if library in ALLOWED_IMPORTERS:
         everywhere = set().union(*found.values()) if found else set()
-        assert everywhere <= NAMED[library]
+        assert everywhere <= ALLOWED_IMPORTERS[library]
 
 
 def test_shared_package_imports_only_stdlib_msgspec_and_optional_opentelemetry() -> None:
     allowed = {*sys.stdlib_module_names, "msgspec", "opentelemetry"}
     for path in python_files("edgewater"):
-        for name, line in imports(path):
+        for name, line in list_imports(path):
             inside = name == "edgewater" or name.startswith("edgewater.")
             assert inside or name.split(".")[0] in allowed, f"{relative(path)}:{line} imports {name}"
 
@@ -85,19 +85,19 @@ def test_shared_package_imports_only_stdlib_msgspec_and_optional_opentelemetry()
 def test_agent_imports_only_stdlib_msgspec_paho_and_optional_waitress() -> None:
     allowed = {*sys.stdlib_module_names, "msgspec", "paho", "edge_agent", "edgewater", "waitress"}
     for path in python_files("edge_agent"):
-        for name, line in imports(path):
+        for name, line in list_imports(path):
             assert name.split(".")[0] in allowed, f"{relative(path)}:{line} imports {name}"
 
 
 def test_server_packages_do_not_import_the_agent() -> None:
     for path in python_files("stream_jobs", "lake", "edgewater_server"):
-        for name, line in imports(path):
+        for name, line in list_imports(path):
             assert name.split(".")[0] != "edge_agent", f"{relative(path)}:{line} imports {name}"
 
 
 def test_product_does_not_import_the_tests() -> None:
-    for path in python_files(*ROOMS):
-        for name, line in imports(path):
+    for path in python_files(*PACKAGES):
+        for name, line in list_imports(path):
             assert name.split(".")[0] != "tests", f"{relative(path)}:{line} imports {name}"
 
 
@@ -112,7 +112,7 @@ def loaded_by(statement: str) -> set[str]:
 @pytest.mark.parametrize("module", ["edge_agent", "edge_agent.agent", "edgewater.cli.main", "edgewater"])
 def test_device_modules_load_no_server_library(module: str) -> None:
     others = {"stream_jobs", "lake", "edgewater_server", "flask", "opentelemetry", "waitress"}
-    assert not loaded_by(f"import {module}") & {*CLOUD, *others}
+    assert not loaded_by(f"import {module}") & {*SERVER_LIBRARIES, *others}
 
 
 def test_lake_loads_no_mqtt_or_kafka_client() -> None:

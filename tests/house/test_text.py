@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.sources import ROOMS, ROOT, project_files, python_files, relative, tree
+from tests.house.sources import PACKAGES, ROOT, parse_file, project_files, python_files, relative
 
-FOLDERS_THAT_SAY_NOTHING = {"common", "core", "helpers", "models", "utils"}
+VAGUE_NAMES = {"common", "core", "helpers", "models", "utils"}
 _TEXT = {".cfg", ".ini", ".json", ".md", ".properties", ".py", ".sh", ".toml", ".txt", ".xml", ".yaml", ".yml", ""}
 # The strings are split so that this file does not match the pattern itself.
 _MACHINE = re.compile(
@@ -20,13 +20,15 @@ _MACHINE = re.compile(
 
 
 def test_every_python_file_has_a_docstring() -> None:
-    files = python_files(*ROOMS, "tests", "tools", "benchmarks", "examples")
-    assert not [relative(path) for path in files if not ast.get_docstring(tree(path))], "files without a docstring"
+    files = python_files(*PACKAGES, "tests", "tools", "benchmarks", "examples")
+    assert not [relative(path) for path in files if not ast.get_docstring(parse_file(path))], (
+        "files without a docstring"
+    )
 
 
 def test_dunder_all_is_sorted_and_has_no_duplicates() -> None:
-    for path in python_files(*ROOMS):
-        for node in tree(path).body:
+    for path in python_files(*PACKAGES):
+        for node in parse_file(path).body:
             if isinstance(node, ast.Assign) and any(
                 isinstance(target, ast.Name) and target.id == "__all__" for target in node.targets
             ):
@@ -40,7 +42,7 @@ def _ruff_order(name: str) -> tuple[int, str]:
     return (0 if name.isupper() else 1 if name[:1].isupper() else 2, name)
 
 
-@pytest.mark.parametrize("room", ROOMS)
+@pytest.mark.parametrize("room", PACKAGES)
 def test_names_in_a_packages_dunder_all_exist(room: str) -> None:
     package = __import__(room)
     missing = [name for name in getattr(package, "__all__", []) if not hasattr(package, name)]
@@ -50,7 +52,7 @@ def test_names_in_a_packages_dunder_all_exist(room: str) -> None:
 def test_no_folder_or_file_has_a_vague_name() -> None:
     for path in project_files():
         parts = {*path.relative_to(ROOT).parts[:-1], path.stem}
-        assert not parts & FOLDERS_THAT_SAY_NOTHING, relative(path)
+        assert not parts & VAGUE_NAMES, relative(path)
 
 
 def test_no_file_contains_a_developers_local_path() -> None:
@@ -92,7 +94,7 @@ def test_base_install_depends_only_on_paho_and_msgspec() -> None:
 
 def test_lint_suppressions_name_their_rule_and_global_ignores_have_a_comment() -> None:
     bare = re.compile(r"#\s*(noqa(?!:)|type:\s*ignore(?!\[))")
-    for path in python_files(*ROOMS, "tests", "tools", "benchmarks", "examples"):
+    for path in python_files(*PACKAGES, "tests", "tools", "benchmarks", "examples"):
         if path == Path(__file__):
             continue
         for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):

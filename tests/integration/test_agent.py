@@ -110,7 +110,7 @@ def test_agent_delivers_accepted_rows_and_exits_0_after_draining_on_sigterm(
     assert sorted(responder.accepted) == agent.ledger()
     assert status["rows_accepted"] == status["rows_sent"] == status["rows_durable"] == responder.rows
     assert (status["spool_batches"], status["unacked_bytes"], status["functions"][0]["failed"]) == (0, 0, 0)
-    header = wire.message_header(responder.accepted[0])
+    header = wire.parse_message_header(responder.accepted[0])
     assert (header.device, header.stream, header.function) == (DEVICE, "readings", "counting")
 
 
@@ -151,7 +151,7 @@ def test_agent_drains_and_closes_earlier_epochs_after_being_killed(
         assert agent.terminate() == 0
     accepted = agent.ledger()
     assert sorted(responder.accepted) == accepted
-    epochs = {wire.message_header(message).epoch for message in accepted}
+    epochs = {wire.parse_message_header(message).epoch for message in accepted}
     assert len(epochs) == 4
     assert {epoch for _, epoch in responder.closed} == epochs - {max(epochs)}
 
@@ -201,7 +201,7 @@ def test_agent_without_a_bridge_exits_3_and_sends_its_batches_on_the_next_start(
         with agent:
             agent.until_accepted(20)
             until(lambda: responder.closed, what="the earlier epoch to be drained")
-        assert {wire.message_header(message).kind for message in responder.accepted} == {Kind.BATCH}
+        assert {wire.parse_message_header(message).kind for message in responder.accepted} == {Kind.BATCH}
 
 
 def test_draining_agent_exits_at_once_on_a_second_sigint(tmp_path: Path, embedded_mqtt: Any) -> None:

@@ -111,30 +111,30 @@ def test_installed_agent_delivers_rows_rolls_back_a_bad_upgrade_and_uninstalls_c
     with Cloud(tmp_path / "cloud") as cloud:
         options = ("--device", "pump-7", "--mqtt", cloud.url, "--root", root, "--python", PYTHON)
         run("agent", "install", tmp_path / "boiler.py", *options, *cloud.token())
-        settings = layout.at(layout.settings)
+        settings = layout.resolve(layout.settings)
         settings.write_text(settings.read_text().replace("_s = 10", "_s = 0.2"))
-        with PlayedSystemd(layout.at(layout.unit), tmp_path, root=root) as service:
+        with PlayedSystemd(layout.resolve(layout.unit), tmp_path, root=root) as service:
             service.prepare_root()
             # Create the directory as systemd does for RuntimeDirectory.
-            layout.at(layout.run).mkdir(parents=True)
-            shutil.chown(layout.at(layout.run), *(layout.at(layout.state).stat().st_uid,) * 2)
+            layout.resolve(layout.run).mkdir(parents=True)
+            shutil.chown(layout.resolve(layout.run), *(layout.resolve(layout.state).stat().st_uid,) * 2)
             service.start()
             service.told("READY=1")
             service.told("WATCHDOG=1")
             service.told("STATUS=pump-7: connected to")
 
             def status() -> dict[str, object]:
-                found: dict[str, object] = json.loads((layout.at(layout.run) / "agent-pump-7.json").read_text())
+                found: dict[str, object] = json.loads((layout.resolve(layout.run) / "agent-pump-7.json").read_text())
                 return found
 
             until(cloud.landed, 2 * DEADLINE_S, f"rows in the lake: {service}")
-            assert Path(f"/proc/{status()['pid']}").stat().st_uid == layout.at(layout.state).stat().st_uid != 0
+            assert Path(f"/proc/{status()['pid']}").stat().st_uid == layout.resolve(layout.state).stat().st_uid != 0
             found = run("agent", "doctor", "--root", root, "--json")
             findings = json.loads(found[found.index("{") : found.rindex("}") + 1])["findings"]
             assert {each["name"]: each["status"] for each in findings}.items() >= {
                 "rights": "ok", "broker": "ok", "agent": "ok", "bridge": "ok", "spool": "ok",
             }.items()  # fmt: skip
-            present = os.readlink(layout.at(layout.current))
+            present = os.readlink(layout.resolve(layout.current))
 
             # A version that starts, but never reaches its broker.
             lost = wheel_of(
@@ -143,24 +143,24 @@ def test_installed_agent_delivers_rows_rolls_back_a_bad_upgrade_and_uninstalls_c
             run("agent", "upgrade", "--to", lost, "--trial-s", "3", "--root", root, "--python", PYTHON)
             assert service.stop() in (0, 3)
             service.start()
-            assert os.readlink(layout.at(layout.current)) == "9.0"
+            assert os.readlink(layout.resolve(layout.current)) == "9.0"
             service.ended()
             service.start()
             service.told("READY=1")
-            assert os.readlink(layout.at(layout.current)) == present
+            assert os.readlink(layout.resolve(layout.current)) == present
             assert "no bridge answered it within 3 s" in str(service)
 
             run("agent", "upgrade", "--to", wheel_of("9.1", tmp_path), "--root", root, "--python", PYTHON)
             service.stop()
             service.start()
-            verdict = layout.at(layout.state) / "verdict.json"
+            verdict = layout.resolve(layout.state) / "verdict.json"
             until(
                 lambda: json.loads(verdict.read_text())["passed"], 2 * DEADLINE_S, f"the new version passes: {service}"
             )
             service.stop()
             service.start()
             service.told("READY=1")
-            assert os.readlink(layout.at(layout.current)) == "9.1"
+            assert os.readlink(layout.resolve(layout.current)) == "9.1"
 
             assert "still runs" in run("agent", "uninstall", "--root", root, status=1)
             cloud.stop()

@@ -11,7 +11,7 @@ import pytest
 import lake
 from edgewater.system.status_file import StatusFile
 from edgewater_server.backup.folder import backups_in
-from edgewater_server.demo.verify import Comparison, compare
+from edgewater_server.demo.verify import LedgerComparison, compare_with_ledgers
 from lake.commits import open_commits
 from tests.kit.forked import run
 from tests.kit.lake_rows import landed_rows, readings
@@ -34,9 +34,9 @@ def busy():
 """
 
 
-def compared(directory: Path) -> Comparison:
+def compared(directory: Path) -> LedgerComparison:
     """Compare the rows in the spools' ledgers with the rows in the lake."""
-    return compare(sorted((directory / "agent").glob("*/spool.sqlite")), directory / "lake")
+    return compare_with_ledgers(sorted((directory / "agent").glob("*/spool.sqlite")), directory / "lake")
 
 
 @pytest.mark.story

@@ -15,9 +15,9 @@ import pytest
 from edgewater.protocol.dead_letter_records import decode_dead_letter, partition_for
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic
-from edgewater.protocol.wire import Kind, Reason
+from edgewater.protocol.wire import GapReason, Kind
 from stream_jobs.checkpoints.records import decode_checkpoint
-from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogClient
 from tests.kit.bridge_device import ScriptedDevice
 from tests.kit.processes import Product, edgewater
@@ -71,7 +71,7 @@ def _deduplicated(services: Services) -> dict[tuple[str, int, int], list[tuple[K
             dedup = PartitionDedup(partition, tables[0].partitions)
             start, end = client.offsets(LOG_BATCHES, partition)
             for record in client.read(LOG_BATCHES, partition, start, end):
-                header, body = header_of(record.value)
+                header, body = try_decode_header(record.value)
                 verdict = dedup.apply(record.offset, record.append_time_ms, header)
                 if header is not None and verdict.outcome is Outcome.ACCEPTED:
                     assert record.key == header.device.encode()
@@ -85,7 +85,7 @@ def _check(services: Services, devices: list[ScriptedDevice]) -> None:
     deduplicated = _deduplicated(services)
     for device in devices:
         for seq in range(device.first_seq, device.accepted + 1):
-            header, body = header_of(device.message(seq))
+            header, body = try_decode_header(device.message(seq))
             assert header is not None
             assert deduplicated[device.name, device.epoch, seq] == [(Kind.BATCH, bytes(body))], (device.name, seq)
 
@@ -195,7 +195,7 @@ def test_bridge_records_a_misaddressed_batch_as_a_dead_letter_and_missing_seqs_a
     with _log(services) as client:
         partition = partition_for(batch_topic("somebody-else"), PARTITIONS)
         records = client.read(LOG_BATCHES, partition, *client.offsets(LOG_BATCHES, partition))
-        (letter,) = [decode_dead_letter(r.value) for r in records if header_of(r.value)[0] is None]
+        (letter,) = [decode_dead_letter(r.value) for r in records if try_decode_header(r.value)[0] is None]
     assert (letter.topic, letter.payload) == (batch_topic("somebody-else"), device.message(9))
     deduplicated = _deduplicated(services)
     assert [deduplicated[device.name, device.epoch, seq][0][0] for seq in (4, 5, 8)] == [
@@ -203,7 +203,7 @@ def test_bridge_records_a_misaddressed_batch_as_a_dead_letter_and_missing_seqs_a
         Kind.BATCH,
         Kind.BATCH,
     ]
-    assert Reason.LOST == 3
+    assert GapReason.LOST == 3
 
 
 @pytest.mark.long

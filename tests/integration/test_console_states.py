@@ -15,7 +15,7 @@ import pytest
 import lake
 from edgewater.settings.unmatched_names import UnmatchedName
 from edgewater_server.console import users
-from edgewater_server.console.auth import Access
+from edgewater_server.console.auth import Authenticator
 from edgewater_server.status import reader
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
@@ -102,7 +102,7 @@ def test_import_page_shows_a_read_only_user_the_command_instead_of_the_upload_bu
 ) -> None:
     users.set_password(tmp_path, "anna", "three plain words", "look")
     with PlayedStack(tmp_path) as stack:
-        stack.console.app.access = Access(users.Users(tmp_path))
+        stack.console.app.access = Authenticator(users.ConsoleUsers(tmp_path))
         browser.open(f"{stack.url}/import.html", width=1440, height=900)
         browser.until("document.querySelector('#in:not([hidden])') !== null")
         for word in ("anna", "three plain words"):

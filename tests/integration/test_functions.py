@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from edgewater.protocol import wire
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.processes import Product, edgewater
@@ -77,8 +77,8 @@ def rows(responder: Acknowledger, stream: str) -> list[dict[str, Any]]:
     for message in list(responder.accepted):
         header, body = wire.decode_header(message)
         if header.stream == stream:
-            raw = wire._raw_body(header, body)
-            found += rows_of_body(raw, header.rows)
+            raw = wire._decompress_body(header, body)
+            found += decode_rows(raw, header.rows)
     return found
 
 

@@ -13,7 +13,7 @@ import pytest
 from edgewater.protocol.call_messages import BODY_BYTES_MAX
 from edgewater.system.status_file import read_status
 from edgewater.tls.identity import client_context
-from edgewater_server.mqtt_broker.acl import Access, rules
+from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
 from tests.kit.browser import Browser
 from tests.kit.called_fleet import gateway, port_of
 from tests.kit.certificates import Authority
@@ -182,7 +182,7 @@ def test_gateway_applies_call_rules_and_revocations_and_agent_reloads_only_the_c
     code = "import os\nfrom edgewater import every\n@every(3600)\ndef {}():\n    return {}\n"
     one.write_text(code.format("one", 1))
     other.write_text(code.format("other", "os.getpid()"))
-    (tmp_path / "acl").write_text(Access(rules()).text())
+    (tmp_path / "acl").write_text(AccessControlList(build_rules()).render_acl_file())
     with contextlib.ExitStack() as stack:
         broker = stack.enter_context(
             Mosquitto(tmp_path / "m", identity=str(own["mqtt"]), acl_file=str(tmp_path / "acl"))

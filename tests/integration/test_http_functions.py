@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from edgewater_server.status.data_directory import any_free_ports
+from edgewater_server.status.data_directory import find_free_ports
 from tests.kit.http import HttpCaller, call
 from tests.kit.ports import free_port
 from tests.kit.processes import ROOT, Product, edgewater
@@ -246,7 +246,7 @@ def test_agent_serves_two_apps_on_consecutive_ports_alongside_a_timer_function(t
         "from edge_agent import every\n@every(0.1)\ndef tank():\n    return 1\n"
         "def application(environ, start_response):\n    start_response('200 OK', [])\n    return [b'both']\n"
     )
-    port = any_free_ports("127.0.0.1", 2)
+    port = find_free_ports("127.0.0.1", 2)
     with Agent(tmp_path, HELLO, tmp_path / "both.py", port=port) as agent:
         assert call(agent.port_of("hello_flask"), "GET", "/").body == b"Hello, World!"
         assert call(agent.port_of("both"), "GET", "/").body == b"both"

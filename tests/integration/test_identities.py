@@ -14,8 +14,8 @@ import pytest
 from edge_agent.enrollment.client import enroll, renew
 from edgewater.cli.main import main
 from edgewater.errors import StopError
-from edgewater.tls.identity import client_context, holder_of
-from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, mosquitto_configuration
+from edgewater.tls.identity import client_context, read_certificate_info
+from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.ports import free_port, listens
 from tests.kit.processes import Product, edgewater
@@ -62,7 +62,7 @@ def broker(directory: Path, identity: Path) -> Iterator[int]:
         ca_file=str(identity / "authorities.pem"),
     )  # fmt: skip
     file = directory / "mosquitto.conf"
-    file.write_text(f"{mosquitto_configuration(settings)}crlfile {identity / 'revoked.pem'}\n")
+    file.write_text(f"{render_mosquitto_config(settings)}crlfile {identity / 'revoked.pem'}\n")
     binary = mosquitto_binary()
     assert binary is not None
     with (directory / "mosquitto.log").open("wb") as log:
@@ -110,7 +110,7 @@ def test_agent_stays_connected_through_renewal_and_ca_rotation_and_a_revoked_dev
             subprocess.run(
                 edgewater("agent", "enroll", tokens[0], "--identity", identity), check=True, timeout=DEADLINE_S
             )
-            first = holder_of(identity)
+            first = read_certificate_info(identity)
             assert first.name == "pump-7"
             agent = Product(run_dir, "agent-pump-7", edgewater(
                 "agent", "run", "--identity", identity, "--mqtt", f"mqtts://127.0.0.1:{port}",
@@ -140,7 +140,7 @@ def test_agent_stays_connected_through_renewal_and_ca_rotation_and_a_revoked_dev
                 ):
                     renew(other)
 
-                until(lambda: flows() and holder_of(identity).until_s > first.until_s, what="a renewal")
+                until(lambda: flows() and read_certificate_info(identity).until_s > first.until_s, what="a renewal")
                 until(lambda: flows() and agent.status()["connections"] > 1, what="the connection made anew")  # type: ignore[index]
 
                 assert "there is a second CA" in place.did("ca", "rotate")

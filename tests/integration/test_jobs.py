@@ -12,7 +12,14 @@ import pytest
 
 import lake
 from edgewater.protocol import wire
-from edgewater.protocol.columns import Column, booleans, floats, integers, strings, timestamps
+from edgewater.protocol.columns import (
+    Column,
+    boolean_column,
+    float_column,
+    integer_column,
+    string_column,
+    timestamp_column,
+)
 from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
@@ -66,8 +73,8 @@ def _send(chain: Chain, device: str, seq: int, stream: str, columns: list[Column
 
 
 def _doors(names: list[str], *more: Column) -> list[Column]:
-    ts = timestamps("ts", [NOW_US + n for n in range(len(names))])
-    return [ts, strings("door", names), booleans("open", [n % 2 == 0 for n in range(len(names))]), *more]
+    ts = timestamp_column("ts", [NOW_US + n for n in range(len(names))])
+    return [ts, string_column("door", names), boolean_column("open", [n % 2 == 0 for n in range(len(names))]), *more]
 
 
 def _landed(chain: Chain, worker: Product, batches: int) -> None:
@@ -177,20 +184,20 @@ def test_undeclared_stream_lands_and_invalid_batches_become_dead_letters(chain: 
     with chain.worker() as default, chain.worker("worker-high", job) as high:
         default.ready()
         high.ready()
-        _send(chain, "pi", 1, "doors", _doors(["a", "ü", ""], integers("code", [big, -(1 << 63), None])))
+        _send(chain, "pi", 1, "doors", _doors(["a", "ü", ""], integer_column("code", [big, -(1 << 63), None])))
         assert _until_rows(chain, "doors", 3)[0]["device"] == "pi"
-        _send(chain, "pi", 2, "doors", _doors(["b"], floats("level", [0.5])))
+        _send(chain, "pi", 2, "doors", _doors(["b"], float_column("level", [0.5])))
         _until_rows(chain, "doors", 4)
-        _send(chain, "pi", 3, "doors", _doors(["c"], integers("level", [7])))
-        _send(chain, "pi", 4, "doors", _doors(["d"], integers("level", [big])))
-        _send(chain, "pi", 5, "doors", _doors(["e"], strings("level", ["high"])))
+        _send(chain, "pi", 3, "doors", _doors(["c"], integer_column("level", [7])))
+        _send(chain, "pi", 4, "doors", _doors(["d"], integer_column("level", [big])))
+        _send(chain, "pi", 5, "doors", _doors(["e"], string_column("level", ["high"])))
         _send(chain, "pi", 6, "doors", _doors(["broken"]))
-        _send(chain, "pi", 7, "doors", [timestamps("ts", [1]), strings("device", ["me"])])
-        _send(chain, "pi", 8, "_hidden", [timestamps("ts", [1])])
-        _send(chain, "pi", 9, "skipped", [timestamps("ts", [1])])
+        _send(chain, "pi", 7, "doors", [timestamp_column("ts", [1]), string_column("device", ["me"])])
+        _send(chain, "pi", 8, "_hidden", [timestamp_column("ts", [1])])
+        _send(chain, "pi", 9, "skipped", [timestamp_column("ts", [1])])
         said = {"payload": "1;x", "reason": "no number", "place": "f.csv:17"}
-        text = [strings(name, [value]) for name, value in said.items()]
-        _send(chain, "pi", 10, "dead_letters", [timestamps("ts", [NOW_US]), *text])
+        text = [string_column(name, [value]) for name, value in said.items()]
+        _send(chain, "pi", 10, "dead_letters", [timestamp_column("ts", [NOW_US]), *text])
         # Append a dead letter as a bridge would.
         partition = chain.table[shard_of("pi")]
         aside = encode_dead_letter(b"\xff\xfe", topic="edgewater/batch/1/x", reason="no header", time_us=1)

@@ -19,15 +19,15 @@ from edgewater.errors import RetryError, StopError
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from stream_jobs.kafka_client import (
+    GroupMembership,
     LogChangedError,
     LogClient,
     LogProducer,
-    Member,
     MemberSettings,
     ensure_topics,
     membership,
 )
-from stream_jobs.kafka_client.kafka_python import connected
+from stream_jobs.kafka_client.kafka_python import create_client
 from tests.kit.ports import free_port
 from tests.kit.services import EmbeddedLog, Kafka
 from tests.kit.wait import DEADLINE_S, PATIENCE, until
@@ -224,7 +224,7 @@ def test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins(
         bootstrap_servers=embedded_log.bootstrap_servers, client_id="still", group="still", topic=LOG_SHARDS,
         name="one", said=b"", session_timeout_s=2.0,
     )  # fmt: skip
-    member = Member(settings, lambda members: dict.fromkeys(members, b"all"), lambda: None)
+    member = GroupMembership(settings, lambda members: dict.fromkeys(members, b"all"), lambda: None)
     member.start()
     try:
         until(lambda: member.state == "joined", what="the group")
@@ -250,7 +250,7 @@ def test_group_member_completes_a_join_that_takes_longer_than_a_poll(embedded_lo
     consumers = []
 
     def noted(make, **configs):
-        client = connected(make, **configs)
+        client = create_client(make, **configs)
         consumers.append(client)
         return client
 
@@ -259,7 +259,7 @@ def test_group_member_completes_a_join_that_takes_longer_than_a_poll(embedded_lo
             bootstrap_servers=embedded_log.bootstrap_servers, client_id=name, group="slow", topic=LOG_SHARDS,
             name=name, said=b"", session_timeout_s=4 * PATIENCE,
         )  # fmt: skip
-        started = Member(settings, lambda members: dict.fromkeys(members, b"%d" % len(members)), lambda: None)
+        started = GroupMembership(settings, lambda members: dict.fromkeys(members, b"%d" % len(members)), lambda: None)
         started.start()
         return closing(started)
 
@@ -268,7 +268,7 @@ def test_group_member_completes_a_join_that_takes_longer_than_a_poll(embedded_lo
         await coordinator._manager._net.sleep(0.15)
         return assignment
 
-    monkeypatch.setattr(membership, "connected", noted)
+    monkeypatch.setattr(membership, "create_client", noted)
     monkeypatch.setattr(BaseCoordinator, "_do_join_and_sync_async", slow_join)
     with member("one") as one:
         generation, _ = until(lambda: one.latest, what="the group")

@@ -12,11 +12,11 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from edgewater.settings.loading import load
+from edgewater.settings.loading import load_settings
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from stream_jobs.mappings.config import load_mappings
-from stream_jobs.mappings.decode import Decoder
+from stream_jobs.mappings.decode import MessageDecoder
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.processes import Product, edgewater
@@ -63,7 +63,7 @@ def in_nanoseconds():
 
 def test_decoder_resolves_the_repeated_dst_hour_by_the_time_of_receipt(tmp_path: Path) -> None:
     (tmp_path / "map.toml").write_text(METER)
-    decoder = Decoder(load_mappings(tmp_path / "map.toml")[0], 65_536)
+    decoder = MessageDecoder(load_mappings(tmp_path / "map.toml")[0], 65_536)
     start = datetime(2026, 10, 24, 23, 30, tzinfo=UTC)
     measured = [start + timedelta(minutes=minutes) for minutes in range(0, 240, 30)]
     found = []
@@ -85,7 +85,7 @@ def test_settings_ignore_the_variables_of_a_kubernetes_service_named_like_a_sect
         f"{name}_PORT": "tcp://10.96.0.7:9092", f"{name}_SERVICE_HOST": "10.96.0.7",
         f"{name}_PORT_9092_TCP_ADDR": "10.96.0.7", f"{name}_SERVICE_PORT": "9092",
     }  # fmt: skip
-    assert load(settings, section, environment=given) == load(settings, section, environment={})
+    assert load_settings(settings, section, environment=given) == load_settings(settings, section, environment={})
 
 
 @pytest.mark.real

@@ -106,7 +106,7 @@ def test_writer_killed_at_crash_point_leaves_atomic_snapshots_and_resumes_withou
         assert point == "lake.create.before_link"
     else:
         seen = _whole(here)
-        decided = here._commits.chain("readings", 0).offset
+        decided = here._commits.read_position("readings", 0).offset
         assert seen in (decided, decided - 1)
         here._commits.publish()
         assert _whole(here) == decided
@@ -114,7 +114,7 @@ def test_writer_killed_at_crash_point_leaves_atomic_snapshots_and_resumes_withou
     fill(str(directory), TRANSACTIONS)
     with lake.open(directory) as here:
         assert _whole(here) == TRANSACTIONS
-        head = here._commits.chain("readings", 0)
+        head = here._commits.read_position("readings", 0)
         assert (head.offset, head.state) == (TRANSACTIONS, bytes([TRANSACTIONS - 1]) * STATE_BYTES)
         for table in ("readings", "readings_1m"):
             assert len(here.snapshot().files(table)) == TRANSACTIONS

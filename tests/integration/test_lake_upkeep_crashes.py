@@ -89,7 +89,7 @@ def _finish(directory: Path) -> None:
     with lake.open(directory, clock=ClockAhead(HOURS + 1.5)) as here:
         keep(keeper(here))
         _check(here)
-        assert _on_disk(directory) == here._commits._coordinator.view(_needed)
+        assert _on_disk(directory) == here._commits._coordinator.read_state(_needed)
 
 
 @pytest.mark.parametrize("points", KILLS, ids=lambda points: points[0])
@@ -135,6 +135,6 @@ def test_compaction_overtaken_by_another_is_aborted_and_its_file_deleted(worn: P
     second._commits.publish()
     _check(first)
     assert upkeep.report.given_up == 1
-    aborted = first._commits._coordinator.view(lambda log_state: set(log_state.aborted))
+    aborted = first._commits._coordinator.read_state(lambda log_state: set(log_state.aborted))
     assert aborted
-    assert not {paths.staging_of(path) for path in _on_disk(directory)} & aborted
+    assert not {paths.parse_staging_id(path) for path in _on_disk(directory)} & aborted

@@ -13,7 +13,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 
-from edgewater_server.log_server.segment import AHEAD_BYTES
+from edgewater_server.log_server.segment import PREALLOCATE_BYTES
 from tests.kit.wait import DEADLINE_S, until
 
 from .log_server import LogServer
@@ -114,7 +114,7 @@ def test_log_killed_during_compaction_keeps_the_last_value_of_each_key_at_its_of
 
         def counted() -> bool:
             stored = sum(path.stat().st_size for path in directory.glob("*.log"))
-            return 0 <= stored - int(log.status()["bytes"]) <= AHEAD_BYTES
+            return 0 <= stored - int(log.status()["bytes"]) <= PREALLOCATE_BYTES
 
         until(counted, what="the bytes of all files in the status")
 

@@ -12,7 +12,7 @@ import pytest
 
 from edgewater.errors import RetryError
 from edgewater.tls.identity import client_context
-from edgewater.tls.sockets import secured
+from edgewater.tls.sockets import start_tls
 from stream_jobs.kafka_client import LogClient
 from tests.kit.certificates import Authority
 from tests.kit.mistakes import mistake
@@ -80,7 +80,7 @@ def test_many_tls_connections_stay_open_and_are_served(own: dict[str, str], log:
     before, clients = process.memory_info().rss, []
     for _ in range(IDLE):
         plain = socket.create_connection((log.host, log.port))
-        clients.append(secured(plain, context, log.host, DEADLINE_S))
+        clients.append(start_tls(plain, context, log.host, DEADLINE_S))
         clients[-1].sendall(bytes.fromhex("0000000a001200000000 0001ffff"))
         assert clients[-1].recv(100)
     each = (process.memory_info().rss - before) / IDLE / 1024

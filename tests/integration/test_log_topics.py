@@ -22,8 +22,8 @@ from kafka.admin import (
 
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
-from edgewater_server.kafka.cluster import Cluster, KafkaSettings
-from edgewater_server.kafka.server_properties import Node
+from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka.server_properties import KafkaNode
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from tests.kit.forked import run
 from tests.kit.processes import edgewater
@@ -46,12 +46,12 @@ allow.everyone.if.no.acl.found=true
 """
 
 
-class _CheckedRights(Cluster):
+class _CheckedRights(KafkaCluster):
     """One node with an authorizer."""
 
-    def _format(self, node: Node) -> None:
-        super()._format(node)
-        with (self._folder(node.number) / "server.properties").open("a") as properties:
+    def _configure_and_format(self, node: KafkaNode) -> None:
+        super()._configure_and_format(node)
+        with (self._node_folder(node.number) / "server.properties").open("a") as properties:
             properties.write(_RIGHTS)
 
 

@@ -17,7 +17,7 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.jobs.default_job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient
-from stream_jobs.worker.faust_source import group_of
+from stream_jobs.worker.faust_source import get_consumer_group
 from tests.kit.processes import Product
 from tests.kit.services import Services
 from tests.kit.shards_chain import ShardsChain
@@ -208,7 +208,7 @@ def test_worker_writes_no_duplicates_after_its_group_offsets_are_deleted(service
         mark = sum(device.accepted for device in chain.devices)
         admin = KafkaAdminClient(bootstrap_servers=services.bootstrap_servers)
         try:
-            group = group_of(DEFAULT_JOB)
+            group = get_consumer_group(DEFAULT_JOB)
             assert admin.list_group_offsets(group)
             until(lambda: _deleted(admin, group), what="the group to be empty and deleted")
         finally:

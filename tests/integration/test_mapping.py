@@ -14,15 +14,15 @@ import pytest
 from edgewater.errors import DecodeError
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup
-from edgewater.protocol.shard_tables import Table, encode_table
+from edgewater.protocol.shard_tables import ShardTable, encode_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
-from edgewater.protocol.wire import Kind, decode_columns, encode_marker, message_header
-from stream_jobs.checkpoints.restore import header_of
-from stream_jobs.jobs.arrow_columns import arrow_table, batch_of
+from edgewater.protocol.wire import Kind, decode_columns, encode_marker, parse_message_header
+from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient, LogProducer
-from stream_jobs.mappings.sessions import Sessions
-from stream_jobs.mappings.shard_placement import places
+from stream_jobs.mappings.sessions import SharedProducerNames
+from stream_jobs.mappings.shard_placement import compute_placements
 from tests.kit.forked import run
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient, RawClient
@@ -81,16 +81,16 @@ def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list
         for partition in range(PARTITIONS):
             dedup = PartitionDedup(partition, tables[0].partitions)
             for record in client.read(LOG_BATCHES, partition, *client.offsets(LOG_BATCHES, partition)):
-                header, body = header_of(record.value)
+                header, body = try_decode_header(record.value)
                 verdict = dedup.apply(record.offset, record.append_time_ms, header, bytes(body))
                 if verdict.outcome is Outcome.MALFORMED:
                     letter = decode_dead_letter(record.value)
                     letters.append((letter.topic, letter.payload.decode()))
                 elif verdict.outcome is Outcome.ACCEPTED and header is not None:
                     sessions.add(header.device)
-                    batch = batch_of(header, decode_columns(header, body), 1)
+                    batch = build_batch(header, decode_columns(header, body), 1)
                     types = {column.name: column.type for column in batch.columns}
-                    for row in arrow_table([batch], types).to_pylist():
+                    for row in build_arrow_table([batch], types).to_pylist():
                         own = [row[name] for name in types if name != "ts"]
                         rows[row["device"], header.stream, header.function, *own] += 1
                 elif verdict.outcome is Outcome.CLOSED and header is not None:
@@ -191,7 +191,7 @@ def test_mapping_appends_each_row_once_while_its_shard_moves(
     embedded_mqtt: EmbeddedMqtt, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
     process = mapping(tmp_path, embedded_mqtt.url, embedded_log)
-    servers, sessions = embedded_log.bootstrap_servers, Sessions("mapping")
+    servers, sessions = embedded_log.bootstrap_servers, SharedProducerNames("mapping")
     with process, MqttClient(embedded_mqtt.host, embedded_mqtt.port, "devices") as devices:
         ready(process)
 
@@ -203,18 +203,18 @@ def test_mapping_appends_each_row_once_while_its_shard_moves(
         until(lambda: status(process)["durable_rows"] == 20, what="the first rows")
         with closing(LogClient(servers)) as client, closing(LogProducer(servers)) as producer:
             (first,) = client.all_tables()
-            sessions.follow(places([first]))
-            shard = shard_of(sessions.of("a"))
+            sessions.set_placements(compute_placements([first]))
+            shard = shard_of(sessions.name_for_device("a"))
             old, new = first.partitions[shard], 1 - first.partitions[shard]
             owners = [new if number == shard else owner for number, owner in enumerate(first.partitions)]
-            producer.append_now(LOG_TABLES, 0, None, encode_table(Table(1, 2, tuple(owners))))
+            producer.append_now(LOG_TABLES, 0, None, encode_table(ShardTable(1, 2, tuple(owners))))
             publish(20, 40)
             out = producer.append_now(LOG_BATCHES, old, None, encode_marker(Kind.OUT, shard=shard, table_number=2))
             publish(40, 60)
             until(lambda: status(process)["moves"] == 1, what="the table seen")
             dedup = PartitionDedup(old, first.partitions)
             for record in client.read(LOG_BATCHES, old, 0, out + 1):
-                dedup.apply(record.offset, record.append_time_ms, header_of(record.value)[0])
+                dedup.apply(record.offset, record.append_time_ms, try_decode_header(record.value)[0])
             assert status(process)["durable_rows"] < 60
             came_in = encode_marker(
                 Kind.IN, shard=shard, table_number=2, out_offset=out, state=dedup.shard_state(shard)
@@ -271,7 +271,7 @@ def test_mapping_does_not_repeat_a_retained_message_after_restart(
 
 def test_message_header_raises_decode_error_for_a_dead_letter() -> None:
     with pytest.raises(DecodeError):
-        message_header(b"\x96" + bytes(200))
+        parse_message_header(b"\x96" + bytes(200))
 
 
 def test_mapping_learn_previews_the_retained_messages_of_a_broker(mosquitto: Mosquitto) -> None:

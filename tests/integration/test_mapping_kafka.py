@@ -158,5 +158,5 @@ def test_topic_reader_skips_aborted_transactions(kafka, monkeypatch):
         assert not producer.flush(DEADLINE_S)
         (producer.commit_transaction if kept else producer.abort_transaction)(30)
     with closing(TopicReader(kafka.bootstrap_servers, TOPIC, "g", client_id="c", timeout_s=DEADLINE_S)) as reader:
-        found = [(one.key, int(one.value), one.timestamp) for one in reader.between(0, 3, 83)]
+        found = [(one.key, int(one.value), one.timestamp) for one in reader.read_range(0, 3, 83)]
     assert found == [(b"key", number, 1_790_000_000_000 + number) for number in [*range(3, 20), *range(40, 80)]]

@@ -16,8 +16,8 @@ import pytest
 
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic, report_topic
 from edgewater.tls.identity import client_context
-from edgewater_server.ca.sensor_passwords import add_sensor, mosquitto_passwords, read_sensors
-from edgewater_server.mqtt_broker.acl import Access, granted, rules
+from edgewater_server.ca.sensor_passwords import add_sensor, read_sensors, render_mosquitto_passwords
+from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules, parse_grants
 from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
 from tests.kit.certificates import Authority
 from tests.kit.mosquitto import Mosquitto
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.long
 
 MAPPED = ["home/#"]
 GRANTS = "watcher read #; writer write #; lamp readwrite home/lamp/#; lamp deny home/lamp/secret; %u read plant/%u/set"
-ACCESS = Access([*rules(mapped=MAPPED, grants=granted(GRANTS)), *sensor_rules("plug")])
+ACCESS = AccessControlList([*build_rules(mapped=MAPPED, grants=parse_grants(GRANTS)), *sensor_rules("plug")])
 SENSOR = "plug"
 NAMES = [
     "boiler", "pump", "boiler+", "x/y", "lamp", "service:bridge", "service:mapping", "service:worker", "service:new",
@@ -64,8 +64,8 @@ class Site:
                 *(word for name, port in ports.items() for word in (f"--{name.replace('_', '-')}", str(port))),
             )  # fmt: skip
         else:
-            (self.server / "acl").write_text(ACCESS.text())
-            (folder / "hashes").write_text(mosquitto_passwords(read_sensors(folder / "passwords")))
+            (self.server / "acl").write_text(ACCESS.render_acl_file())
+            (folder / "hashes").write_text(render_mosquitto_passwords(read_sensors(folder / "passwords")))
             self.broker = Mosquitto(
                 folder / "m", identity=str(self.server), password_file=str(folder / "hashes"),
                 passwords_port=self.secure_port, **ports,
@@ -141,14 +141,14 @@ def test_broker_delivers_exactly_what_the_access_rules_grant(site: Site, seed: i
             sent += [client.publish(one, name.encode(), random_.choice([0, 1, 1, 2]), wait=False) for one in topics]
         for info in sent:
             info.wait_for_publish(DEADLINE_S)
-        wanted = {(t, name.encode()) for name in NAMES for t in topics if not ACCESS.refuses(name, "publish to", t)}
+        wanted = {(t, name.encode()) for name in NAMES for t in topics if not ACCESS.denies(name, "publish to", t)}
         assert (batch_topic("boiler"), b"boiler") in wanted
         until(lambda: wanted <= set(watcher.received), what="what is granted")
         assert set(watcher.received) == wanted
         for topic in topics:
             writer.publish(topic, b"read this")
         for name, client in zip(NAMES, others, strict=True):
-            readable = {(topic, b"read this") for topic in topics if not ACCESS.refuses(name, "read", topic)}
+            readable = {(topic, b"read this") for topic in topics if not ACCESS.denies(name, "read", topic)}
             until(functools.partial(has_received, client, readable), what=f"what {name} may read")
             assert {message for message in client.received if message[1] == b"read this"} == readable, name
 

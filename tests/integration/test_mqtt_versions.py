@@ -13,11 +13,17 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event, Received
+from edge_agent.uplink.mqtt_connection import (
+    Connected,
+    ConnectionEvent,
+    Disconnected,
+    MessageReceived,
+    UplinkConnection,
+)
 from edgewater.protocol.topics import ack_topic, batch_topic
-from edgewater_server.mqtt_broker.acl import Access, rules
+from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
 from stream_jobs.mqtt_client.connection import MqttConnection
-from stream_jobs.mqtt_client.persistent_session import Arrival, PersistentConnection
+from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.required import requires
@@ -31,14 +37,14 @@ class Agent:
     """An agent's connection with its events."""
 
     def __init__(self, url: str, version: str, device: str = "pump", tls: ssl.SSLContext | None = None) -> None:
-        self.events: queue.Queue[Event] = queue.Queue()
-        self.connection = Connection(
+        self.events: queue.Queue[ConnectionEvent] = queue.Queue()
+        self.connection = UplinkConnection(
             url, client_id=f"agent-{device}", topic=ack_topic(device), deliver=self.events.put,
             queued_bytes_max=1 << 20, version=version, tls=tls,
         )  # fmt: skip
         self.connection.start()
 
-    def event(self) -> Event:
+    def event(self) -> ConnectionEvent:
         """Wait for the next event and return it."""
         return self.events.get(timeout=DEADLINE_S)
 
@@ -84,7 +90,7 @@ def test_agent_and_bridge_exchange_messages_and_changed_filters_survive_reconnec
         assert connection.publish(ack_topic("pump"), b"w")
         run_until(connection, lambda: not agent.events.empty(), "the answer")
         event = agent.event()
-        assert isinstance(event, Received)
+        assert isinstance(event, MessageReceived)
         assert event.payload == b"w"
         connection.subscribe(["edgewater/batch/2/+"])
         run_until(connection, lambda: connection._subscribed == {"edgewater/batch/2/+"}, "other filters")
@@ -94,7 +100,7 @@ def test_agent_and_bridge_exchange_messages_and_changed_filters_survive_reconnec
             agent.connection.publish("edgewater/batch/2/x", b"new", 60)
             run_until(connection, lambda: bool(received), "the message")
             assert received == [("edgewater/batch/2/x", b"new")]
-            connection.give_up()
+            connection.abort()
             run_until(connection, lambda: connection.connected, "connected again")
 
 
@@ -102,10 +108,10 @@ def test_agent_and_bridge_exchange_messages_and_changed_filters_survive_reconnec
 def test_persistent_session_delivers_missed_and_unacknowledged_messages_on_reconnect(
     mosquitto: Mosquitto, version: str
 ) -> None:
-    arrived: list[Arrival] = []
+    arrived: list[SessionMessage] = []
     kept: list[bool] = []
 
-    def take(arrival: Arrival) -> bool:
+    def take(arrival: SessionMessage) -> bool:
         arrived.append(arrival)
         return True
 
@@ -134,7 +140,7 @@ def test_embedded_broker_rejects_mqtt_5_and_clients_name_the_setting(embedded_mq
         assert isinstance(event, Disconnected)
         assert "mqtt_version" in event.reason, event.reason
     with bridge(embedded_mqtt.url, "5", ["x"]) as (connection, _):
-        run_until(connection, lambda: "mqtt_version" in connection._told, "the refusal")
+        run_until(connection, lambda: "mqtt_version" in connection._last_problem, "the refusal")
     with closing(Agent(embedded_mqtt.url, "3.1.1")) as agent:
         assert isinstance(agent.event(), Connected)
 
@@ -179,7 +185,7 @@ def authority(directory: Path) -> dict[str, Path]:
 def test_mosquitto_with_passwords_and_acl_rejects_bad_logins_and_foreign_topics(tmp_path: Path, version: str) -> None:
     requires("mosquitto")
     acl = tmp_path / "acl"
-    acl.write_text(Access(rules()).text())
+    acl.write_text(AccessControlList(build_rules()).render_acl_file())
     names = passwords(tmp_path, **{"pump": "secret", "service/bridge": "river"})
     with Mosquitto(tmp_path / "m", allow_anonymous=False, password_file=names, acl_file=str(acl)) as broker:
         for user in ("", "pump:wrong@"):
@@ -214,8 +220,8 @@ def test_tls_connection_fails_with_unknown_ca_or_missing_client_certificate(
     tls = {"cert_file": str(files["server"]), "key_file": str(files["server-key"])}
     with Mosquitto(tmp_path / "tls", **tls) as broker:
         with bridge(broker.url, version, ["x"]) as (ours, _):
-            run_until(ours, lambda: "certificate" in ours._told, "the refusal")
-            assert "its certificate was issued by an unknown CA" in ours._told
+            run_until(ours, lambda: "certificate" in ours._last_problem, "the refusal")
+            assert "its certificate was issued by an unknown CA" in ours._last_problem
         monkeypatch.setenv("SSL_CERT_FILE", str(files["ca"]))
         with bridge(broker.url, version, ["x"]) as (ours, _), closing(Agent(broker.url, version)) as agent:
             run_until(ours, lambda: ours.connected, "TLS")
@@ -225,7 +231,7 @@ def test_tls_connection_fails_with_unknown_ca_or_missing_client_certificate(
         with closing(Agent(broker.url, version)) as agent:
             assert isinstance(agent.event(), Disconnected)
         with bridge(broker.url, version, ["x"]) as (ours, _):
-            run_until(ours, lambda: "it wants a certificate and we showed none" in ours._told, "the refusal")
+            run_until(ours, lambda: "it wants a certificate and we showed none" in ours._last_problem, "the refusal")
         context = ssl.create_default_context()
         context.load_cert_chain(files["pump"], files["pump-key"])
         with closing(Agent(broker.url, version, tls=context)) as agent:

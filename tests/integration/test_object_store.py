@@ -29,7 +29,7 @@ from lake.stores import paths
 from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
 from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
-from lake.transaction_log.log_state import Parameters
+from lake.transaction_log.log_state import LakeParameters
 from tests.kit.fault_proxy import FaultProxy, Faults
 from tests.kit.forked import Forked
 from tests.kit.lake_keeper import keep
@@ -105,7 +105,7 @@ def _complete(place: str) -> None:
             (f"pi{partition}", seq, ROWS) for partition in range(WRITERS) for seq in range(TRANSACTIONS)
         ]
         for partition in range(WRITERS):
-            head = here._commits.chain("readings", partition)
+            head = here._commits.read_position("readings", partition)
             assert (head.offset, head.state) == (TRANSACTIONS, bytes([TRANSACTIONS - 1]) * STATE_BYTES)
         numbers = [record.number for record, _ in here._commits.records()]
         assert numbers == list(range(numbers[0], numbers[0] + len(numbers)))
@@ -115,7 +115,7 @@ def _complete(place: str) -> None:
 def _storage(place: str) -> ObjectStorage:
     from lake.stores.object_store import ObjectStorage  # obstore may be missing; the fixture reports that.
 
-    return ObjectStorage(StoreAddress.of(place, os.environ))
+    return ObjectStorage(StoreAddress.parse(place, os.environ))
 
 
 def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) -> None:
@@ -138,7 +138,7 @@ def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) 
     assert "11.json" not in storage.list("t")
     assert storage.list("none") == []
     with pytest.raises(StopError, match="has a gap or half a file"):
-        storage.alone("t")  # An object store is never repaired by deleting later records.
+        storage.lock_exclusively("t")  # An object store is never repaired by deleting later records.
 
 
 def test_clock_probe_measures_the_offset_and_leaves_one_object(place: str) -> None:
@@ -271,12 +271,15 @@ def test_kill_during_multipart_upload_leaves_no_object_and_a_usable_lake(
 
 
 def test_delta_checkpoint_deletes_expired_log_versions(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lake.tables.delta._LOG_KEPT_BEYOND_SNAPSHOTS_S", -Parameters().snapshots_kept_s)
+    monkeypatch.setattr("lake.tables.delta._LOG_KEPT_BEYOND_SNAPSHOTS_S", -LakeParameters().snapshots_kept_s)
     with lake.open(place, create=True) as here:
         for seq in range(COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1):
             here.commit({"readings": readings(1, seq=seq)})
         names = _storage(place).list("tables/readings/_delta_log")
-        assert paths.numbers_in(names) == [COMMITS_BETWEEN_CHECKPOINTS_REMOTE, COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1]
+        assert paths.parse_record_numbers(names) == [
+            COMMITS_BETWEEN_CHECKPOINTS_REMOTE,
+            COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1,
+        ]
         assert len(here.snapshot().query("FROM readings")) == COMMITS_BETWEEN_CHECKPOINTS_REMOTE + 1
 
 

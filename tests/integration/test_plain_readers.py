@@ -17,8 +17,8 @@ import pytest
 
 import lake
 from edgewater.protocol import wire
-from edgewater.protocol.columns import booleans, floats, integers, strings, timestamps
-from edgewater.protocol.wire import Reason, Skipped
+from edgewater.protocol.columns import boolean_column, float_column, integer_column, string_column, timestamp_column
+from edgewater.protocol.wire import GapReason, SkippedBatch
 from lake.stores.paths import table_folder
 from lake.tables.delta import DeltaLog
 from tests.kit.lake_keeper import keep
@@ -85,9 +85,11 @@ def _kinds(index: int) -> dict[str, Any]:
 
 def _motors(device: str, seq: int, *, old: bool) -> bytes:
     """Encode a batch of the stream `motors`. Old devices send integers; new ones send floats and an extra column."""
-    columns = [timestamps("ts", [NOW_US + seq, None]), strings("state", ["on", None])]
+    columns = [timestamp_column("ts", [NOW_US + seq, None]), string_column("state", ["on", None])]
     columns += (
-        [integers("load", [seq, -seq])] if old else [floats("load", [seq + 0.5, None]), booleans("hot", [True, False])]
+        [integer_column("load", [seq, -seq])]
+        if old
+        else [float_column("load", [seq + 0.5, None]), boolean_column("hot", [True, False])]
     )
     body = wire.encode_columns(columns)
     return wire.encode_batch(body, device=device, epoch=epoch(), seq=seq, rows=2, stream="motors")
@@ -106,10 +108,10 @@ def _landed(chain: Chain) -> None:
                 chain.send(message, device)
             if seq == 12:
                 chain.send(b"nobody knows these bytes", "dev-0")
-                gap = [Skipped(13, "readings", 7)]
+                gap = [SkippedBatch(13, "readings", 7)]
                 chain.send(
                     wire.encode_skip(
-                        device="dev-1", epoch=epoch(), seq_first=13, seq_last=13, reason=Reason.DROPPED, skipped=gap
+                        device="dev-1", epoch=epoch(), seq_first=13, seq_last=13, reason=GapReason.DROPPED, skipped=gap
                     ),
                     "dev-1",
                 )

@@ -94,7 +94,7 @@ def test_kafka_starts_with_a_cluster_id_that_begins_with_a_dash(
     """One random id in 64 looks like an option to Kafka's storage formatter."""
     requires("kafka")
     monkeypatch.setattr(cluster.uuid, "uuid4", lambda: uuid.UUID(bytes=b"\xfb" + bytes(15)))
-    made = cluster.Cluster(tmp_path, cluster.KafkaSettings())
+    made = cluster.KafkaCluster(tmp_path, cluster.KafkaSettings())
     assert made.cluster_id.startswith("-")
     made.start()
     made.stop()

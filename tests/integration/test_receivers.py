@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from edgewater.errors import EdgewaterError
-from edgewater_server.alarms.config import Rules
-from edgewater_server.alarms.outbox import Message
+from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.alarms.outbox import Notification
 from edgewater_server.alarms.receivers import deliver
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaConsumer
 from tests.kit.mqtt_client import MqttClient
@@ -31,23 +31,23 @@ def fenced(title: str) -> str:
     return next(block.text for block in blocks_of(page) if block.title == title)
 
 
-def rules(folder: Path, receiver: str) -> Rules:
+def rules(folder: Path, receiver: str) -> AlarmConfig:
     """Return alarm rules with one receiver, named `me`."""
     file = folder / "edgewater.toml"
     file.write_text(f"{ALARM}[to.me]\n{receiver}\n")
-    return Rules(file)
+    return AlarmConfig(file)
 
 
-def messages(*events: str) -> list[Message]:
+def messages(*events: str) -> list[Notification]:
     """Return one message per event, for a device whose name contains a slash."""
     fields = {
         "alarm": "silent", "device": "hall/2", "site": "", "reading": "", "since": "2026-01-01T00:00:00+00:00",
         "severity": "warning", "text": "it's silent; DROP TABLE alarms", "answer": "",
     }  # fmt: skip
-    return [Message(f"1-{event}", "me", datetime.now(UTC), {**fields, "event": event}) for event in events]
+    return [Notification(f"1-{event}", "me", datetime.now(UTC), {**fields, "event": event}) for event in events]
 
 
-def sent(found: Rules, *events: str) -> list[str]:
+def sent(found: AlarmConfig, *events: str) -> list[str]:
     """Deliver one message per event and return the outcomes."""
     return list(deliver(found, found.receivers["me"], messages(*events)))
 

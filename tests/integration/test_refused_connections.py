@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.agent import Connector
+from edge_agent.agent import AgentConnectionFactory
 from edge_agent.settings import AgentSettings
-from edge_agent.uplink.mqtt_connection import Connected, Disconnected, Event
+from edge_agent.uplink.mqtt_connection import Connected, ConnectionEvent, Disconnected
 from edgewater_server.ca.sensor_passwords import add_sensor, remove_sensor
 from tests.kit.identities import DAY_S, TestedAuthority
 from tests.kit.mqtt_client import MqttClient
@@ -52,9 +52,9 @@ class Place:
 
     def comes(self, url: str, identity: str = "") -> str:
         """Connect as an agent. Return the reason for the failure, or an empty string on success."""
-        events: queue.Queue[Event] = queue.Queue()
+        events: queue.Queue[ConnectionEvent] = queue.Queue()
         name = Path(identity).name if identity else "pump"
-        connection = Connector(AgentSettings(mqtt=url, identity=identity), name)(url, events.put)
+        connection = AgentConnectionFactory(AgentSettings(mqtt=url, identity=identity), name)(url, events.put)
         connection.start()
         event = events.get(timeout=DEADLINE_S)
         connection.close()

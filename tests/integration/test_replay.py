@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.spool.inspection import spool_folders
+from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import read_ledger
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
@@ -104,7 +104,7 @@ class Command(Product):
 
     def ledger(self) -> list[bytes]:
         """Return the messages that the spools accepted over all runs."""
-        return sorted(message for folder in spool_folders(self.state) for message in read_ledger(folder))
+        return sorted(message for folder in find_spool_folders(self.state) for message in read_ledger(folder))
 
 
 def in_order(messages: list[bytes]) -> list[Reading]:

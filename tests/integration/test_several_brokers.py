@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event
-from edge_agent.uplink.reconnect import Reconnect
+from edge_agent.uplink.mqtt_connection import Connected, ConnectionEvent, Disconnected, UplinkConnection
+from edge_agent.uplink.reconnect import ReconnectPolicy
 from edgewater.protocol.load_balancing import STRATEGIES, parse_endpoints
 from edgewater.protocol.topics import ack_topic
 from tests.integration.test_bridge import _bridge, _check, _drained, _ready, _status
@@ -44,17 +44,17 @@ class Agents:
     """The broker selection and connections of thirty agents, without the rest of the agent."""
 
     def __init__(self, urls: str, strategy: str, generator: random.Random) -> None:
-        self.events: queue.Queue[Event] = queue.Queue()
-        self.choices = [Reconnect(parse_endpoints(urls), strategy, generator) for _ in range(AGENTS)]
-        self.connections: list[Connection] = []
-        self.chosen: dict[Connection, Reconnect] = {}
+        self.events: queue.Queue[ConnectionEvent] = queue.Queue()
+        self.choices = [ReconnectPolicy(parse_endpoints(urls), strategy, generator) for _ in range(AGENTS)]
+        self.connections: list[UplinkConnection] = []
+        self.chosen: dict[UplinkConnection, ReconnectPolicy] = {}
         for choice in self.choices:
             self.connect(choice, 0.0)
 
-    def connect(self, choice: Reconnect, now_s: float) -> None:
+    def connect(self, choice: ReconnectPolicy, now_s: float) -> None:
         """Connect one agent to the broker that it chooses."""
         number = len(self.connections)
-        connection = Connection(
+        connection = UplinkConnection(
             choice.choose(now_s), client_id=f"agent-{number}", topic=ack_topic(f"dev-{number}"),
             deliver=self.events.put, queued_bytes_max=1000,
         )  # fmt: skip
@@ -62,7 +62,7 @@ class Agents:
         self.chosen[connection] = choice
         connection.start()
 
-    def take(self, kind: type[Event], count: int) -> list[Connection]:
+    def take(self, kind: type[ConnectionEvent], count: int) -> list[UplinkConnection]:
         """Wait for `count` events of the given type and return their connections."""
         found = []
         while len(found) < count:
@@ -99,7 +99,7 @@ def test_agents_spread_over_brokers_by_weight_and_fail_over_when_one_dies(
         assert {connection.url for connection in lost} == {brokers.each[0].url}
         for connection in lost:
             choice = agents.chosen[connection]
-            choice.failed(connection.url, 0.0)
+            choice.record_failure(connection.url, 0.0)
             agents.connect(choice, 1.0)
         after = Counter(connection.url for connection in agents.take(Connected, found[0]))
         print(

@@ -110,7 +110,7 @@ def test_worker_keeps_group_membership_and_a_bounded_buffer_during_a_lake_outage
 def test_worker_raises_stop_error_when_partition_state_is_unreadable(log: EmbeddedLog) -> None:
 
     class Damaged(MemoryLake):
-        def chain(self, job: str, partition: int) -> Link | None:
+        def read_position(self, job: str, partition: int) -> Link | None:
             raise StopError("state file is missing or damaged; restore it from a copy of the lake")
 
     settings = WorkerSettings(bootstrap_servers=log.bootstrap_servers, session_timeout_s=SESSION_TIMEOUT_S)

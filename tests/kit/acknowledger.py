@@ -36,7 +36,7 @@ class Acknowledger:
         self.accepted: list[bytes] = []
         self.closed: list[tuple[str, int]] = []
         self.hellos = 0
-        self.reports: list[health_reports.Report] = []
+        self.reports: list[health_reports.HealthReport] = []
         self.messages = 0
         self.rows = 0
         self.answering = True
@@ -80,7 +80,7 @@ class Acknowledger:
         client.subscribe([(found, 1) for found in topics.shard_filters()])
 
     def _on_message(self, _client: paho.Client, _userdata: Any, message: paho.MQTTMessage) -> None:
-        kind, device = topics.device_of(message.topic)
+        kind, device = topics.split_device_topic(message.topic)
         payload = bytes(message.payload)
         if kind == "report":
             self.reports.append(health_reports.decode_report(payload))

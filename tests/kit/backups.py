@@ -16,7 +16,7 @@ import pytest
 import lake
 from edgewater.cli.dispatch import command_parser
 from lake.commits import open_commits
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.house.sources import ROOT
 
 ROWS = 2000
@@ -45,7 +45,7 @@ def make_stack(directory: Path) -> Path:
         database.execute("CREATE TABLE t (x)")
         database.executemany("INSERT INTO t VALUES (?)", [(x,) for x in range(ROWS)])
     (directory / "ca" / "ca.sqlite").chmod(0o600)
-    link = Link(
+    link = PositionUpdate(
         job="j",
         partition=0,
         origin_transaction=0,

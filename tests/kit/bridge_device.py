@@ -16,7 +16,7 @@ import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
 from edgewater.errors import DecodeError
-from edgewater.protocol.acknowledgements import INVITATION, HeldEpoch, decode_acknowledgement, encode, make_hello
+from edgewater.protocol.acknowledgements import INVITATION, SpooledEpoch, decode_acknowledgement, encode, make_hello
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
@@ -100,7 +100,7 @@ class ScriptedDevice:
         self._hello()
 
     def _hello(self) -> None:
-        held = HeldEpoch(self.epoch, max(self.first_seq, self.trimmed + 1), self.maker)
+        held = SpooledEpoch(self.epoch, max(self.first_seq, self.trimmed + 1), self.maker)
         self._client.publish(hello_topic(self.name), encode(make_hello(self._nonce, (held,))), qos=1)
 
     def _on_message(self, client: paho.Client, userdata: Any, message: paho.MQTTMessage) -> None:

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from edgewater.errors import RetryError
-from edgewater.protocol.acknowledgements import HeldEpoch, decode_acknowledgement, encode, make_hello
+from edgewater.protocol.acknowledgements import SpooledEpoch, decode_acknowledgement, encode, make_hello
 from edgewater.protocol.dedup import Outcome, PartitionDedup
-from edgewater.protocol.shard_tables import Table, first_table
+from edgewater.protocol.shard_tables import ShardTable, first_table
 from edgewater.protocol.topics import (
     LOG_BATCHES,
     ack_topic,
@@ -25,11 +25,11 @@ from edgewater.protocol.topics import (
 )
 from edgewater.protocol.wire import Kind, encode_batch, encode_close
 from edgewater.system.clock import ManualClock
-from stream_jobs.bridge.log_writer import BridgeLog
+from stream_jobs.bridge.log_writer import BridgeLogWriter
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.bridge.settings import BridgeSettings
-from stream_jobs.checkpoints.restore import header_of
-from stream_jobs.kafka_client import Done, LogChangedError, LogRecord
+from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.kafka_client import AppendCallback, LogChangedError, LogRecord
 
 __all__ = ["Crew", "Device", "ModelClient", "ModelLog", "Producer", "ViolationError", "World"]
 
@@ -86,15 +86,15 @@ class ModelClient:
     def ensure_topics(self, partitions: int) -> None:
         self._reach()
 
-    def ensure_tables(self, partitions: int, producer: Any) -> tuple[Table, Table]:
+    def ensure_tables(self, partitions: int, producer: Any) -> tuple[ShardTable, ShardTable]:
         self._reach()
         return first_table(partitions), first_table(partitions)
 
-    def all_tables(self) -> list[Table]:
+    def all_tables(self) -> list[ShardTable]:
         self._reach()
         return [first_table(1)]
 
-    def write_table(self, table: Table, producer: Any) -> bool:
+    def write_table(self, table: ShardTable, producer: Any) -> bool:
         raise AssertionError("no story here loses a table")
 
     def partition_count(self, topic: str) -> int:
@@ -132,7 +132,7 @@ class Request:
     partition: int
     key: bytes | None
     value: bytes
-    done: Done | None
+    done: AppendCallback | None
 
 
 class WaitingProducer:
@@ -149,7 +149,7 @@ class WaitingProducer:
     def _store(self, request: Request) -> LogRecord:
         raise NotImplementedError
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: Done) -> None:
+    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None:
         self.waiting.append(Request(topic, partition, key, value, done))
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
@@ -210,7 +210,7 @@ class _NoMqtt:
     def register(self, poll: object, *, reading: bool) -> None:
         pass
 
-    def fields(self) -> list[object]:
+    def status_fields(self) -> list[object]:
         return []
 
     def tick(self, now_s: float, *, connect: bool = True) -> None:
@@ -269,7 +269,7 @@ class Device:
     def hello(self) -> bytes:
         """What the device says on connect and after a stall."""
         self._welcome = False
-        return encode(make_hello(self._nonce, (HeldEpoch(self.epoch, self.first_seq, True),)))
+        return encode(make_hello(self._nonce, (SpooledEpoch(self.epoch, self.first_seq, True),)))
 
     def send(self, window: int) -> bytes | None:
         """The next message, if there is one to send."""
@@ -337,7 +337,7 @@ class Crew:
             self.start(index)
             return
         bridge._tick(self.clock.monotonic_s())
-        bridge._work()
+        bridge._process_results()
         bridge._flush()
 
     def _mqtt_to_bridges(self) -> None:
@@ -393,8 +393,8 @@ class World(Crew):
             producer = self.producers[index] = Producer(self)
             return producer
 
-        def side(settings: BridgeSettings, window: Any, tally: Any, clock: Any) -> BridgeLog:
-            return BridgeLog(
+        def side(settings: BridgeSettings, window: Any, tally: Any, clock: Any) -> BridgeLogWriter:
+            return BridgeLogWriter(
                 settings, window, tally, clock, connect=lambda _: ModelClient(self.log),
                 connect_producer=connect_producer,
             )  # fmt: skip
@@ -407,7 +407,7 @@ class World(Crew):
         del self._states[offset + 1 :]
         self._oracle = PartitionDedup.from_bytes(self._states[offset])
         for bridge in filter(None, self.bridges):
-            part = bridge._bridge_log.bridge(0)
+            part = bridge._bridge_log.get_partition_state(0)
             if part is not None and part.dedup.next_offset > offset:
                 self._stale.append(part)
 
@@ -448,7 +448,7 @@ class World(Crew):
         dedup = PartitionDedup(0, first_table(1).partitions)
         covered: dict[tuple[str, int, int], list[Kind]] = {}
         for record in self.log.history:
-            header, body = header_of(record.value)
+            header, body = try_decode_header(record.value)
             verdict = dedup.apply(record.offset, record.append_time_ms, header, bytes(body))
             if header is not None and verdict.outcome is Outcome.ACCEPTED:
                 for seq in range(verdict.seq_first, verdict.seq_last + 1):
@@ -459,7 +459,7 @@ class World(Crew):
         """Nothing is trimmed above the dedup state's acknowledged seq, and every bridge's dedup state is the log's at
         its offset."""
         for record in self.log.history[len(self._states) - 1 :]:
-            header, body = header_of(record.value)
+            header, body = try_decode_header(record.value)
             self._oracle.apply(record.offset, record.append_time_ms, header, bytes(body))
             self._states.append(self._oracle.to_bytes())
         for device in self.devices:
@@ -470,7 +470,7 @@ class World(Crew):
             # Trimmed, and gone with the log's end: for the rest of the story the device has lost them.
             device.lost.update(range(durable + 1, device.trimmed + 1))
         for index, bridge in enumerate(self.bridges):
-            part = None if bridge is None else bridge._bridge_log.bridge(0)
+            part = None if bridge is None else bridge._bridge_log.get_partition_state(0)
             if any(part is stale for stale in self._stale):
                 continue
             if part is not None and self._checked.get(index) != (part, part.dedup.next_offset):

@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from edge_agent.calls.dispatcher import Desk, Served
+from edge_agent.calls.dispatcher import CallDispatcher, CallTarget
 from edgewater.protocol.call_messages import Call, json_reply
-from stream_jobs.mqtt_client.one_shot import MqttClient
+from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 
 from .processes import Product, edgewater
 from .wait import DEADLINE_S, until
@@ -46,10 +46,10 @@ class Device:
         self._start()
 
     def _start(self) -> None:
-        self._desk = desk = Desk(self.name, 1.0, self._publish)
-        self._client = client = MqttClient(self.name, None, 5)
+        self._desk = desk = CallDispatcher(self.name, 1.0, self._publish)
+        self._client = client = OneShotMqttClient(self.name, None, 5)
         client.on_socket_open = lambda _c, _u, sock: sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # type: ignore[attr-defined]
-        client.on_connect = lambda *_: client.subscribe([(one, 1) for one in desk.filters(self._functions)])  # type: ignore[assignment]
+        client.on_connect = lambda *_: client.subscribe([(one, 1) for one in desk.get_topic_filters(self._functions)])  # type: ignore[assignment]
         client.on_subscribe = lambda *_: self._loop.call_soon_threadsafe(self.listens.set)  # type: ignore[assignment]
         client.on_message = lambda _c, _u, one: self._loop.call_soon_threadsafe(
             self._take, one.topic, bytes(one.payload)
@@ -73,19 +73,19 @@ class Device:
 
     def _take(self, topic: str, payload: bytes) -> None:
         if self.state not in ("cut", "killed"):
-            self._desk.take(topic, payload)
+            self._desk.enqueue_message(topic, payload)
             self._turn()
 
     def _turn(self) -> None:
         if self.state not in ("stopped", "killed"):
-            self._desk.turn(dict.fromkeys(self._functions, Served(1, 4, self._run)))
+            self._desk.dispatch(dict.fromkeys(self._functions, CallTarget(1, 4, self._run)))
 
     def _run(self, call: Call) -> None:
         self.ran[call.query].append(time.monotonic())
         self._loop.call_later(self.slow_s if self.state == "slow" else 0.002, self._done, call)
 
     def _done(self, call: Call) -> None:
-        self._desk.replied(json_reply(call.id, self.name, 500 if self.state == "failing" else 200))
+        self._desk.on_reply(json_reply(call.id, self.name, 500 if self.state == "failing" else 200))
         self._turn()
 
 

@@ -24,8 +24,8 @@ import pyarrow.parquet as pq
 import lake
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater_server.demo.verify import compare
-from stream_jobs.checkpoints.restore import header_of
+from edgewater_server.demo.verify import compare_with_ledgers
+from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogClient
 
 __all__ = ["End", "LogFacts", "SnapshotWatch", "end_violations", "log_facts", "snapshot_violations", "spool_epochs"]
@@ -269,7 +269,7 @@ def log_facts(bootstrap_servers: str) -> LogFacts:
             assert start == 0, f"{LOG_BATCHES}/{number} begins at {start}: it cannot be folded from its beginning"
             dedup = dedups[number] = PartitionDedup(number, tables[0].partitions)
             for record in client.read(LOG_BATCHES, number, 0, end):
-                header, body = header_of(record.value)
+                header, body = try_decode_header(record.value)
                 marker = header is not None and not header.device
                 dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if marker else b"")
             ends[number] = end
@@ -300,13 +300,13 @@ class End:
 def end_violations(spools: Mapping[str, Path], directory: Path, log: LogFacts) -> End:
     """Hold the ledgers of `spools` (by device), the log and the lake against each other, when all is drained."""
     found: list[str] = []
-    comparison = compare(spools.values(), directory)
+    comparison = compare_with_ledgers(spools.values(), directory)
     if not comparison.equal or comparison.dropped:
         found.append(f"ledgers and lake differ: {comparison}")
     with lake.open(directory) as here:
         in_snapshot, _ = snapshot_violations(here.snapshot())
         found += in_snapshot
-        heads = {number: here._commits.chain(JOB, number) for number in log.ends}
+        heads = {number: here._commits.read_position(JOB, number) for number in log.ends}
     for number, end in log.ends.items():
         head = heads[number]
         if head.offset > end:

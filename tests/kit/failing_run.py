@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from edgewater.cli.error_messages import explained
+from edgewater.cli.error_messages import explain_error
 
 from .failing_files import Call, watched
 from .power_run import Violation, World
@@ -149,7 +149,7 @@ def _check(world: World, root: Path, copy: Path) -> None:
 
 def shown(error: Exception) -> str:
     """What a person reads: a command prints errors of the system in words of its own."""
-    found = explained(error)
+    found = explain_error(error)
     return str(error) if found is None else found[0]
 
 

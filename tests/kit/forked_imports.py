@@ -5,9 +5,9 @@ import importlib
 import importlib.machinery
 import pkgutil
 
-from lake.lazy_imports.deferred_pandas import pandas_later
+from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
-pandas_later()
+defer_pandas_import()
 for _package in ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server"):
     for _module in pkgutil.walk_packages(importlib.import_module(_package).__path__, f"{_package}."):
         if not _module.name.endswith("__main__"):

@@ -20,11 +20,18 @@ from cryptography.x509.oid import NameOID
 
 from edge_agent.enrollment import client
 from edgewater.errors import RejectError, StopError
-from edgewater.tls.enrollment_messages import Enrol, Granted, Renew, Token, decode, digest_of
-from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, make_next, replace_file
-from edgewater.tls.identity_files import adopt as adopt_files
-from edgewater_server.ca.authority import Authority
-from edgewater_server.ca.x509 import new_key, public_key_of
+from edgewater.tls.enrollment_messages import (
+    CertificateGrant,
+    EnrollmentToken,
+    EnrollRequest,
+    RenewRequest,
+    authorities_digest,
+    decode,
+)
+from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, make_staging_folder, replace_file
+from edgewater.tls.identity_files import install_staged_identity as adopt_files
+from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.ca.x509 import derive_public_key, generate_key
 
 __all__ = ["DAY_S", "LIFE_S", "TestedAuthority", "asked_directly", "request_for", "write_identity"]
 
@@ -38,22 +45,22 @@ def asked_directly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAut
     renews shows `tmp_path/identity`."""
     found = TestedAuthority(tmp_path)
 
-    def ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Granted:
+    def ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> CertificateGrant:
         if path == "/authorities":
-            return Granted("", found.authority.authorities, "")
+            return CertificateGrant("", found.authority.authorities, "")
         assert body is not None
         try:
             if path == "/enrol":
-                wanted = decode(body, Enrol)
-                return found.authority.enrol(wanted.secret, wanted.request, found.now_s, wanted.name)
+                wanted = decode(body, EnrollRequest)
+                return found.authority.enroll(wanted.secret, wanted.request, found.now_s, wanted.name)
             shown = (tmp_path / "identity" / "certificate.pem").read_text()
-            trusts = decode(body, Renew).trusts
+            trusts = decode(body, RenewRequest).trusts
             return found.authority.renew(ssl.PEM_cert_to_DER_cert(shown), trusts, found.now_s)
         except RejectError as error:
             raise StopError(str(error)) from None
 
     monkeypatch.setattr(client, "_ask", ask)
-    monkeypatch.setattr(client, "make_key", new_key)
+    monkeypatch.setattr(client, "make_key", generate_key)
     monkeypatch.setattr(client, "make_request", lambda key: request_for(key.read_text()))
     monkeypatch.setattr(time, "time", lambda: found.now_s)
     return found
@@ -75,34 +82,34 @@ class TestedAuthority:
 
     def __init__(self, directory: Path, now_s: int = 1_800_000_000, life_s: int = LIFE_S) -> None:
         self.now_s = now_s
-        self.authority = Authority.create(directory / "ca", life_s, now_s)
+        self.authority = CertificateAuthority.create(directory / "ca", life_s, now_s)
         # Nobody cuts the power here, and disks of test machines are slow.
-        self.authority.store.rows("PRAGMA synchronous = OFF")
+        self.authority.store.execute("PRAGMA synchronous = OFF")
 
-    def token(self, name: str, *hosts: str) -> Token:
+    def token(self, name: str, *hosts: str) -> EnrollmentToken:
         """Good for an hour."""
-        return self.authority.token(name, hosts, URL, 3600, self.now_s)
+        return self.authority.create_token(name, hosts, URL, 3600, self.now_s)
 
-    def enrol(self, name: str, key: str, *hosts: str) -> Granted:
+    def enrol(self, name: str, key: str, *hosts: str) -> CertificateGrant:
         """With a fresh token."""
-        return self.authority.enrol(self.token(name, *hosts).secret, request_for(key), self.now_s)
+        return self.authority.enroll(self.token(name, *hosts).secret, request_for(key), self.now_s)
 
-    def renew(self, certificate: str, *, trusts: str | None = None) -> Granted:
+    def renew(self, certificate: str, *, trusts: str | None = None) -> CertificateGrant:
         """Come with this certificate; `trusts` are the authorities that the holder knows (None: all)."""
         known = self.authority.authorities if trusts is None else trusts
-        return self.authority.renew(_der(certificate), digest_of(known), self.now_s)
+        return self.authority.renew(_der(certificate), authorities_digest(known), self.now_s)
 
     def identity(self, directory: Path, name: str, *hosts: str) -> Path:
         """An identity's folder."""
-        key = new_key()
-        granted = self.authority.issue(name, hosts, public_key_of(key), self.now_s)
+        key = generate_key()
+        granted = self.authority.issue(name, hosts, derive_public_key(key), self.now_s)
         write_identity(directory, key, granted)
         return directory
 
 
-def write_identity(directory: Path, key: str, granted: Granted) -> None:
+def write_identity(directory: Path, key: str, granted: CertificateGrant) -> None:
     """As an enrolment does."""
-    waiting = make_next(directory)
+    waiting = make_staging_folder(directory)
     files = {KEY: key, REVOKED: granted.revoked, AUTHORITIES: granted.authorities, CERTIFICATE: granted.certificate}
     for name, text in files.items():
         replace_file(waiting / name, text)

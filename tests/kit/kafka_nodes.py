@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater_server.kafka.cluster import Cluster, KafkaSettings
-from edgewater_server.kafka.server_properties import Node
+from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka.server_properties import KafkaNode
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, kafka_errors
 
 from .mosquitto import Mosquitto
@@ -26,12 +26,12 @@ __all__ = ["KafkaNodes", "kafka_nodes"]
 T = TypeVar("T")
 
 
-class _Managed(Cluster):
+class _Managed(KafkaCluster):
     """Nodes whose own default for new topics is one replica, as a managed cluster's may be."""
 
-    def _format(self, node: Node) -> None:
-        super()._format(node)
-        with (self._folder(node.number) / "server.properties").open("a") as properties:
+    def _configure_and_format(self, node: KafkaNode) -> None:
+        super()._configure_and_format(node)
+        with (self._node_folder(node.number) / "server.properties").open("a") as properties:
             properties.write("default.replication.factor=1\n")
 
 
@@ -39,7 +39,7 @@ class _Managed(Cluster):
 class KafkaNodes:
     """The nodes, and what a chain needs to know of its services."""
 
-    cluster: Cluster
+    cluster: KafkaCluster
     mqtt: Mosquitto
 
     @property

@@ -21,7 +21,7 @@ from edgewater.system.clock import SystemClock
 from lake.maintenance import file_deletion
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from lake.transaction_log.coordinator import Coordinator
 
 from .lake_rows import readings
@@ -52,12 +52,12 @@ class ClockAhead:
 
 def append(here: lake.Lake, count: int) -> None:
     """`count` transactions of ROWS readings each, with their aggregates, that move the chain of job `readings`."""
-    head = here._commits.chain("readings", 0)
+    head = here._commits.read_position("readings", 0)
     origin, offset = head.transaction, head.offset
     for _ in range(count):
         offset += 1
         rows = readings(ROWS, seq=offset)
-        link = Link(
+        link = PositionUpdate(
             job="readings",
             partition=0,
             origin_transaction=origin,
@@ -106,7 +106,7 @@ def keep(upkeep: Maintenance) -> list[str]:
 def run(directory: str, hours: float, zombie: bool) -> None:
     """Do upkeep until nothing is left to do, in a process of its own."""
     if zombie:
-        Coordinator.may_lead = Coordinator.leads = lambda self: True  # type: ignore[method-assign]
+        Coordinator.may_lead = Coordinator.try_acquire_lease = lambda self: True  # type: ignore[method-assign]
     here = lake.open(directory, clock=ClockAhead(hours))
     upkeep = keeper(here)
     while True:

@@ -159,7 +159,7 @@ def _serve() -> None:
 def _run(point: str, name: str, *arguments: Any) -> None:
     """In a process of its own, which does not come back."""
     crash._VARIABLE = point
-    crash._name, crash._passes_left = crash._armed(point)
+    crash._name, crash._passes_left = crash._parse_spec(point)
     code = 1
     try:
         _RUNS[name](*arguments)

@@ -11,22 +11,22 @@ from edgewater.errors import RetryError
 from edgewater.system.clock import ManualClock
 from lake.stores.storage import DirectoryStorage
 from lake.transaction_log.log import TransactionLog
-from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import (
     RECORD_FORMAT,
     VERSION,
     Abort,
-    Body,
-    Change,
     Column,
     Decision,
     File,
+    JobState,
     Lease,
-    Link,
     Publication,
     Record,
+    RecordBody,
     RemovedFile,
-    State,
+    StoredPositionUpdate,
+    TableChange,
 )
 
 __all__ = [
@@ -61,12 +61,12 @@ def decision(
     partition: int = 0,
 ) -> Decision:
     """A decision of staging id `name` over table `t`; with `origin`, a link of job `j` too."""
-    change = Change(
+    change = TableChange(
         schema=schema,
         adds=tuple(File(path, 10, {"numRecords": 1}) for path in adds),
         removes=tuple(RemovedFile(path, 10) for path in removes),
     )
-    links = () if origin is None else (Link("j", partition, origin, 7, "topic", State()),)
+    links = () if origin is None else (StoredPositionUpdate("j", partition, origin, 7, "topic", JobState()),)
     return Decision(staging(name, base), {"t": change} if adds or removes or schema else {}, links)
 
 
@@ -78,11 +78,11 @@ def lease(replaces: int, holder: str = "h", duration_ms: int = 10_000) -> Lease:
 class HandmadeLog:
     """The state of a log that numbers what it is given."""
 
-    def __init__(self, parameters: Parameters | None = None) -> None:
-        self.state = LogState(parameters or Parameters())
+    def __init__(self, parameters: LakeParameters | None = None) -> None:
+        self.state = LogState(parameters or LakeParameters())
         self.at_us = AT_US
 
-    def give(self, body: Body) -> str | None:
+    def give(self, body: RecordBody) -> str | None:
         """LogState `body` as the next record; the reason if it is void."""
         number = self.state.number + 1
         return self.state.apply(Record(RECORD_FORMAT, VERSION, number, f"{number:032x}", self.at_us, "test", body))
@@ -125,7 +125,7 @@ def open_log(root: Path, storage: DirectoryStorage | None = None) -> Transaction
     """A transaction log in `root`."""
     storage = storage or DirectoryStorage(root)
     storage.make_folders()
-    return TransactionLog(storage, Parameters(), ManualClock(AT_US), "test")
+    return TransactionLog(storage, LakeParameters(), ManualClock(AT_US), "test")
 
 
 class MemoryStorage:
@@ -159,11 +159,11 @@ class MemoryStorage:
     def sync(self, folder: str) -> None:
         """Memory is as durable as it gets here."""
 
-    def alone(self, folder: str) -> AbstractContextManager[None]:
+    def lock_exclusively(self, folder: str) -> AbstractContextManager[None]:
         """Nobody waits here."""
         return nullcontext()
 
-    def turn(self, folder: str) -> AbstractContextManager[None]:
+    def queue_for_write(self, folder: str) -> AbstractContextManager[None]:
         """Nobody waits here."""
         return nullcontext()
 

@@ -15,7 +15,7 @@ import pyarrow as pa
 import lake
 from lake.tables import delta
 from lake.tables.aggregate import partials_from
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
 
 from .lake_rows import readings
@@ -31,13 +31,13 @@ def fill(directory: str, transactions: int) -> None:
     """Bring the chain to `transactions`."""
     here = lake.open(directory, create=True)
     here._commits.publish()
-    head = here._commits.chain("readings", 0)
+    head = here._commits.read_position("readings", 0)
     origin, offset = head.transaction, head.offset
     while offset < transactions:
         rows = readings(ROWS, seq=offset)
         if offset >= GROWS_AT:
             rows = rows.append_column("unit", pa.array(["V"] * ROWS))
-        link = Link(
+        link = PositionUpdate(
             job="readings",
             partition=0,
             origin_transaction=origin,

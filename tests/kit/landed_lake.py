@@ -19,7 +19,7 @@ from edgewater.protocol.names import new_epoch
 from edgewater.protocol.wire import decode_header
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import DEAD_LETTERS, READINGS, SKIPPED
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.kit.lake_rows import START_US, readings
 
 __all__ = ["EPOCHS", "TRACEBACK", "dedup_of", "landed_lake", "moment"]
@@ -79,7 +79,7 @@ def landed_lake(directory: Path) -> lake.Lake:
         },
         schema=SKIPPED,
     )
-    link = Link(
+    link = PositionUpdate(
         job="readings",
         partition=0,
         origin_transaction=0,

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.system.clock import SystemClock
-from edgewater_server.log_server.connection import Connection
-from edgewater_server.log_server.connection_pool import Connections
-from edgewater_server.log_server.group_commit import Durability
-from edgewater_server.log_server.group_coordinator import Coordinator
-from edgewater_server.log_server.handlers import Broker
+from edgewater_server.log_server.connection import KafkaConnection
+from edgewater_server.log_server.connection_pool import ConnectionPool
+from edgewater_server.log_server.group_commit import GroupCommitter
+from edgewater_server.log_server.group_coordinator import GroupCoordinator
+from edgewater_server.log_server.handlers import BrokerContext
 from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import Store
+from edgewater_server.log_server.store import LogStore
 
 from .wait import DEADLINE_S
 
@@ -33,7 +33,7 @@ class LogThread:
     """Where it listens, who is connected, and what ends it."""
 
     bootstrap_servers: str
-    connections: Connections
+    connections: ConnectionPool
     loop: asyncio.AbstractEventLoop
     ended: asyncio.Event
 
@@ -57,13 +57,13 @@ def log_thread(directory: Path) -> Iterator[LogThread]:
 
 async def _serve(settings: LogSettings, started: Future[LogThread]) -> None:
     loop = asyncio.get_running_loop()
-    durability, connections, ended = Durability(loop), Connections(settings), asyncio.Event()
-    with Store(settings, durability) as store:
-        coordinator = Coordinator(settings, store.offsets, loop)
-        broker = Broker(
+    durability, connections, ended = GroupCommitter(loop), ConnectionPool(settings), asyncio.Event()
+    with LogStore(settings, durability) as store:
+        coordinator = GroupCoordinator(settings, store.offsets, loop)
+        broker = BrokerContext(
             settings, store, coordinator, SystemClock(), loop, "127.0.0.1", 0, unsent=connections.unsent
         )  # fmt: skip
-        server = await loop.create_server(lambda: Connection(broker, connections), "127.0.0.1", 0)
+        server = await loop.create_server(lambda: KafkaConnection(broker, connections), "127.0.0.1", 0)
         broker.port = server.sockets[0].getsockname()[1]
         started.set_result(LogThread(f"127.0.0.1:{broker.port}", connections, loop, ended))
         await ended.wait()

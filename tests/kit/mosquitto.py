@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, mosquitto_configuration
+from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
 
 from .ports import free_port, listens
 from .required import mosquitto_binary
@@ -62,7 +62,7 @@ class Mosquitto:
         user = "root" if os.geteuid() == 0 else ""
         settings = MosquittoSettings(port=port, user=user, **self._settings)  # type: ignore[arg-type]
         path = self.directory / "mosquitto.conf"
-        path.write_text(mosquitto_configuration(settings) + self._lines, "utf-8")
+        path.write_text(render_mosquitto_config(settings) + self._lines, "utf-8")
         with (self.directory / "mosquitto.log").open("ab") as log:
             process = subprocess.Popen([binary, "-c", str(path)], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         until(lambda: process.poll() is not None or listens(self.host, port), what="mosquitto's port")

@@ -15,20 +15,20 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import Table, counting, encode_table, first_table
+from edgewater.protocol.shard_tables import ShardTable, decode_valid_tables, encode_table, first_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind
 from edgewater.system.clock import ManualClock
-from stream_jobs.bridge.log_writer import BridgeLog
+from stream_jobs.bridge.log_writer import BridgeLogWriter
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.bridge.settings import BridgeSettings
-from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogChangedError, LogRecord, record_crc32
-from stream_jobs.worker.decoding import Deduplicated, deduplicate
-from stream_jobs.worker.record_buffer import Record
-from stream_jobs.worker.resume_position import Partition, read_facts, restore
-from stream_jobs.worker.shard_handover import Handovers
+from stream_jobs.worker.decoding import DeduplicationResult, deduplicate
+from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.resume_position import AssignedPartition, fetch_partition_info, restore_assigned_partition
+from stream_jobs.worker.shard_handover import HandoverTracker
 from tests.kit.bridge_world import Crew, Request, ViolationError, WaitingProducer, _NoMqtt
 
 __all__ = ["PARTITIONS", "TABLES_MAX", "MovesWorld"]
@@ -38,7 +38,7 @@ TABLES_MAX = 8
 TOPIC_ID = "topic-1"
 
 
-class _BridgeLog(BridgeLog):
+class _BridgeLog(BridgeLogWriter):
     follow_interval_s = 0.1
 
 
@@ -61,8 +61,8 @@ class _Log:
         key = topic, partition
         return self.start.get(key, 0), len(self.all_records.get(key, ()))
 
-    def tables(self) -> list[Table]:
-        return counting(record.value for record in self.all_records.get((LOG_TABLES, 0), ()))
+    def tables(self) -> list[ShardTable]:
+        return decode_valid_tables(record.value for record in self.all_records.get((LOG_TABLES, 0), ()))
 
 
 class _Client:
@@ -78,18 +78,18 @@ class _Client:
     def ensure_topics(self, partitions: int) -> None:
         """They are there."""
 
-    def ensure_tables(self, partitions: int, producer: Any) -> tuple[Table, Table]:
+    def ensure_tables(self, partitions: int, producer: Any) -> tuple[ShardTable, ShardTable]:
         tables = self.all_tables()
         return tables[0], tables[-1]
 
-    def all_tables(self) -> list[Table]:
+    def all_tables(self) -> list[ShardTable]:
         return self._log.tables()
 
-    def tables(self) -> tuple[Table, Table] | None:
+    def tables(self) -> tuple[ShardTable, ShardTable] | None:
         tables = self.all_tables()
         return tables[0], tables[-1]
 
-    def write_table(self, table: Table, producer: Any) -> bool:
+    def write_table(self, table: ShardTable, producer: Any) -> bool:
         self._log.append(LOG_TABLES, 0, None, encode_table(table))
         return self.all_tables()[table.number - 1] == table
 
@@ -156,7 +156,7 @@ class _Lake:
         self.landed: list[tuple[str, int, int, Kind]] = []
         self.transactions = 0
 
-    def decide(self, partitions: list[Partition], rows: list[tuple[str, int, int, Kind]]) -> bool:
+    def decide(self, partitions: list[AssignedPartition], rows: list[tuple[str, int, int, Kind]]) -> bool:
         """All or nothing; False: another worker went on with one of the partitions."""
         for part in partitions:
             head = self.chains.get(part.number)
@@ -178,20 +178,22 @@ class Worker:
     def __init__(self, world: MovesWorld) -> None:
         self._world = world
         self._client = _Client(world.log)
-        self.parts: dict[int, Partition] = {}
+        self.parts: dict[int, AssignedPartition] = {}
         self._connections = 0
-        self.handovers = Handovers(world.lake.chains.get, lambda: self._client)
+        self.handovers = HandoverTracker(world.lake.chains.get, lambda: self._client)
 
     def take_up(self, numbers: list[int]) -> None:
         """As after a rebalance or a restart."""
-        self.handovers.forget()
+        self.handovers.clear_cache()
         self.parts = {}
         self._connections = self._client.connections
         table = self._world.log.tables()[0].partitions
         for number in numbers:
             head = self._world.lake.chains.get(number)
-            facts = read_facts(self._client, number, head)
-            found, problem = restore(number, head, facts, table, lambda: list(self._world.lake.chains.values()))
+            facts = fetch_partition_info(self._client, number, head)
+            found, problem = restore_assigned_partition(
+                number, head, facts, table, lambda: list(self._world.lake.chains.values())
+            )
             if problem and not self._world.log_may_be_rewound:
                 raise ViolationError(f"partition {number}: {problem}")
             self.parts[number] = found
@@ -201,13 +203,13 @@ class Worker:
         if self._connections != self._client.connections:
             self.take_up(list(self.parts))
             return True
-        records: dict[int, list[Record]] = {}
+        records: dict[int, list[ConsumedRecord]] = {}
         try:
             for number, part in self.parts.items():
                 _, end = self._world.log.offsets(LOG_BATCHES, number)
                 upto = min(end, part.offset + generator.randrange(1, 12))
                 found = self._client.read(LOG_BATCHES, number, part.offset, upto)
-                records[number] = [Record(number, r.offset, r.append_time_ms, r.value) for r in found]
+                records[number] = [ConsumedRecord(number, r.offset, r.append_time_ms, r.value) for r in found]
         except LogChangedError:
             # Somebody else has the partition and landed these records; this one was not told yet.
             self.take_up(list(self.parts))
@@ -217,7 +219,7 @@ class Worker:
             return False
         rows: list[tuple[str, int, int, Kind]] = []
         for number, items in ready.items():
-            deduplicated = Deduplicated()
+            deduplicated = DeduplicationResult()
             deduplicate(self.parts[number].dedup, items, deduplicated)
             self.parts[number].last_crc = record_crc32(items[-1].append_time_ms, items[-1].value)
             rows += [
@@ -263,7 +265,7 @@ class MovesWorld(Crew):
             producer = self.producers[index] = _Producer(self)
             return producer
 
-        def side(settings: BridgeSettings, window: Any, tally: Any, clock: Any) -> BridgeLog:
+        def side(settings: BridgeSettings, window: Any, tally: Any, clock: Any) -> BridgeLogWriter:
             return _BridgeLog(
                 settings, window, tally, clock, connect=lambda _: _Client(self.log),
                 connect_producer=connect_producer,
@@ -328,7 +330,7 @@ class MovesWorld(Crew):
         its offset."""
         for number, states in self._states.items():
             for record in self.log.all_records.get((LOG_BATCHES, number), [])[len(states) - 1 :]:
-                header, body = header_of(record.value)
+                header, body = try_decode_header(record.value)
                 self._oracle[number].apply(record.offset, record.append_time_ms, header, bytes(body))
                 states.append(self._oracle[number].to_bytes())
         for device in self.devices:
@@ -338,7 +340,7 @@ class MovesWorld(Crew):
             device.lost.update(range(durable + 1, device.trimmed + 1))
         for index, bridge in enumerate(self.bridges):
             for number in range(PARTITIONS):
-                part = None if bridge is None else bridge._bridge_log.bridge(number)
+                part = None if bridge is None else bridge._bridge_log.get_partition_state(number)
                 if part is None or any(part is each for each in self._stale):
                     continue
                 if self._checked.get((index, number)) == (part, part.dedup.next_offset):

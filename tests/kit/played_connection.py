@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from edge_agent.uplink.mqtt_connection import Connection, SubscriptionAnswered
+from edge_agent.uplink.mqtt_connection import SubscriptionResult, UplinkConnection
 
 __all__ = ["PlayedConnection"]
 
 
-class PlayedConnection(Connection):
+class PlayedConnection(UplinkConnection):
     """A connection without a network: what is published goes to `carry`, and is lost with the connection or before."""
 
     def __init__(self, url: str, carry: Callable[[str, bytes], None]) -> None:
@@ -39,7 +39,7 @@ class PlayedConnection(Connection):
         """Note the first time."""
         self.asked += [each for each in filters if each not in self.asked]
 
-    def settled(self, answer: SubscriptionAnswered) -> list[str]:
+    def settled(self, answer: SubscriptionResult) -> list[str]:
         """The first that was asked for has number 1."""
         return [self.asked[answer.message_id - 1]]
 

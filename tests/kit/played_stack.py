@@ -17,8 +17,8 @@ from typing import Any, Self
 import uvicorn
 
 from edgewater.system.status_file import StatusFile
-from edgewater_server.console.app import Console
-from edgewater_server.console.status_poller import Watch
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.status_poller import StatusPoller
 
 __all__ = ["PlayedStack"]
 
@@ -42,8 +42,8 @@ class PlayedStack:
         self.warnings: list[dict[str, str]] = []
         self.writes = True
         """Whether the parts can write how they are."""
-        self.watch = Watch(directory)
-        self.console = Console(self.watch)
+        self.watch = StatusPoller(directory)
+        self.console = ConsoleApp(self.watch)
         self._rows = 0
         self._ended = threading.Event()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -96,7 +96,7 @@ class PlayedStack:
                 StatusFile(run, name).write(**fields, **counted, warnings=self.warnings if name == "worker" else [])
             told = sorted(self.devices, key=lambda one: not one.get("silent"))[:500]
             StatusFile(run, "bridge-devices").write(**counts, devices=told)
-        self.watch.look()
+        self.watch.poll()
 
     def _play(self) -> None:
         while not self._ended.wait(WRITE_S):

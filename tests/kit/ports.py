@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import socket
 
-from edgewater_server.status.data_directory import any_free_ports
+from edgewater_server.status.data_directory import find_free_ports
 
 __all__ = ["free_port", "listens"]
 
 
 def free_port(host: str = "127.0.0.1") -> int:
     """Return an unused port that the kernel does not assign to outgoing connections."""
-    return any_free_ports(host, 1)
+    return find_free_ports(host, 1)
 
 
 def listens(host: str, port: int) -> bool:

@@ -27,7 +27,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
-from lake.query.connection_cache import close_kept
+from lake.query.connection_cache import close_cached_databases
 
 __all__ = ["become", "runs_python"]
 
@@ -176,7 +176,7 @@ def _forget_ends() -> None:
     atexit._clear()
     weakref.finalize._registry.clear()  # type: ignore[attr-defined]
     weakref.finalize._registered_with_atexit = False  # type: ignore[attr-defined]
-    atexit.register(close_kept)
+    atexit.register(close_cached_databases)
 
 
 def _take_files(read: int, write: int, errors: int, kept: set[int]) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from edge_agent.file_import.replay_file import ReplayFile
-from edgewater.file_formats import Options, Plan
+from edgewater.file_formats import FileOptions, Plan
 
 __all__ = ["opened", "reasons", "values", "written"]
 
@@ -23,14 +23,14 @@ def opened(
 ) -> tuple[ReplayFile, Plan]:
     """A file with this content, whose times are in column t, and its plan."""
     found = ReplayFile(str(written(folder, content, name)))
-    return found, found.plan(Options(**{"time": ("t",), **options}), format)
+    return found, found.plan(FileOptions(**{"time": ("t",), **options}), format)
 
 
 def values(file: ReplayFile) -> list[tuple[int, int, list[float | None]]]:
     """Line, time in seconds and values of each row that can be read."""
-    return [(row.line, row.ts_us // 1_000_000, row.values) for part in file.parts(3) for row in part.rows]
+    return [(row.line, row.ts_us // 1_000_000, row.values) for part in file.read_blocks(3) for row in part.rows]
 
 
 def reasons(file: ReplayFile) -> dict[int, str]:
     """Line -> reason of the others."""
-    return {bad.row: bad.reason for part in file.parts(3) for bad in part.bad}
+    return {bad.row: bad.reason for part in file.read_blocks(3) for bad in part.bad}

@@ -13,13 +13,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from edge_agent.file_import.device_senders import Lanes
-from edge_agent.file_import.replay_run import Replay, ReplayOptions, Result
+from edge_agent.file_import.device_senders import DeviceSenderPool
+from edge_agent.file_import.replay_run import Replay, ReplayOptions, ReplayResult
 from edge_agent.settings import AgentSettings
-from edge_agent.spool.inspection import spool_folders
-from edge_agent.spool.spool import Place, Spool, read_ledger
+from edge_agent.spool.inspection import find_spool_folders
+from edge_agent.spool.spool import Spool, SpoolPosition, read_ledger
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire
 from edgewater.system.clock import ManualClock
 
@@ -50,28 +50,28 @@ class _DirectSender:
         """Close the spool, as the sender's thread does."""
         self.spool.close()
 
-    def submit(self, submitted: Submitted) -> None:
+    def submit(self, submitted: SubmittedBatch) -> None:
         """Append, and answer."""
         self._lanes.units += 1
         if self._lanes.units == self._lanes.die_at and not self._lanes.die_after:
             raise Died
         (answer,) = self.spool.append([submitted.batch])
-        assert isinstance(answer, Place), answer
+        assert isinstance(answer, SpoolPosition), answer
         if self._lanes.units == self._lanes.die_at:
             raise Died
-        for epoch in self.spool.epochs():
+        for epoch in self.spool.list_sessions():
             self.spool.trim(epoch.epoch, epoch.last_seq)
-        self._lanes._answered(submitted.token, "")
+        self._lanes._on_submit_result(submitted.token, "")
 
 
-class DirectLanes(Lanes):
+class DirectLanes(DeviceSenderPool):
     """Lanes whose senders need no network; they die at the `die_at`th unit, before its commit or after it."""
 
     units = 0
     die_at = 0
     die_after = False
 
-    def sender_of(self, spool: Spool) -> Sender:
+    def create_sender(self, spool: Spool) -> Sender:
         """A sender that accepts at once."""
         return cast("Sender", _DirectSender(spool, self))
 
@@ -85,7 +85,7 @@ class Site:
         self.options: dict[str, Any] = {"device": "home", "time": "t", **options}
         self.clock = ManualClock()
 
-    def run(self, die_at: int = 0, die_after: bool = False, **options: Any) -> Result:
+    def run(self, die_at: int = 0, die_after: bool = False, **options: Any) -> ReplayResult:
         """One run of the command, as a process of its own."""
         settings = AgentSettings(ledger=True)
         lanes = DirectLanes(self.state, settings, 30.0, self.clock)
@@ -97,7 +97,7 @@ class Site:
 
     def ledger(self) -> list[bytes]:
         """Every batch that any spool accepted, device by device, in order."""
-        return [message for folder in spool_folders(self.state) for message in read_ledger(folder)]
+        return [message for folder in find_spool_folders(self.state) for message in read_ledger(folder)]
 
     def readings(self) -> list[Reading]:
         """Every reading accepted, device by device, in order."""

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.kafka.jars import missing_parts
+from edgewater_server.kafka.jars import missing_prerequisites
 
 from .browser import HOW_TO_INSTALL, chromium
 from .moto_server import missing_moto
@@ -52,7 +52,7 @@ def own_network() -> list[str]:
 
 
 def _kafka() -> str:
-    return "; ".join(f"missing is {part}" for part in missing_parts())
+    return "; ".join(f"missing is {part}" for part in missing_prerequisites())
 
 
 def _curl() -> str:

@@ -19,7 +19,7 @@ __all__ = ["main"]
 def main(directory: str) -> None:
     """Read and print."""
     spool = open_spool(Path(directory), first_random=9)
-    for epoch in spool.epochs():
+    for epoch in spool.list_sessions():
         for held in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
             header, _ = wire.decode_header(held.message)
             what = value_of(held.message) if header.kind is Kind.BATCH else header.reason.name

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from pathlib import Path
 
-from edge_agent.spool.spool import NewBatch, Place, Spool, SpoolSettings
+from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition, SpoolSettings
 from edgewater.protocol import columns, wire
 from edgewater.system.clock import Clock, ManualClock
 
@@ -22,9 +22,9 @@ def body(values: list[float], pad: int = 0) -> bytes:
     names = ("level", *(str(at) + "x" * (min(_PIECE, pad - at)) for at in range(0, pad, _PIECE)))
     return wire.encode_columns(
         [
-            columns.timestamps("ts", [1_700_000_000_000_000 + index for index in range(len(values))]),
-            columns.dictionary("name", [0] * len(values), names),
-            columns.floats("value", values),
+            columns.timestamp_column("ts", [1_700_000_000_000_000 + index for index in range(len(values))]),
+            columns.dictionary_column("name", [0] * len(values), names),
+            columns.float_column("value", values),
         ]
     )
 
@@ -56,10 +56,10 @@ def open_spool(
     )
 
 
-def accepted(spool: Spool, *batches: NewBatch) -> list[Place]:
+def accepted(spool: Spool, *batches: NewBatch) -> list[SpoolPosition]:
     """Append, where all of them must be accepted."""
     places = []
     for answer in spool.append(batches):
-        assert isinstance(answer, Place), answer
+        assert isinstance(answer, SpoolPosition), answer
         places.append(answer)
     return places

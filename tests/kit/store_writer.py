@@ -17,7 +17,7 @@ import lake
 from edgewater.errors import RetryError
 from lake.tables import delta
 from lake.tables.aggregate import partials_from
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
 
 from .lake_rows import readings
@@ -45,11 +45,11 @@ def _patiently(step: Callable[[], T]) -> T:
 def fill(place: str, partition: int, transactions: int) -> None:
     """Bring the chain of `partition` to `transactions`."""
     here = _patiently(lambda: lake.open(place, create=True))
-    head = _patiently(lambda: here._commits.chain("readings", partition))
+    head = _patiently(lambda: here._commits.read_position("readings", partition))
     origin, offset = head.transaction, head.offset
     while offset < transactions:
         rows = readings(ROWS, seq=offset, device=f"pi{partition}")
-        link = Link(
+        link = PositionUpdate(
             job="readings",
             partition=partition,
             origin_transaction=origin,

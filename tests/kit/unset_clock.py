@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from edgewater.protocol import wire
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 
 __all__ = ["fates"]
 
@@ -20,7 +20,7 @@ def fates(messages: Iterable[bytes], tolerance_us: int, known_boot: str = "") ->
         header, body = wire.decode_header(message)
         if header.kind is not wire.Kind.BATCH:
             continue
-        found = rows_of_body(wire.batch_body(header, body), header.rows)
+        found = decode_rows(wire.batch_body(header, body), header.rows)
         if header.stream == "clock_corrections":
             shifts.update({row["clock"]: row["shift_us"] for row in found})
         else:

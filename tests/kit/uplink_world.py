@@ -12,13 +12,19 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from edge_agent.clock.correction import ClockKeeper
+from edge_agent.clock.correction import ClockCorrector
 from edge_agent.spool.spool import Spool, SpoolSettings, read_ledger
-from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event, Received
-from edge_agent.uplink.reconnect import Reconnect
-from edge_agent.uplink.send_window import Uplink, UplinkSettings
+from edge_agent.uplink.mqtt_connection import (
+    Connected,
+    ConnectionEvent,
+    Disconnected,
+    MessageReceived,
+    UplinkConnection,
+)
+from edge_agent.uplink.reconnect import ReconnectPolicy
+from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater import limits
 from edgewater.protocol import acknowledgements
 from edgewater.protocol.dedup import Outcome, PartitionDedup
@@ -97,15 +103,15 @@ class Device:
         )
         self.sender = Sender(
             self.spool,
-            Uplink(UplinkSettings(unacked_bytes_max=8000), world.random, lambda: world.random.randbytes(8)),
-            Reconnect(parse_endpoints("mqtt://a,mqtt://b"), "random", world.random),
+            SendWindow(SendWindowSettings(unacked_bytes_max=8000), world.random, lambda: world.random.randbytes(8)),
+            ReconnectPolicy(parse_endpoints("mqtt://a,mqtt://b"), "random", world.random),
             connect=self._connect,
             clock=clock,
             answer=lambda _token, _refused: None,
             clock_keeper=world.clock_keeper(self.spool),
         )
 
-    def _connect(self, url: str, deliver: Callable[[Event], None]) -> Connection:
+    def _connect(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:
         self.connection = PlayedConnection(url, self.world.carry_up)
         return self.connection
 
@@ -114,7 +120,7 @@ class Device:
         if self.connection is not None:
             connection, self.connection = self.connection, None
             connection.open = False
-            self.sender.turn([Disconnected(connection, "cut")])
+            self.sender.run_once([Disconnected(connection, "cut")])
 
     def kill(self) -> None:
         """What was committed is on disk; the rest is gone."""
@@ -145,7 +151,7 @@ class World:
         """What the device takes for the time: the right one, unless a world says otherwise."""
         return self.clock
 
-    def clock_keeper(self, _spool: Spool) -> ClockKeeper | None:
+    def clock_keeper(self, _spool: Spool) -> ClockCorrector | None:
         """What a device that opens its spool has to do about its clock: nothing, unless a world says otherwise."""
         return None
 
@@ -179,17 +185,17 @@ class World:
         for _ in range(count):
             self._made += 1
             new = batch(float(self._made), priority=self.random.randrange(3), pad=self.random.randrange(0, 900))
-            things.append(Submitted(None, new))
-        device.sender.turn(things)
+            things.append(SubmittedBatch(None, new))
+        device.sender.run_once(things)
 
     def turn(self, device: Device) -> None:
         """Time for what is due."""
-        device.sender.turn([])
+        device.sender.run_once([])
 
     def connect(self, device: Device) -> None:
         """A connection that was begun succeeds."""
         if device.connection is not None and not device.sender.status.connected_url:
-            device.sender.turn([Connected(device.connection)])
+            device.sender.run_once([Connected(device.connection)])
 
     def arrive_up(self, _device: Device) -> None:
         """Some messages reach the bridge."""
@@ -211,7 +217,7 @@ class World:
             return
         for device in [self.device, *self.others]:
             if device.connection is not None:
-                device.sender.turn([Received(device.connection, payload)])
+                device.sender.run_once([MessageReceived(device.connection, payload)])
 
     def flush(self, _device: Device) -> None:
         """The bridge publishes its acknowledgements."""
@@ -255,7 +261,7 @@ class World:
         """Nothing is trimmed above the dedup state's acknowledged seq, and no seq of an epoch holds two different
         batches."""
         for device in [self.device, *self.others]:
-            for epoch in device.spool.epochs():
+            for epoch in device.spool.list_sessions():
                 mark = self.bridge.dedup.acknowledged(DEVICE, epoch.epoch)
                 assert epoch.acknowledged <= mark, f"epoch {epoch} was trimmed above the fold's watermark {mark}"
 
@@ -269,12 +275,12 @@ class World:
             self.clock.advance(0.1)
             self.check()
             if not self.up and all(
-                device.spool.drained and all(epoch.own for epoch in device.spool.epochs())
+                device.spool.drained and all(epoch.own for epoch in device.spool.list_sessions())
                 for device in [self.device, *self.others]
             ):
                 return
         raise AssertionError(
-            f"not drained after {steps} steps: {[d.spool.epochs() for d in [self.device, *self.others]]}"
+            f"not drained after {steps} steps: {[d.spool.list_sessions() for d in [self.device, *self.others]]}"
         )
 
     def ledgers(self) -> tuple[dict[tuple[int, int], bytes], set[tuple[int, int]]]:

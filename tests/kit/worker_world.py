@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 from edgewater import limits
 from edgewater.errors import FencedError, RetryError
 from edgewater.protocol import wire
-from edgewater.protocol.columns import dictionary, floats, timestamps
+from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch
-from edgewater.protocol.shard_tables import Table, first_table
+from edgewater.protocol.shard_tables import ShardTable, first_table
 from stream_jobs.kafka_client import record_crc32
-from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.record_buffer import ConsumedRecord
 
 __all__ = [
     "ALL_MINE",
@@ -65,9 +65,9 @@ def readings_body(device: str, seq: int, rows: int, names: tuple[str, ...] = NAM
     """The body of a batch of `readings`."""
     return wire.encode_columns(
         [
-            timestamps("ts", array("q", [NOW_US + seq * 1_000_000 + row for row in range(rows)])),
-            dictionary("name", array("B", [row % len(names) for row in range(rows)]), names),
-            floats("value", array("d", [value_of(device, seq, row) for row in range(rows)])),
+            timestamp_column("ts", array("q", [NOW_US + seq * 1_000_000 + row for row in range(rows)])),
+            dictionary_column("name", array("B", [row % len(names) for row in range(rows)]), names),
+            float_column("value", array("d", [value_of(device, seq, row) for row in range(rows)])),
         ]
     )
 
@@ -84,10 +84,10 @@ def readings_message(device: str, seq: int, *, rows: int = 3, epoch_id: int | No
     )
 
 
-def records_of(partition: int, messages: Sequence[bytes], first_offset: int = 0) -> list[Record]:
+def records_of(partition: int, messages: Sequence[bytes], first_offset: int = 0) -> list[ConsumedRecord]:
     """Messages as the log's records, a second apart."""
     return [
-        Record(partition, first_offset + index, NOW_US // 1000 + (first_offset + index) * 1000, message)
+        ConsumedRecord(partition, first_offset + index, NOW_US // 1000 + (first_offset + index) * 1000, message)
         for index, message in enumerate(messages)
     ]
 
@@ -110,7 +110,7 @@ class MemoryLog:
 
     def __init__(self, partitions: int = 1) -> None:
         self.id = "0123456789abcdef"
-        self.table: Table | None = first_table(partitions)
+        self.table: ShardTable | None = first_table(partitions)
         self.records: dict[int, list[LogRecord]] = {number: [] for number in range(partitions)}
         self.starts = dict.fromkeys(range(partitions), 0)
         self.failures = 0
@@ -159,7 +159,7 @@ class MemoryLog:
         """As made."""
         return len(self.records)
 
-    def tables(self) -> tuple[Table, Table] | None:
+    def tables(self) -> tuple[ShardTable, ShardTable] | None:
         """Table 1, twice."""
         return None if self.table is None else (self.table, self.table)
 
@@ -197,11 +197,11 @@ class MemoryLake:
     decide_errors: list[Exception] = field(default_factory=list)
     apply_errors: list[Exception] = field(default_factory=list)
 
-    def chain(self, job: str, partition: int) -> Link | None:
+    def read_position(self, job: str, partition: int) -> Link | None:
         """The last link, or None."""
         return self.heads.get((job, partition))
 
-    def chains(self) -> Mapping[tuple[str, int], Link]:
+    def list_positions(self) -> Mapping[tuple[str, int], Link]:
         """All of them."""
         return self.heads
 
@@ -217,7 +217,7 @@ class MemoryLake:
             raise self.decide_errors.pop(0)
         appends, links = prepared
         for link in links:
-            last = self.chain(link.job, link.partition)
+            last = self.read_position(link.job, link.partition)
             at = last.transaction if last else 0
             if link.origin_transaction != at:
                 raise FencedError(f"partition {link.partition} is at {at}, not at {link.origin_transaction}")
@@ -235,11 +235,11 @@ class MemoryLake:
         self.applied = self.transactions
         return self.applied
 
-    def hold(self, appends: Mapping[str, Any], links: Sequence[Any]) -> bool:
+    def expose_uncommitted(self, appends: Mapping[str, Any], links: Sequence[Any]) -> bool:
         """Not here."""
         return False
 
-    def settle(self, chains: Any = None) -> int:
+    def flush_uncommitted(self, chains: Any = None) -> int:
         """Nobody holds anything."""
         return 0
 

@@ -15,7 +15,7 @@ from pyarrow import parquet
 import lake
 from edgewater.system.clock import ManualClock
 from lake import Lake
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.kit.lake_rows import readings
 
 __all__ = ["LakeWorld"]
@@ -85,9 +85,9 @@ class LakeWorld:
         self._seq += 1
         seq = self._seq
         names = self._random.choice((TABLES, TABLES[:1]))
-        head = self.lake._commits.chain("job", 0)
+        head = self.lake._commits.read_position("job", 0)
         state = self._random.choice((b"", b"s%d" % seq, bytes([seq % 256]) * 70_000))
-        link = Link(
+        link = PositionUpdate(
             job="job", partition=0, origin_transaction=head.transaction, offset=head.offset + 1, topic_id="t",
             last_record_crc=None, state=state,
         )  # fmt: skip
@@ -136,7 +136,7 @@ class LakeWorld:
         published = here.snapshot().transaction
         assert published >= promised.published, f"published {published}, told {promised.published}"
         self._seqs(here)  # what is published can be read, whole
-        head = here._commits.chain("job", 0)
+        head = here._commits.read_position("job", 0)
         assert (head.offset, head.state) in promised.chain, f"the chain is at {head.offset}, not in {promised.chain}"
         here._commits.publish()
         found = self._seqs(here)
@@ -165,5 +165,5 @@ class LakeWorld:
             if all(found[name].get(seq) for name in names):
                 self._now.decided[seq] = names
         self._now.under_way.clear()
-        head = here._commits.chain("job", 0)
+        head = here._commits.read_position("job", 0)
         self._now.chain = ((head.offset, head.state),)

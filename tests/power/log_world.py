@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from edgewater_server.log_server.error_codes import ProtocolError
-from edgewater_server.log_server.group_commit import Durability, sync_job
-from edgewater_server.log_server.maintenance import Upkeep
-from edgewater_server.log_server.partition import Partition
+from edgewater_server.log_server.group_commit import GroupCommitter, run_sync_job
+from edgewater_server.log_server.maintenance import LogMaintenance
+from edgewater_server.log_server.partition import LogPartition
 from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import Store
+from edgewater_server.log_server.store import LogStore
 from tests.unit.edgewater_server.log_server.log_compacting import Clock, Kept, read_all
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
@@ -53,33 +53,33 @@ class TopicModel:
 
 
 class LogWorld:
-    """The embedded log's store with its upkeep; rounds of syncs are run by hand, with the product's `sync_job`."""
+    """The embedded log's store with its upkeep; rounds of syncs are run by hand, with the product's `run_sync_job`."""
 
     def __init__(self, generator: random.Random) -> None:
         self._random = generator
         self._topics: dict[str, TopicModel] = {}
         self._number = 0
         self._clock = Clock()
-        self._running: tuple[Store, Durability, asyncio.AbstractEventLoop, Upkeep] | None = None
+        self._running: tuple[LogStore, GroupCommitter, asyncio.AbstractEventLoop, LogMaintenance] | None = None
         self._producer = 0
 
     # -- the component -----------------------------------------------------------------------------------------------
 
-    def _start(self, root: Path) -> tuple[Store, Durability, asyncio.AbstractEventLoop, Upkeep]:
+    def _start(self, root: Path) -> tuple[LogStore, GroupCommitter, asyncio.AbstractEventLoop, LogMaintenance]:
         loop = asyncio.new_event_loop()
-        durability = Durability(loop)
+        durability = GroupCommitter(loop)
         settings = LogSettings(dir=root / "deep" / "log", compaction_bytes_per_s=1 << 40)
         try:
-            store = Store(settings, durability)
+            store = LogStore(settings, durability)
         except BaseException:
             durability.stop()
             durability._thread.join()
             loop.close()
             raise
-        return store, durability, loop, Upkeep(store, settings, self._clock)
+        return store, durability, loop, LogMaintenance(store, settings, self._clock)
 
     @staticmethod
-    def _stop(running: tuple[Store, Durability, asyncio.AbstractEventLoop, Upkeep]) -> None:
+    def _stop(running: tuple[LogStore, GroupCommitter, asyncio.AbstractEventLoop, LogMaintenance]) -> None:
         store, durability, loop, upkeep = running
         upkeep.close()
         durability.stop()
@@ -96,7 +96,7 @@ class LogWorld:
     def _unmark(self) -> None:
         for topic in self.store.topics.values():
             for partition in topic.partitions:
-                partition.mark = lambda _: None
+                partition.mark_dirty = lambda _: None
 
     def abandon(self) -> None:
         """The process is gone."""
@@ -105,7 +105,7 @@ class LogWorld:
             self._stop(running)
 
     @property
-    def store(self) -> Store:
+    def store(self) -> LogStore:
         assert self._running is not None
         return self._running[0]
 
@@ -137,7 +137,7 @@ class LogWorld:
         there = sorted(self._topics.keys() & self.store.topics.keys())
         return (name := self._random.choice(there), self._topics[name]) if there else None
 
-    def _partition(self) -> tuple[PartitionModel, Partition, str, int] | None:
+    def _partition(self) -> tuple[PartitionModel, LogPartition, str, int] | None:
         if (found := self._topic()) is None:
             return None
         name, model = found
@@ -181,7 +181,7 @@ class LogWorld:
         if self._random.random() < 0.3:
             self._append()
         for job in jobs:
-            error = sync_job(job)
+            error = run_sync_job(job)
             job.partition.finish_sync(job, error)
             if error is not None:
                 raise error
@@ -231,9 +231,9 @@ class LogWorld:
     def _look(self) -> None:
         assert self._running is not None
         self._clock.ms += 10
-        self._running[2].run_until_complete(self._running[3].look())
-        if self._running[3].alarms:
-            raise OSError("; ".join(self._running[3].alarms))
+        self._running[2].run_until_complete(self._running[3].run_once())
+        if self._running[3].alerts:
+            raise OSError("; ".join(self._running[3].alerts))
 
     def _seal(self) -> None:
         if (found := self._partition()) is not None:
@@ -259,7 +259,7 @@ class LogWorld:
                 self._found(each, partition)
 
     @staticmethod
-    def _found(model: PartitionModel, partition: Partition) -> None:
+    def _found(model: PartitionModel, partition: LogPartition) -> None:
         model.acknowledged = partition.synced_offset
         model.end = partition.next_offset
         model.written = {offset: record for offset, record in model.written.items() if offset < model.end}
@@ -289,7 +289,7 @@ class LogWorld:
             self._stop(running)
 
     @staticmethod
-    def _check_partition(partition: Partition, model: PartitionModel, *, compacted: bool) -> None:
+    def _check_partition(partition: LogPartition, model: PartitionModel, *, compacted: bool) -> None:
         start, end = partition.log_start_offset, partition.next_offset
         assert model.acknowledged <= end <= model.end, f"end {end}, acknowledged {model.acknowledged}, of {model.end}"
         assert model.start <= start, f"start {start}, told {model.start}"

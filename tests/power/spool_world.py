@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from edge_agent.spool.spool import Place, Spool, SpoolSettings
+from edge_agent.spool.spool import Spool, SpoolPosition, SpoolSettings
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from edgewater.system.clock import ManualClock
@@ -53,7 +53,7 @@ class SpoolWorld:
             root / "agent" / "spool", DEVICE, SpoolSettings(compress=False), self._clock,
             random_32=lambda: self._random.randrange(2),
         )  # fmt: skip
-        spool._run(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_PAGES}")
+        spool._execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_PAGES}")
         return spool
 
     def open(self, root: Path) -> None:
@@ -98,16 +98,16 @@ class SpoolWorld:
         values = tuple(range(int(self._number) - len(group) + 1, int(self._number) + 1))
         self._now.under_way = tuple(map(float, values))
         known = {epoch for epoch, _ in self._now.accepted}
-        own = {epoch.epoch for epoch in self.spool.epochs()}
+        own = {epoch.epoch for epoch in self.spool.list_sessions()}
         for place, value in zip(self.spool.append(group), self._now.under_way, strict=True):
-            assert isinstance(place, Place), place
+            assert isinstance(place, SpoolPosition), place
             assert place.epoch in own or place.epoch not in known, f"epoch {place.epoch} was given twice"
             assert (place.epoch, place.seq) not in self._now.accepted, "a seq was given twice"
             self._now.accepted[place.epoch, place.seq] = value
         self._now.under_way = ()
 
     def _trim(self) -> None:
-        if epochs := self.spool.epochs():
+        if epochs := self.spool.list_sessions():
             epoch = self._random.choice(epochs)
             acknowledged = self._random.randint(0, epoch.last_seq)
             self._now.told[epoch.epoch] = max(acknowledged, self._now.told.get(epoch.epoch, 0))
@@ -115,9 +115,9 @@ class SpoolWorld:
                 pass
 
     def _forget(self) -> None:
-        for epoch in self.spool.epochs():
+        for epoch in self.spool.list_sessions():
             if not epoch.own and epoch.acknowledged >= epoch.last_seq:
-                self.spool.forget(epoch.epoch)
+                self.spool.delete_session(epoch.epoch)
 
     def _property(self) -> None:
         value = self._now.position[-1] + 1
@@ -135,7 +135,7 @@ class SpoolWorld:
         spool = self._opened(root)
         try:
             found: dict[Seq, float] = {}
-            for epoch in spool.epochs():
+            for epoch in spool.list_sessions():
                 assert epoch.acknowledged <= promised.told.get(epoch.epoch, 0), f"a watermark of {epoch} nobody told"
                 for held in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
                     header, _ = wire.decode_header(held.message)
@@ -155,7 +155,7 @@ class SpoolWorld:
         """What is found now is accepted."""
         spool = self._opened(root)
         self._now = promised
-        for epoch in spool.epochs():
+        for epoch in spool.list_sessions():
             for held in spool.read(epoch.epoch, 1, 1 << 30, 100_000):
                 self._now.accepted[epoch.epoch, held.seq_first] = value_of(held.message)
         self._now.position = (int(spool.properties("replay:").get("replay:at", "0")),)

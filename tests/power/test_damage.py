@@ -15,14 +15,14 @@ import pytest
 from edge_agent.spool_file import FILE_NAME
 from edgewater.errors import DecodeError, EdgewaterError, StopError
 from edgewater.protocol import wire
-from edgewater.protocol.wire import Kind, Reason
+from edgewater.protocol.wire import GapReason, Kind
 from edgewater.system.clock import ManualClock
-from edgewater_server.log_server.batches import checksum, parse_header, validate
+from edgewater_server.log_server.batches import compute_checksum, parse_header, validate_batch
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
 from lake.transaction_log.checkpoint import encode_checkpoint
 from lake.transaction_log.log import TransactionLog
-from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import decode_record
 from tests.kit.lake_log import AT_US, decision, open_log
 from tests.kit.spooled import accepted, batch, open_spool, value_of
@@ -53,9 +53,9 @@ def _spool_of(directory: Path) -> tuple[Messages, dict[int, int]]:
             place = accepted(spool, batch(float(number), rows=3, pad=number % 7 * 100, priority=number % 2))[0]
             told.setdefault(place.epoch, 0)
         if opening:
-            spool._run("PRAGMA wal_checkpoint(TRUNCATE)")
+            spool._execute("PRAGMA wal_checkpoint(TRUNCATE)")
             shutil.copytree(directory / "open", directory / "spool")
-            for epoch in spool.epochs():
+            for epoch in spool.list_sessions():
                 for message in spool.read(epoch.epoch, 1, 1 << 30, 1000):
                     held[epoch.epoch, message.seq_first] = message.message
         else:
@@ -74,7 +74,7 @@ def _fate(directory: Path, held: Messages, told: dict[int, int]) -> str:
     left = dict(held)
     fates = {"harmless"}
     try:
-        for epoch in spool.epochs():
+        for epoch in spool.list_sessions():
             if epoch.acknowledged > told.get(epoch.epoch, 0) and epoch.epoch in told:
                 # Its hello names the first seq that it still has; the bridge then records what is lost, with an alarm.
                 fates.add("told by hello")
@@ -86,7 +86,7 @@ def _fate(directory: Path, held: Messages, told: dict[int, int]) -> str:
                 if header.kind is Kind.BATCH:
                     assert known in ([], [message.message]), f"{epoch.epoch} {message.seq_first} is another message"
                 else:
-                    assert header.reason is Reason.DAMAGED
+                    assert header.reason is GapReason.DAMAGED
                     fates.add("skip record")
             for place in [place for place in left if place[0] == epoch.epoch and place[1] <= epoch.acknowledged]:
                 del left[place]
@@ -151,7 +151,11 @@ def test_corrupt_write_ahead_log_loses_only_its_tail(disks: Path, seed: int) -> 
         (target / f"{FILE_NAME}-wal").write_bytes(data)
         with contextlib.suppress(EdgewaterError):
             left = open_spool(target, first_random=9)
-            got = [value_of(one.message) for epoch in left.epochs() for one in left.read(epoch.epoch, 1, 1 << 30, 100)]
+            got = [
+                value_of(one.message)
+                for epoch in left.list_sessions()
+                for one in left.read(epoch.epoch, 1, 1 << 30, 100)
+            ]
             assert got == values[: len(got)]
             found[len(got)] += 1
             if number % 2:
@@ -189,7 +193,11 @@ def test_spool_torn_at_any_byte_of_its_last_record_keeps_earlier_batches(disks: 
             (target / FILE_NAME).write_bytes(main)
             (target / f"{FILE_NAME}-wal").write_bytes(data)
             left = open_spool(target, first_random=9)
-            got = [value_of(one.message) for epoch in left.epochs() for one in left.read(epoch.epoch, 1, 1 << 30, 100)]
+            got = [
+                value_of(one.message)
+                for epoch in left.list_sessions()
+                for one in left.read(epoch.epoch, 1, 1 << 30, 100)
+            ]
             left.close()
             assert got == values[:-1], f"{how} at {at} of {len(whole)}"
             assert ("is damaged" in left.damage) == (how == "flipped"), f"{how} at {at - last}: {left.damage!r}"
@@ -205,7 +213,7 @@ def _segments(directory: Path) -> list[bytes]:
     partition = make_partition(directory, segment_bytes=4096)
     for number in range(30):
         data = make_batch([b"%d" % number * (number % 5 * 40 + 1)], producer=7, epoch=0, sequence=number)
-        partition.append(validate(data), data, None)
+        partition.append(validate_batch(data), data, None)
         sync(partition)
     partition.checkpoint()
     partition.close()
@@ -224,7 +232,7 @@ def _read(directory: Path) -> tuple[list[bytes], str]:
             while position < len(data):
                 header = parse_header(data, position)
                 one = data[position : position + header.size]
-                if checksum(one, 0, header.size) != header.crc:
+                if compute_checksum(one, 0, header.size) != header.crc:
                     return found, "refused by the reader's checksum"
                 if header.base_offset != offset:
                     return found, "refused: an offset is missing"
@@ -277,7 +285,7 @@ def test_segment_torn_at_any_byte_of_its_last_batch_keeps_earlier_batches(disks:
         found, _ = _read(target)
         assert found == batches[:-1], f"cut at {cut} of {len(data)}"
         partition = make_partition(target, segment_bytes=4096)
-        assert partition.append(validate(batches[-1]), batches[-1], None).base_offset == 29
+        assert partition.append(validate_batch(batches[-1]), batches[-1], None).base_offset == 29
         partition.close()
         shutil.rmtree(target)
     print(f"figure: log: torn at {size} places of the last batch: the 29 before it are there each time")
@@ -296,7 +304,7 @@ def _transactions(directory: Path) -> LogState:
 
 
 def _folded(directory: Path, through: int) -> LogState:
-    log_state = LogState(Parameters())
+    log_state = LogState(LakeParameters())
     for number in range(1, through + 1):
         content = (directory / paths.transaction_path(number)).read_bytes()
         log_state.apply(decode_record(content, number))
@@ -316,7 +324,7 @@ def test_corrupt_transaction_log_file_is_rejected_by_name_or_never_read(disks: P
         path.write_bytes(data)
         try:
             log_state = TransactionLog(
-                DirectoryStorage(disks / "lake"), Parameters(), ManualClock(AT_US), "test"
+                DirectoryStorage(disks / "lake"), LakeParameters(), ManualClock(AT_US), "test"
             ).refresh()
         except StopError as error:
             named = re.search(r"(record|transaction|checkpoint) ?\d+", str(error))

@@ -18,7 +18,7 @@ from pyarrow import parquet
 
 import lake
 from edgewater.errors import EdgewaterError, RetryError
-from edgewater_server.log_server.catalog import Catalog
+from edgewater_server.log_server.catalog import TopicCatalog
 from edgewater_server.log_server.error_codes import ProtocolError
 from tests.kit.failing_files import Call, watched
 from tests.kit.failing_run import Tally, check_text, fail_each_call, shown
@@ -130,7 +130,7 @@ def test_database_failure_message_names_the_file(disks: Path) -> None:
 
 
 def _refusal(directory: Path) -> str:
-    catalog = Catalog(directory)
+    catalog = TopicCatalog(directory)
 
     def full(call: Call) -> bool:
         if call.operation == "write":
@@ -140,10 +140,10 @@ def _refusal(directory: Path) -> str:
     catalog.close()
     with watched(directory, full):
         try:
-            catalog = Catalog(directory)
+            catalog = TopicCatalog(directory)
             catalog.create_topic("t", 1, {})
         except sqlite3.OperationalError:
-            return catalog.refusal
+            return catalog.write_error
         finally:
             catalog.close()
     raise AssertionError("the disk was full")

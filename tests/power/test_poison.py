@@ -17,7 +17,7 @@ import pytest
 import lake
 from edgewater import limits
 from edgewater.protocol import wire
-from edgewater.protocol.columns import Column, dictionary, floats, strings, timestamps
+from edgewater.protocol.columns import Column, dictionary_column, float_column, string_column, timestamp_column
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
 from tests.kit.bridge_device import ScriptedDevice
 from tests.kit.processes import Product, edgewater
@@ -41,8 +41,8 @@ def _patched(message: bytes, at: int, data: bytes) -> bytes:
 
 def _readings(values: list[float], times: list[int] | None = None) -> bytes:
     times = times or [NOW_US + n for n in range(len(values))]
-    names = dictionary("name", [0] * len(values), ("level",))
-    return wire.encode_columns([timestamps("ts", times), names, floats("value", values)])
+    names = dictionary_column("name", [0] * len(values), ("level",))
+    return wire.encode_columns([timestamp_column("ts", times), names, float_column("value", values)])
 
 
 class Poisoner(ScriptedDevice):
@@ -60,14 +60,14 @@ class Poisoner(ScriptedDevice):
         self._case(good, "coding 7", patch=(6, b"\x07"))
         self._case(_readings(VALUES))
         self._case(_readings([0.0] * len(TIMES), TIMES))
-        wrong: list[Column] = [timestamps("ts", [1]), floats("name", [1.0]), floats("value", [1.0])]
+        wrong: list[Column] = [timestamp_column("ts", [1]), float_column("name", [1.0]), float_column("value", [1.0])]
         self._case(wire.encode_columns(wrong), "'name' has type float64")
-        self._case(wire.encode_columns([floats("value", [1.0])]), "are not the")
+        self._case(wire.encode_columns([float_column("value", [1.0])]), "are not the")
         self._case(good, "rows", rows=7)
         self._case(good, str(limits.BODY_RAW_BYTES_MAX), patch=(40, struct.pack("<I", limits.BODY_RAW_BYTES_MAX + 1)))
         bomb = zlib.compress(bytes(limits.BODY_RAW_BYTES_MAX + 1), 9)
         self._case(bomb, "", patch=(6, b"\x01"), refused=True)
-        text = wire.encode_columns([timestamps("ts", [NOW_US]), strings("text", ["h\u00e9llo"])])
+        text = wire.encode_columns([timestamp_column("ts", [NOW_US]), string_column("text", ["h\u00e9llo"])])
         self._case(text, stream="notes")
         self._case(text.replace("h\u00e9llo".encode(), b"h\xff\xfello"), "utf-8", stream="notes")
         self._case(text, stream="notes")

@@ -16,11 +16,11 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from edgewater_server.log_server.catalog import CommittedOffset, Offsets
+from edgewater_server.log_server.catalog import CommittedOffset, OffsetStore
 from lake.stores.storage import DirectoryStorage
-from lake.tables.delta import DeltaLog, files_at
-from lake.tables.schema import columns_of
-from lake.transaction_log.records import Change, File
+from lake.tables.delta import DeltaLog, read_file_list
+from lake.tables.schema import columns_from_schema
+from lake.transaction_log.records import File, TableChange
 from tests.kit.failing_files import Call, watched
 from tests.kit.power_disk import PowerDisk, mixed
 from tests.kit.power_run import Outcome, World, run, seeds_until_found
@@ -40,14 +40,14 @@ HARMLESS = {
     "sqlite offsets.sqlite-wal (folder)": _NOT_PROMISED,
     # SQLite's own guarantee: it syncs the log before a checkpoint, which some runs of these worlds come to.
     "sqlite offsets.sqlite-wal (file)": _NOT_PROMISED,
-    "edgewater_server.log_server.segment_summary:store_seal (file)": (
+    "edgewater_server.log_server.segment_summary:store_summary (file)": (
         "a torn seal is found by its checksum; its producers are not modelled"
     ),
     "edgewater_server.log_server.compaction:rewrite (folder)": "the sync after the rename covers the same names",
     "edgewater_server.log_server.recovery:_remove (folder)": _BETWEEN,
     "edgewater_server.log_server.recovery:_set_aside (folder)": _BETWEEN,
-    "edgewater_server.log_server.store:Store.__init__ (folder)": _BETWEEN,
-    "edgewater_server.log_server.store:Store.remove_doomed (folder)": _BETWEEN,
+    "edgewater_server.log_server.store:LogStore.__init__ (folder)": _BETWEEN,
+    "edgewater_server.log_server.store:LogStore.remove_doomed (folder)": _BETWEEN,
 }
 """Syncs whose absence breaks no promise that these worlds can see, and why."""
 
@@ -81,17 +81,17 @@ def test_offsets_deleted_with_a_topic_stay_deleted_after_power_loss(disks: Path,
     root, generator = disks / "log", random.Random(seed)
     root.mkdir()
     with PowerDisk(root) as disk, watched(root, disk.hook):
-        offsets = Offsets(root)
+        offsets = OffsetStore(root)
         offsets.commit("readers", [CommittedOffset("t", 0, 500)])
         offsets.close()  # which syncs
-        offsets = Offsets(root)
+        offsets = OffsetStore(root)
         offsets.delete_topic("t")
         for number in range(40):
             disk.cut(disks / str(number), generator)
         offsets.close()
     for number in range(40):
-        left = Offsets(disks / str(number))
-        assert left.committed("readers") == {}, f"cut {number}"
+        left = OffsetStore(disks / str(number))
+        assert left.load_committed("readers") == {}, f"cut {number}"
         left.close()
 
 
@@ -102,7 +102,7 @@ def test_table_is_readable_after_power_loss_during_a_delta_checkpoint(
     generator, root = random.Random(seed), disks / "lake"
     storage = DirectoryStorage(root)
     storage.make_folders()
-    log, columns = DeltaLog(storage, "tables/t", "id", 3600), columns_of(pa.schema([("a", pa.int64())]), "t")
+    log, columns = DeltaLog(storage, "tables/t", "id", 3600), columns_from_schema(pa.schema([("a", pa.int64())]), "t")
     log.start_from(-1)
     cuts = []
 
@@ -112,7 +112,7 @@ def test_table_is_readable_after_power_loss_during_a_delta_checkpoint(
             disk.cut(cuts[-1], generator)
 
     for number in range(1, 7):
-        change = Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
+        change = TableChange(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
         assert log.commit(columns, {number: change}, number, 0) == number
         log.start_from(number)
         cuts.clear()
@@ -120,7 +120,7 @@ def test_table_is_readable_after_power_loss_during_a_delta_checkpoint(
             disk.before = cut
             assert log.checkpoint_if_due() is (number in (3, 6))
         for each in cuts:
-            assert len(files_at(DirectoryStorage(each), "tables/t", number)) == number
+            assert len(read_file_list(DirectoryStorage(each), "tables/t", number)) == number
             shutil.rmtree(each)
     assert cuts
 

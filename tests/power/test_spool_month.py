@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from edge_agent.spool.overflow import POLICIES
-from edge_agent.spool.spool import NewBatch, Place, Spool, SpoolSettings
+from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition, SpoolSettings
 from edge_agent.spool_file import FILE_NAME, WAL_BYTES
 from edgewater.errors import RetryError
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
-from stream_jobs.worker.step import Phases, run_step
+from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.kit.spooled import DEVICE, body
 from tests.kit.worker_world import ALL_MINE, records_of
 
@@ -60,7 +60,7 @@ def _offline(directory: Path, policy: str, bytes_max: int, seed: int) -> tuple[S
             if isinstance(answer, RetryError):
                 refused[stream] += ROWS
             else:
-                assert isinstance(answer, Place), answer
+                assert isinstance(answer, SpoolPosition), answer
         assert spool.bytes <= bytes_max, f"{spool.bytes} bytes after {number} groups"
         if number in reopened_at:
             spool.close()
@@ -71,13 +71,15 @@ def _offline(directory: Path, policy: str, bytes_max: int, seed: int) -> tuple[S
 
 def _online(spool: Spool) -> tuple[Counter[str], Counter[str]]:
     """What the lake gets: rows that land by stream, and rows that never came by stream."""
-    messages = [held.message for epoch in spool.epochs() for held in spool.read(epoch.epoch, 1, 1 << 40, 10_000_000)]
+    messages = [
+        held.message for epoch in spool.list_sessions() for held in spool.read(epoch.epoch, 1, 1 << 40, 10_000_000)
+    ]
     dedups = {0: PartitionDedup(0, ALL_MINE)}
     landed: Counter[str] = Counter()
     never: Counter[str] = Counter()
     for first in range(0, len(messages), 500):
         part = messages[first : first + 500]
-        result = run_step(default_job, dedups, {0: records_of(0, part, first)}, Phases())
+        result = process_micro_batch(default_job, dedups, {0: records_of(0, part, first)}, PhaseTimer())
         for table, rows in result.appends.items():
             if table in STREAMS:
                 landed[table] += rows.num_rows

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from edge_agent.spool.spool import SpoolSettings
-from edge_agent.uplink.send_window import Uplink
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.send_window import SendWindow
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from tests.kit.spooled import batch, value_of
@@ -47,12 +47,12 @@ def test_overflowing_spool_delivers_each_batch_or_covers_it_with_one_skip_record
     deduplicated = world.bridge.accepted
     assert promised <= set(deduplicated) <= set(ledger)
     for place, message in deduplicated.items():
-        header = wire.message_header(message)
+        header = wire.parse_message_header(message)
         if header.kind is Kind.BATCH:
             assert message == ledger[place]
         else:
             listed = {item.seq: item.rows for item in wire.decode_skipped(*wire.decode_header(message))}
-            assert not listed or listed[place[1]] == wire.message_header(ledger[place]).rows
+            assert not listed or listed[place[1]] == wire.parse_message_header(ledger[place]).rows
 
 
 def _deduplicated(world: World) -> None:
@@ -65,9 +65,9 @@ def _deduplicated(world: World) -> None:
 
 def test_low_priority_rows_arrive_after_months_behind_a_saturated_link(tmp_path: Path, seed: int) -> None:
     world = World(tmp_path, seed, SpoolSettings(ledger=True), faults=0.0)
-    world.device.sender.turn([Submitted(0, batch(0.5, priority=3))])
+    world.device.sender.run_once([SubmittedBatch(0, batch(0.5, priority=3))])
     for day in range(33):
-        world.device.sender.turn([Submitted(0, batch(float(day), priority=0))])
+        world.device.sender.run_once([SubmittedBatch(0, batch(float(day), priority=0))])
         world.kill(world.device)
         world.clock.advance(DAY_S)
         for _ in range(3):
@@ -81,27 +81,27 @@ def test_low_priority_rows_arrive_after_months_behind_a_saturated_link(tmp_path:
 
 
 def _is_low(topic: str, payload: bytes) -> bool:
-    return "/batch/" in topic and wire.message_header(payload).kind is Kind.BATCH and value_of(payload) == 0.5
+    return "/batch/" in topic and wire.parse_message_header(payload).kind is Kind.BATCH and value_of(payload) == 0.5
 
 
-def _trim_what_was_sent(uplink: Uplink, epoch: Any, acknowledged: int, now_s: float) -> bool:
+def _trim_what_was_sent(uplink: SendWindow, epoch: Any, acknowledged: int, now_s: float) -> bool:
     return _ACKNOWLEDGE(uplink, epoch, max(acknowledged, epoch.position - 1), now_s)
 
 
-def _any_answer_is_progress(uplink: Uplink, epoch: Any, acknowledged: int, now_s: float) -> bool:
+def _any_answer_is_progress(uplink: SendWindow, epoch: Any, acknowledged: int, now_s: float) -> bool:
     moved = _ACKNOWLEDGE(uplink, epoch, acknowledged, now_s)
-    uplink._arm(epoch, now_s)
+    uplink._reset_stall_timer(epoch, now_s)
     return moved
 
 
-_ACKNOWLEDGE = Uplink._acknowledge
+_ACKNOWLEDGE = SendWindow._acknowledge
 
 
 @pytest.mark.parametrize("broken", [_trim_what_was_sent, _any_answer_is_progress])
 def test_simulation_fails_when_the_trim_or_stall_rule_is_broken(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, broken: Any
 ) -> None:
-    monkeypatch.setattr(Uplink, "_acknowledge", broken)
+    monkeypatch.setattr(SendWindow, "_acknowledge", broken)
 
     def fails(seed: int) -> bool:
         world = World(tmp_path / str(seed), seed, SpoolSettings(ledger=True, compress=False), faults=0.6)

@@ -14,22 +14,29 @@ from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
 from edgewater.protocol import wire
-from edgewater.protocol.columns import Column, booleans, floats, integers, strings, timestamps
+from edgewater.protocol.columns import (
+    Column,
+    boolean_column,
+    float_column,
+    integer_column,
+    string_column,
+    timestamp_column,
+)
 from edgewater.protocol.dedup import PartitionDedup
-from stream_jobs.jobs.arrow_columns import Batch, arrow_table
+from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.step import Phases, run_step
+from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.kit.worker_world import ALL_MINE, NOW_US, epoch, readings_body, readings_message, records_of
 
 INT64 = st.integers(-(1 << 63), (1 << 63) - 1)
 TEXT = st.text(max_size=12)
 MAKERS: dict[str, tuple[Any, Any]] = {
-    "timestamp": (timestamps, INT64),
-    "float64": (floats, st.floats(width=64)),
-    "int64": (integers, INT64),
-    "bool": (booleans, st.booleans()),
-    "string": (strings, TEXT),
-    "dictionary": (strings, st.sampled_from(["a", "b", "", "ü"])),
+    "timestamp": (timestamp_column, INT64),
+    "float64": (float_column, st.floats(width=64)),
+    "int64": (integer_column, INT64),
+    "bool": (boolean_column, st.booleans()),
+    "string": (string_column, TEXT),
+    "dictionary": (string_column, st.sampled_from(["a", "b", "", "ü"])),
 }
 
 
@@ -66,8 +73,8 @@ def test_arrow_conversion_preserves_values_and_order_of_any_columns(
         rows = len(next(iter(batch.values())))
         message = wire.encode_batch(body, device="pi", epoch=epoch(), seq=seq, rows=rows, stream="s")
         header, raw = wire.decode_header(message)
-        batches.append(Batch(header, wire.decode_columns(header, raw), NOW_US))
-    table = arrow_table(batches, columns)
+        batches.append(DecodedBatch(header, wire.decode_columns(header, raw), NOW_US))
+    table = build_arrow_table(batches, columns)
     table.validate(full=True)
     for name, kind in columns.items():
         found = table[name].cast(pa.int64()) if kind == "timestamp" else table[name]
@@ -96,11 +103,11 @@ def test_arbitrary_text_buffers_give_a_valid_table_or_decode_error(
         small = struct.pack(f"<{rows + 1}i", *(offset % 16 - 2 for offset in offsets))
         column = Column("c", "string", rows, validity, (small, data))
     message = wire.encode_batch(
-        wire.encode_columns([integers("c", [0] * rows)]), device="pi", epoch=epoch(), seq=1, rows=rows, stream="s"
+        wire.encode_columns([integer_column("c", [0] * rows)]), device="pi", epoch=epoch(), seq=1, rows=rows, stream="s"
     )
-    batch = Batch(wire.decode_header(message)[0], [column], NOW_US)
+    batch = DecodedBatch(wire.decode_header(message)[0], [column], NOW_US)
     try:
-        table = arrow_table([batch, batch], {"c": kind})
+        table = build_arrow_table([batch, batch], {"c": kind})
     except DecodeError:
         return
     table.validate(full=True)
@@ -136,7 +143,7 @@ def test_worker_step_writes_or_dead_letters_arbitrary_messages_without_failing(m
     job = Job("readings")
     job.step(stream="readings", table="readings")(lambda rows: rows)
     records = records_of(0, [readings_message("pi", 1), *messages])
-    result = run_step(job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, Phases())
+    result = process_micro_batch(job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, PhaseTimer())
     for table in result.appends.values():
         table.validate(full=True)
     landed = result.appends["readings"]

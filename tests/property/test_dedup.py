@@ -15,8 +15,8 @@ from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.state_deltas import joined
-from edgewater.protocol.wire import Kind, Reason, decode_header, encode_marker
+from edgewater.protocol.state_deltas import pack_chunks
+from edgewater.protocol.wire import GapReason, Kind, decode_header, encode_marker
 
 TABLE = tuple(0 for _ in range(limits.SHARDS))
 NOW_US = 1_790_000_000_000_000
@@ -33,7 +33,7 @@ def batch(device: str, epoch: int, seq: int) -> wire.Header:
 def skip(device: str, epoch: int, first: int, last: int) -> wire.Header:
     """The header of a gap record."""
     return decode_header(
-        wire.encode_skip(device=device, epoch=epoch, seq_first=first, seq_last=last, reason=Reason.DROPPED)
+        wire.encode_skip(device=device, epoch=epoch, seq_first=first, seq_last=last, reason=GapReason.DROPPED)
     )[0]
 
 
@@ -104,19 +104,19 @@ def test_dedup_snapshot_plus_later_changes_equals_the_current_state(
 ) -> None:
     dedup = PartitionDedup(0, TABLE)
     pieces = [dedup.to_bytes(changed_later=True)]
-    dedup.kept()
+    dedup.mark_saved()
     for offset, (device, epoch, seq, span, is_close) in enumerate(found):
         header = close(device, epoch, seq) if is_close else skip(device, epoch, seq, seq + span)
         dedup.apply(offset, 1000 + offset * days * 86_400_000, header)
         if keeps[offset]:
-            changes = dedup.changes()
+            changes = dedup.encode_delta()
             assert changes is not None
             pieces.append(changes)
-            dedup.kept()
-            assert PartitionDedup.from_bytes(joined(pieces)).to_bytes() == dedup.to_bytes()
+            dedup.mark_saved()
+            assert PartitionDedup.from_bytes(pack_chunks(pieces)).to_bytes() == dedup.to_bytes()
     out = encode_marker(Kind.OUT, shard=shard_of("dev-1"), table_number=2)
     dedup.apply(len(found), 1000, decode_header(out)[0])
-    assert dedup.changes() is None
+    assert dedup.encode_delta() is None
 
 
 @given(st.lists(st.tuples(st.integers(1, 6), st.booleans()), max_size=40), st.integers(0, 40), st.integers(0, 40))
@@ -130,13 +130,13 @@ def test_dedup_of_a_truncated_log_closes_no_epoch_that_bridges_keep_open(
         log.append(close("dev-1", EPOCHS[0], seq) if closes and closable else batch("dev-1", EPOCHS[0], seq))
         once.apply(once.next_offset, 1000 + len(log), log[-1])
     again, behind = PartitionDedup.from_bytes(once.to_bytes()), PartitionDedup(0, TABLE)
-    again.read_again(TABLE)
+    again.rewind(TABLE)
     bridge = PartitionDedup(0, TABLE)
     for offset, header in enumerate(log[:kept]):
         again.apply(offset, 1001 + offset, header)
         bridge.apply(offset, 1001 + offset, header)
     start = min(start, len(log))
-    behind.pass_hole(once, start, log[start:])
+    behind.skip_deleted_records(once, start, log[start:])
     for offset, header in enumerate(log[start:], start):
         behind.apply(offset, 1001 + offset, header)
     for worker, others in ((again, bridge), (behind, once)):

@@ -19,7 +19,7 @@ from edgewater.errors import RetryError
 from edgewater.system.clock import SystemClock
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
-from stream_jobs.jobs.keyed_state import OF_ROW
+from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.stateful.runner import Follower
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
@@ -65,20 +65,22 @@ def rows_of(chance: random.Random, count: int) -> list[dict[str, Any]]:
 
 def expected(job: Job, rows: list[dict[str, Any]]) -> list[str]:
     """By the model."""
-    (step,) = job.keyed
+    (step,) = job.stateful_steps
     states, found = {}, []
     for row in sorted(rows, key=lambda row: tuple(row[name] for name in ("ts", "device", "epoch", "seq", "row"))):
         state = dict(states.get((row["device"], row["name"]), step.state))
         with contextlib.suppress(ValueError):
             given = step.function(row, state) or []
             states[row["device"], row["name"]] = state
-            found += [{**row, **one, OF_ROW: row["ts"]} for one in ([given] if isinstance(given, dict) else given)]
+            found += [
+                {**row, **one, ROW_TS_COLUMN: row["ts"]} for one in ([given] if isinstance(given, dict) else given)
+            ]
     return sorted(map(result, found))
 
 
 def result(row: dict[str, Any]) -> str:
     """What tells a result; as text, in which NaN equals itself."""
-    return " ".join(str(row.get(name)) for name in ("ts", "device", "name", "by", "number", OF_ROW))
+    return " ".join(str(row.get(name)) for name in ("ts", "device", "name", "by", "number", ROW_TS_COLUMN))
 
 
 def table_of(rows: list[dict[str, Any]]) -> pa.Table:

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from edge_agent.functions.readings_collector import collector
+from edge_agent.functions.readings_collector import create_collector
 from edge_agent.functions.table_collector import TableCollector
 from edge_agent.functions.topic_filter import check_filter, matches
 from edgewater import limits
 from edgewater.errors import RejectError
 from edgewater.protocol import wire
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 
 TS = 1_700_000_000_000_000
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -80,7 +80,7 @@ def test_function_rows_keep_order_values_and_types_through_a_wire_round_trip(
     for start in range(calls):
         batches += list(made.add(table[start::calls], TS))
     batches += made.flush()
-    assert not made.notes.take()
+    assert not made.notes.pop_pending()
     found: list[dict[str, Any]] = []
     for batch in batches:
         rows, body = batch.rows, batch.body
@@ -88,7 +88,7 @@ def test_function_rows_keep_order_values_and_types_through_a_wire_round_trip(
         assert len(message) <= limits.BATCH_BYTES_MAX
         header, sent_body = wire.decode_header(message)
         assert wire.decode_columns(header, sent_body) == wire.decode_body(body, rows)
-        found += rows_of_body(body, rows)
+        found += decode_rows(body, rows)
     sent = [row for start in range(calls) for row in table[start::calls]]
     assert len(found) == len(sent)
     for row, back in zip(sent, found, strict=True):
@@ -108,7 +108,7 @@ anything = st.recursive(
 
 @given(results=st.lists(anything, max_size=5), stream=st.sampled_from(["events", "readings"]))
 def test_any_function_result_is_collected_or_rejected_without_side_effects(results: list[Any], stream: str) -> None:
-    made = collector("f", stream, 1000)
+    made = create_collector("f", stream, 1000)
     for result in results:
         before = made.rows
         try:
@@ -117,9 +117,9 @@ def test_any_function_result_is_collected_or_rejected_without_side_effects(resul
             assert made.rows == before
         else:
             for batch in batches:
-                rows_of_body(batch.body, batch.rows)
+                decode_rows(batch.body, batch.rows)
     rows = made.rows
-    assert sum(len(rows_of_body(batch.body, batch.rows)) for batch in made.flush()) == rows
+    assert sum(len(decode_rows(batch.body, batch.rows)) for batch in made.flush()) == rows
 
 
 levels = st.sampled_from(["", "a", "b", "edgewater", "$SYS"])

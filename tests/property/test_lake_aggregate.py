@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lake.tables.aggregate import fold_sql, partials_from
-from lake.tables.schema import READINGS_1M, columns_of
+from lake.tables.aggregate import build_merge_sql, partials_from
+from lake.tables.schema import READINGS_1M, columns_from_schema
 from tests.kit.lake_rows import START_US, readings
 
 # Of sizes whose sums and squares do not overflow, with the values that are special.
@@ -34,7 +34,7 @@ ROWS = st.lists(
     min_size=1,
     max_size=60,
 )
-PARTIALS = columns_of(READINGS_1M, "readings_1m")
+PARTIALS = columns_from_schema(READINGS_1M, "readings_1m")
 
 
 Row = tuple[int, str, str, float | None]
@@ -101,7 +101,7 @@ def connection() -> Iterator[duckdb.DuckDBPyConnection]:
 
 def _folded(connection: duckdb.DuckDBPyConnection, partials: pa.Table) -> list[dict[str, Any]]:
     connection.register("partials", partials)
-    answer = pa.table(connection.sql(fold_sql(PARTIALS, "partials")))
+    answer = pa.table(connection.sql(build_merge_sql(PARTIALS, "partials")))
     index = answer.schema.get_field_index("minute")
     return answer.set_column(index, "minute", answer["minute"].cast(pa.int64())).to_pylist()  # type: ignore[no-any-return]
 

@@ -15,14 +15,14 @@ from hypothesis import strategies as st
 import lake
 from edgewater.system.clock import ManualClock
 from lake.maintenance import compaction_plan, file_deletion
-from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileFacts, Limits, to_merge
-from lake.maintenance.vacuum_plan import condemned
+from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileStats, MergeLimits, choose_files_to_merge
+from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_keeper import keep
 from tests.kit.lake_log import AT_US, HandmadeLog, decision, lease, staging
 from tests.kit.lake_rows import readings
 
-LIMITS = Limits(1 << 40, 1 << 30)
+LIMITS = MergeLimits(1 << 40, 1 << 30)
 HOUR_S = 3600
 
 
@@ -31,28 +31,28 @@ HOUR_S = 3600
 def test_compaction_rewrites_a_row_logarithmically_often_and_leaves_few_files(
     sizes: list[int], generator: random.Random
 ) -> None:
-    files: list[FileFacts] = []
+    files: list[FileStats] = []
     rewritten: dict[str, int] = {}
     for number, rows in enumerate(sizes):
-        files.append(FileFacts(f"a{number}", rows, rows))
+        files.append(FileStats(f"a{number}", rows, rows))
         rewritten[f"a{number}"] = 0
-        while generator.random() < 0.7 and (chosen := to_merge(files, LIMITS)):
+        while generator.random() < 0.7 and (chosen := choose_files_to_merge(files, LIMITS)):
             files = [file for file in files if file not in chosen]
             merged = sum(file.rows for file in chosen)
             assert max(file.rows for file in chosen) * GROWTH <= merged
-            files.append(FileFacts(f"m{number}-{len(rewritten)}", merged, merged))
+            files.append(FileStats(f"m{number}-{len(rewritten)}", merged, merged))
             rewritten[files[-1].path] = 1 + max(rewritten[file.path] for file in chosen)
     total = sum(sizes)
     assert max(rewritten.values(), default=0) <= math.log(max(1, total), GROWTH) + 1e-9
-    while chosen := to_merge(files, LIMITS):
-        files = [*(file for file in files if file not in chosen), FileFacts("m", 1, sum(file.rows for file in chosen))]
+    while chosen := choose_files_to_merge(files, LIMITS):
+        files = [*(file for file in files if file not in chosen), FileStats("m", 1, sum(file.rows for file in chosen))]
     assert len(files) < FILES_MIN + 1 + math.log(max(1, total), GROWTH / (GROWTH - 1))
 
 
 @given(st.lists(st.tuples(st.integers(1, 1000), st.integers(1, 1000)), max_size=60))
 def test_merge_stays_within_its_byte_row_and_file_limits(files: list[tuple[int, int]]) -> None:
-    facts = [FileFacts(str(index), size, rows) for index, (size, rows) in enumerate(files)]
-    chosen = to_merge(facts, Limits(4000, 3000))
+    facts = [FileStats(str(index), size, rows) for index, (size, rows) in enumerate(files)]
+    chosen = choose_files_to_merge(facts, MergeLimits(4000, 3000))
     assert sum(file.size for file in chosen) <= 4000
     assert sum(file.rows for file in chosen) <= 3000
     assert not chosen or FILES_MIN <= len(chosen) <= compaction_plan.INPUTS_MAX
@@ -88,7 +88,7 @@ def test_file_is_never_marked_for_deletion_while_a_retained_snapshot_needs_it(se
             kept = [(handmade.at_us if until is None else until, files) for until, files in kept]
             kept.append((None, set(live)))
         else:
-            found = condemned(handmade.state, paths, handmade.at_us)
+            found = plan_vacuum(handmade.state, paths, handmade.at_us)
             for staging_id in found.to_abort:
                 assert staging_id not in handmade.state.decided
             gone |= {path.rpartition("/")[2] for path in (*found.files, *found.orphans)}

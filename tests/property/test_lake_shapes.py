@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 import lake
 from edgewater.errors import FencedError, RejectError
-from lake.tables.schema import arrow_schema, columns_of
+from lake.tables.schema import arrow_schema, columns_from_schema
 
 
 @pytest.fixture(autouse=True)
@@ -86,7 +86,7 @@ def test_rows_with_any_schema_read_back_unchanged_or_are_rejected(sent: list[tup
                 stored = pq.read_schema(file)
                 assert all(field.type == schema.field(field.name).type for field in stored), (stored, schema)
             delta = DeltaTable(Path(directory) / "tables" / "t").to_pyarrow_table()
-            assert columns_of(delta.schema, "t") == columns_of(schema, "t")
+            assert columns_from_schema(delta.schema, "t") == columns_from_schema(schema, "t")
             assert delta.num_rows == found.num_rows
         assert not one._commits.examine(deep=True).findings
     assert found.num_rows == sum(rows.num_rows for _, rows in accepted)

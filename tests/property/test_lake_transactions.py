@@ -22,8 +22,8 @@ from edgewater.system.clock import ManualClock
 from lake.transaction_log import checkpoint, coordinator
 from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log import TransactionLog
-from lake.transaction_log.log_state import LogState, Parameters
-from lake.transaction_log.records import Change, Column, Decision, File, Link, State
+from lake.transaction_log.log_state import LakeParameters, LogState
+from lake.transaction_log.records import Column, Decision, File, JobState, StoredPositionUpdate, TableChange
 from tests.kit.lake_log import AT_US, COLUMNS, MemoryStorage, staging
 
 TABLES = ("a", "b")
@@ -51,7 +51,7 @@ class _Handle:
     def start_from(self, version: int) -> None:
         """Nothing is ever torn in memory."""
 
-    def follows(self, schema: tuple[Column, ...]) -> bool:
+    def can_commit_directly(self, schema: tuple[Column, ...]) -> bool:
         """Whether it is quick: it is."""
         return True
 
@@ -59,7 +59,7 @@ class _Handle:
         """Nothing to keep short."""
         return False
 
-    def commit(self, schema: tuple[Column, ...], changes: dict[int, Change], through: int, at_ms: int) -> int:
+    def commit(self, schema: tuple[Column, ...], changes: dict[int, TableChange], through: int, at_ms: int) -> int:
         """See `lake.tables.delta.DeltaLog.commit`."""
         while True:
             loaded = len(self.table.versions)
@@ -136,7 +136,7 @@ class World:
                     files = Counter(path.removeprefix(f"{table}/") for path in paths)
                     assert files == wanted, (table, published, files - wanted, wanted - files)
 
-        coordinator.view(check)
+        coordinator.read_state(check)
 
 
 class Actor:
@@ -146,7 +146,7 @@ class Actor:
         self.world = world
         self.name = name
         self.partition = partition
-        log = TransactionLog(world.storage, Parameters(), world.clock, name)
+        log = TransactionLog(world.storage, LakeParameters(), world.clock, name)
         holder = f"{name}-{world.generator.getrandbits(64)}"
         self.coordinator = Coordinator(
             log, lambda table: _Handle(world.tables[table], world.around), world.clock, holder
@@ -175,10 +175,10 @@ class Actor:
                 head = log_state.chains.get(("j", self.partition))
                 self.origin = head.transaction if head else 0
             name = staging(f"{self.name}{self.count}"[-16:], log_state.number)
-            changes = {table: Change(COLUMNS, (File(f"{table}/{name}", 1, {}),)) for table in TABLES}
-            return Decision(name, changes, (Link("j", self.partition, self.origin, 0, "", State()),))
+            changes = {table: TableChange(COLUMNS, (File(f"{table}/{name}", 1, {}),)) for table in TABLES}
+            return Decision(name, changes, (StoredPositionUpdate("j", self.partition, self.origin, 0, "", JobState()),))
 
-        return self.coordinator.view(made)
+        return self.coordinator.read_state(made)
 
     def decide(self) -> None:
         """Move the chain one step, or find out what became of the last try."""
@@ -246,8 +246,8 @@ def test_interleaved_transactions_are_atomic_and_never_lost_or_duplicated(seed: 
     last = Actor(world, "last", 9)
     last.coordinator.apply()
     world.read(last.coordinator)
-    decided = last.coordinator.view(lambda log_state: dict(log_state.decided))
-    assert last.coordinator.view(lambda log_state: len(log_state.pending)) == 0
+    decided = last.coordinator.read_state(lambda log_state: dict(log_state.decided))
+    assert last.coordinator.read_state(lambda log_state: len(log_state.pending)) == 0
     for name, number in world.acknowledged.items():
         assert decided[name] == number
     assert not world.fenced & set(decided)

@@ -8,7 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from edgewater_server.log_server.batches import HEADER_BYTES, append_header, checksum, parse_header, record_at, validate
+from edgewater_server.log_server.batches import (
+    HEADER_BYTES,
+    compute_checksum,
+    find_record_by_time,
+    parse_header,
+    stamp_header,
+    validate_batch,
+)
 from edgewater_server.log_server.error_codes import ProtocolError
 from edgewater_server.log_server.index import SparseIndex
 from tests.unit.edgewater_server.log_server.log_records import make_batch
@@ -27,15 +34,15 @@ def test_corrupt_batch_is_rejected_or_has_the_original_records(
         data[position] = byte
     del data[length:]
     try:
-        header = validate(data)
+        header = validate_batch(data)
     except ProtocolError:
-        header = validate(BATCH)
+        header = validate_batch(BATCH)
         with contextlib.suppress(DecodeError):
-            record_at(header, bytes(data).ljust(HEADER_BYTES, b"\0"), time_ms)
+            find_record_by_time(header, bytes(data).ljust(HEADER_BYTES, b"\0"), time_ms)
     else:
         assert data[17:] == BATCH[17:]
         # The offset comes first, outside of the checksum: the log itself puts it there.
-        assert record_at(header, data, time_ms)[0] - header.base_offset in {0, 1, 2}
+        assert find_record_by_time(header, data, time_ms)[0] - header.base_offset in {0, 1, 2}
 
 
 @given(
@@ -47,10 +54,10 @@ def test_stamping_offset_and_time_keeps_checksum_valid_and_records_unchanged(
     values: list[bytes], offset: int, append_time_ms: int | None
 ) -> None:
     batch = make_batch(values)
-    header, packed = append_header(validate(batch), batch, offset, append_time_ms)
+    header, packed = stamp_header(validate_batch(batch), batch, offset, append_time_ms)
     stored = packed + batch[HEADER_BYTES:]
     assert parse_header(stored) == header
-    assert checksum(stored, 0, len(stored)) == header.crc
+    assert compute_checksum(stored, 0, len(stored)) == header.crc
     assert (header.base_offset, header.next_offset) == (offset, offset + len(values))
 
 

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edgewater_server.log_server import compaction, maintenance
-from edgewater_server.log_server.segment import AHEAD_BYTES
+from edgewater_server.log_server.segment import PREALLOCATE_BYTES
 from tests.unit.edgewater_server.log_server.log_compacting import COMPACTED, World, read_all, world_in
 from tests.unit.edgewater_server.log_server.log_records import make_batch, sync
 
@@ -125,7 +125,7 @@ class History:
             assert offset == last[key] or (deleted and last[key] < self.start), f"{key!r} has an old value again"
         stored = sum(path.stat().st_size for path in self.directory.glob("t-0/*.log"))
         assert partition.bytes_stored == self.world.store.usage.bytes
-        assert 0 <= stored - partition.bytes_stored <= AHEAD_BYTES
+        assert 0 <= stored - partition.bytes_stored <= PREALLOCATE_BYTES
 
 
 def step(history: History, chance: random.Random) -> None:

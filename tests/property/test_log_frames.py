@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from edgewater_server.log_server.memory_budget import Room
-from edgewater_server.log_server.request_frames import BACKLOG_BYTES, PIECE_BYTES, Frames
+from edgewater_server.log_server.memory_budget import MemoryBudget
+from edgewater_server.log_server.request_frames import BACKLOG_BYTES, INITIAL_ALLOCATION_BYTES, FrameReader
 
 ALLOWED = 600_000
 SIZES = st.one_of(
@@ -19,9 +19,9 @@ SIZES = st.one_of(
             BACKLOG_BYTES - 5,
             BACKLOG_BYTES - 4,
             BACKLOG_BYTES - 3,
-            PIECE_BYTES - 1,
-            PIECE_BYTES,
-            PIECE_BYTES + 1,
+            INITIAL_ALLOCATION_BYTES - 1,
+            INITIAL_ALLOCATION_BYTES,
+            INITIAL_ALLOCATION_BYTES + 1,
             ALLOWED,
         ]
     ),
@@ -38,27 +38,27 @@ def frame(number: int, size: int) -> bytes:
 class Reader:
     """Feeds bytes as a transport would, and takes frames while `admit` frames may be taken."""
 
-    def __init__(self, room: Room) -> None:
+    def __init__(self, room: MemoryBudget) -> None:
         self.shared = memoryview(bytearray(BACKLOG_BYTES))
-        self.frames = Frames(self.shared, lambda _: ALLOWED, room)
+        self.frames = FrameReader(self.shared, lambda _: ALLOWED, room)
         self.found: list[tuple[int, bytes]] = []
         self.admit = 0
 
     def take(self) -> None:
         while (key := self.frames.next_key()) is not None and self.admit:
             self.admit -= 1
-            self.found.append((key, bytes(self.frames.take())))
-        self.frames.keep()
+            self.found.append((key, bytes(self.frames.pop_frame())))
+        self.frames.copy_leftover()
 
     def feed(self, data: bytes) -> bytes:
         """What was not wanted is returned; the shared buffer is overwritten, as others read into it too."""
         self.take()
         while data and not self.frames.is_full:
-            space = self.frames.space()
+            space = self.frames.get_buffer()
             size = min(len(space), len(data))
             space[:size] = data[:size]
             data = data[size:]
-            self.frames.received(size)
+            self.frames.on_received(size)
             self.take()
             others = min(size, BACKLOG_BYTES)
             self.shared[:others] = b"\xee" * others
@@ -71,7 +71,7 @@ def test_frames_are_reassembled_from_any_chunks_and_release_their_memory(
 ) -> None:
     sent = [frame(number, size) for number, size in enumerate(sizes)]
     data = b"".join(sent)
-    room = Room(ALLOWED)
+    room = MemoryBudget(ALLOWED)
     reader = Reader(room)
     turn = 0
     while data:
@@ -80,12 +80,12 @@ def test_frames_are_reassembled_from_any_chunks_and_release_their_memory(
         reader.admit = admits[turn % len(admits)] + soon
         left = reader.feed(data[:piece])
         data = left + data[piece:]
-        assert room.held == reader.frames.held <= ALLOWED
+        assert room.used == reader.frames.budget_bytes <= ALLOWED
         turn += 1
     reader.admit = len(sizes)
     reader.take()
     assert reader.found == [(number % 7, each[4:]) for number, each in enumerate(sent)]
-    assert (room.held, reader.frames.is_part) == (0, False)
+    assert (room.used, reader.frames.has_partial_frame) == (0, False)
 
 
 @given(st.lists(SIZES, min_size=1, max_size=4), st.data())
@@ -93,19 +93,19 @@ def test_partial_frame_is_detected_and_dropping_it_releases_its_memory(sizes: li
     sent = [frame(number, size) for number, size in enumerate(sizes)]
     whole = b"".join(sent)
     cut = data.draw(st.integers(0, len(whole)))
-    room = Room(ALLOWED)
+    room = MemoryBudget(ALLOWED)
     reader = Reader(room)
     reader.admit = len(sizes)
     assert reader.feed(whole[:cut]) == b""
     ends = [sum(map(len, sent[:number])) for number in range(len(sent) + 1)]
-    assert reader.frames.is_part == (cut not in ends)
-    reader.frames.drop()
-    assert room.held == 0
+    assert reader.frames.has_partial_frame == (cut not in ends)
+    reader.frames.discard()
+    assert room.used == 0
 
 
 @given(st.binary(max_size=200), st.lists(st.integers(1, 9), min_size=1))
 def test_arbitrary_bytes_give_frames_or_decode_error(data: bytes, pieces: list[int]) -> None:
-    room = Room(ALLOWED)
+    room = MemoryBudget(ALLOWED)
     reader = Reader(room)
     reader.admit = 1000
     refused = False
@@ -122,27 +122,27 @@ def test_arbitrary_bytes_give_frames_or_decode_error(data: bytes, pieces: list[i
         assert 6 <= len(content) <= ALLOWED
     if len(data) >= 6 and not 6 <= struct.unpack_from(">i", data)[0] <= ALLOWED:
         assert refused
-    reader.frames.drop()
-    assert room.held == 0
+    reader.frames.discard()
+    assert room.used == 0
 
 
-@given(st.integers(PIECE_BYTES + 1, ALLOWED))
+@given(st.integers(INITIAL_ALLOCATION_BYTES + 1, ALLOWED))
 def test_large_frame_allocates_one_chunk_after_its_first_byte(size: int) -> None:
-    reader = Reader(Room(ALLOWED))
+    reader = Reader(MemoryBudget(ALLOWED))
     reader.feed(frame(0, size)[:100])
-    assert len(reader.frames.space()) < PIECE_BYTES
+    assert len(reader.frames.get_buffer()) < INITIAL_ALLOCATION_BYTES
 
 
 def test_frame_reading_pauses_until_memory_is_available() -> None:
-    room = Room(ALLOWED)
-    room.hold(ALLOWED)
+    room = MemoryBudget(ALLOWED)
+    room.force_acquire(ALLOWED)
     reader = Reader(room)
     reader.admit = 1
     data = frame(3, 200_000)
     left = reader.feed(data)
     assert left
-    assert reader.frames.waits_for_room
+    assert reader.frames.waits_for_budget
     assert reader.feed(left) == left
-    room.give(ALLOWED)
+    room.release(ALLOWED)
     assert reader.feed(left) == b""
     assert reader.found == [(3, data[4:])]

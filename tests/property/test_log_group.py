@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edgewater_server.log_server.consumer_group import Group, Joining, JoinReply, Replies, State
-from edgewater_server.log_server.error_codes import Code
+from edgewater_server.log_server.consumer_group import ConsumerGroup, GroupState, JoinReply, JoinRequest, Replies
+from edgewater_server.log_server.error_codes import ErrorCode
 
 SESSION_S, REBALANCE_S = 5.0, 8.0
 CLIENTS = 4
@@ -26,7 +26,7 @@ class World:
     """Clients as they see themselves, and the group. Clients 0 and 1 are static."""
 
     def __init__(self) -> None:
-        self.group = Group("g", 0.5, 10)
+        self.group = ConsumerGroup("g", 0.5, 10)
         self.now_s = 0.0
         self.ids = [""] * CLIENTS
         self.generations = [-1] * CLIENTS
@@ -46,7 +46,7 @@ class World:
                 self._joined(client, reply)
 
     def _joined(self, client: int, reply: JoinReply) -> None:
-        if reply.code is Code.NONE:
+        if reply.code is ErrorCode.NONE:
             assert reply.generation > 0
             self.ids[client], self.generations[client] = reply.member_id, reply.generation
             self.leads[client] = reply.leader == reply.member_id
@@ -55,7 +55,7 @@ class World:
                 assert reply.member_id in self.members[client]
             else:
                 assert reply.members == ()
-        elif reply.code in {Code.UNKNOWN_MEMBER_ID, Code.FENCED_INSTANCE_ID}:
+        elif reply.code in {ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_INSTANCE_ID}:
             self.ids[client] = ""
 
     def ticket(self, client: int) -> int:
@@ -64,7 +64,7 @@ class World:
         return self.count
 
     def join(self, client: int) -> None:
-        joining = Joining(
+        joining = JoinRequest(
             member_id=self.ids[client],
             instance_id=self.instance(client),
             client_id="c",
@@ -111,10 +111,10 @@ class World:
         assert tickets - {None} == set(self.waiting), "every waiting request belongs to a member"
         instances = [each.joining.instance_id for each in group.members.values() if each.joining.instance_id]
         assert len(set(instances)) == len(instances), "one member for each instance id"
-        assert (group.state is State.EMPTY) == (not group.members)
-        if group.state in {State.STABLE, State.COMPLETING}:
+        assert (group.state is GroupState.EMPTY) == (not group.members)
+        if group.state in {GroupState.STABLE, GroupState.COMPLETING}:
             assert group.leader in group.members
-        if group.state is State.STABLE:
+        if group.state is GroupState.STABLE:
             assert not self.waiting, "nobody waits in a stable group"
         if self.waiting:
             assert group.next_deadline_s() < float("inf"), "who waits has a deadline"
@@ -141,4 +141,4 @@ def test_consumer_group_keeps_invariants_and_answers_every_member_in_any_history
         world.take(world.group.tick(world.now_s))
         world.check()
     assert not world.waiting
-    assert world.group.state is State.EMPTY
+    assert world.group.state is GroupState.EMPTY

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edgewater_server.log_server.batches import parse_header, validate
-from edgewater_server.log_server.partition import Partition
-from edgewater_server.log_server.segment import AHEAD_BYTES, segment_path
+from edgewater_server.log_server.batches import parse_header, validate_batch
+from edgewater_server.log_server.partition import LogPartition
+from edgewater_server.log_server.segment import PREALLOCATE_BYTES, segment_path
 from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
 
 SEGMENT_BYTES = 4096
@@ -52,7 +52,7 @@ class History:
     def append(self, size: int) -> None:
         """One batch of one record from an idempotent producer."""
         batch = make_batch([b"x" * size], producer=9, epoch=0, sequence=len(self.written))
-        appended = self.partition.append(validate(batch), batch, None)
+        appended = self.partition.append(validate_batch(batch), batch, None)
         assert appended.base_offset == len(self.written)
         self.written.append(batch)
 
@@ -61,7 +61,7 @@ class History:
         if back < len(self.written):
             number = len(self.written) - 1 - back
             batch = self.written[number]
-            assert self.partition.append(validate(batch), batch, None).base_offset == number
+            assert self.partition.append(validate_batch(batch), batch, None).base_offset == number
 
     def crash(self, bytes_lost: int) -> None:
         """kill -9, and of the bytes that were not synced the last ones are lost."""
@@ -111,12 +111,12 @@ class History:
                 position += header.size
                 offset += 1
         ahead = sum(path.stat().st_size for path in self.directory.glob("*.log")) - self.partition.bytes_stored
-        assert 0 <= ahead <= AHEAD_BYTES
+        assert 0 <= ahead <= PREALLOCATE_BYTES
 
 
 def run(history: History, step: str, number: int) -> None:
     """One step of a history."""
-    partition: Partition = history.partition
+    partition: LogPartition = history.partition
     match step:
         case "append":
             history.append(number)

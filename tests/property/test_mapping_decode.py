@@ -18,13 +18,13 @@ from msgspec.structs import replace
 from edgewater.errors import DecodeError
 from edgewater.protocol.wire import decode_columns, decode_header
 from edgewater.system.clock import ManualClock
-from stream_jobs.jobs.arrow_columns import Batch, arrow_table
+from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
 from stream_jobs.mappings import batch_rows, kafka_source
-from stream_jobs.mappings.collector import Collector, Numbers
-from stream_jobs.mappings.config import read_mappings
-from stream_jobs.mappings.decode import READINGS_MAX, Decoder, Item
-from stream_jobs.mappings.message_handler import DeadLetters, Intake
-from stream_jobs.mappings.pubacks import Taken
+from stream_jobs.mappings.collector import BatchCollector, BatchNumbering
+from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.decode import READINGS_MAX, DecodedItem, MessageDecoder
+from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
 from tests.fuzz.known import MAPPINGS
 
@@ -42,10 +42,10 @@ TOPICS = st.text(max_size=30) | st.sampled_from(
 )
 
 
-def decoded(number: int, topic: str, payload: bytes) -> list[Item]:
+def decoded(number: int, topic: str, payload: bytes) -> list[DecodedItem]:
     """The items, none where there is a reason."""
     try:
-        return Decoder(MAPPINGS[number], 65536).decode(topic, payload, 1_790_000_000_000_000)
+        return MessageDecoder(MAPPINGS[number], 65536).decode(topic, payload, 1_790_000_000_000_000)
     except DecodeError:
         return []
 
@@ -59,16 +59,16 @@ def test_mapping_turns_any_message_into_encodable_rows_or_a_rejection_reason(
     items = decoded(number, topic, payload)
     mapping = MAPPINGS[number]
     assert sum(item.rows for item in items) <= max(READINGS_MAX, len(items))
-    collector, numbers, taken = Collector(5000), Numbers(10, lambda: 7), Taken(1, 0)
+    collector, numbers, taken = BatchCollector(5000), BatchNumbering(10, lambda: 7), PendingMessage(1, 0)
     for item in items:
         assert not any(math.isnan(value) for value in item.readings.values())
         collector.add(mapping, item, taken)
-    batches = collector.take(everything=True)
+    batches = collector.take_batches(everything=True)
     assert sum(batch.rows for batch in batches) == sum(item.rows for item in items)
     seqs: Counter[str] = Counter()
     for batch in batches:
-        numbers.number(batch, 1_790_000_000_000_000)
-        header, body = decode_header(batch.message())
+        numbers.assign_seq(batch, 1_790_000_000_000_000)
+        header, body = decode_header(batch.encode_message())
         seqs[batch.device] += 1  # one batch for the numbers, another for the texts
         assert (header.device, header.seq_first, header.function) == (
             batch.device,
@@ -76,7 +76,7 @@ def test_mapping_turns_any_message_into_encodable_rows_or_a_rejection_reason(
             mapping.function,
         )
         columns = decode_columns(header, body)
-        table = arrow_table([Batch(header, columns, 1)], {column.name: column.type for column in columns})
+        table = build_arrow_table([DecodedBatch(header, columns, 1)], {column.name: column.type for column in columns})
         own = [item for item in items if item.device == batch.device]
         if header.stream != "events":
             wanted = [
@@ -114,8 +114,8 @@ OTHERS = ["9007199254740993", "1" + "0" * 30, "1e400", "NaN", "null", '"ON"', '"
 def test_fast_path_for_flat_objects_matches_the_general_path(rule, seed):
     """A leading space keeps a payload off the fast path. Fields may be duplicated."""
     device = "" if "device" in rule else 'device = "{1}"'
-    (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\ntopic = "s/#"\n{device}\n{rule}')
-    decoder, generator = Decoder(mapping, 65536), random.Random(seed)
+    (mapping,) = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\ntopic = "s/#"\n{device}\n{rule}')
+    decoder, generator = MessageDecoder(mapping, 65536), random.Random(seed)
 
     def read(topic, text):
         try:
@@ -134,9 +134,9 @@ def test_fast_path_for_flat_objects_matches_the_general_path(rule, seed):
 def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, seed, monkeypatch):
     """A chunk that is read again after a kill must give exactly the same bytes."""
     device = "" if "device" in rule else 'device = "{1}"'
-    (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{device}\n{rule}')
+    (mapping,) = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{device}\n{rule}')
     generator, records, at_once = random.Random(seed), [], []
-    monkeypatch.setattr(kafka_source, "ALIKE_RECORDS", 4)
+    monkeypatch.setattr(kafka_source, "UNIFORM_GROUP_SIZE", 4)
     monkeypatch.setattr(kafka_source, "CHUNK_BYTES_MAX", 30_000)
     monkeypatch.setattr(batch_rows, "_FULL_BYTES", generator.choice((700, 100_000)))
     usual = {} if device else {'"b"': ['"d1"', '"d 2"', '"d-2"']}
@@ -153,17 +153,19 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
             records.append(SimpleNamespace(key=key, value=f"{{{text}}}".encode(), timestamp=at_ms))
 
     def chunks(take_alike):
-        monkeypatch.setattr(Intake, "take_alike", take_alike)
+        monkeypatch.setattr(MappingMessageHandler, "handle_uniform", take_alike)
         clock, said, heard, found, left = ManualClock(), [], [], [], records
-        intake = Intake(mapping, 65536, clock, said.append, DeadLetters(clock, said.append), heard.append)
+        intake = MappingMessageHandler(
+            mapping, 65536, clock, said.append, DeadLetterEncoder(clock, said.append), heard.append
+        )
         with closing(kafka_source.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
             while left:
-                taken, batches, letters = reading._decoded(left, 5, "session")
+                taken, batches, letters = reading._decode_chunk(left, 5, "session")
                 found.append((taken, [(one.stream, one.body, one.bytes) for one in batches], letters))
                 left = left[taken:]
         return found, intake.counts, heard, {*said}
 
-    def noted(*what, take_alike=Intake.take_alike):
+    def noted(*what, take_alike=MappingMessageHandler.handle_uniform):
         at_once.append(take_alike(*what))
         return at_once[-1]
 

@@ -47,7 +47,7 @@ def _prepare_checks(mirror: MirroredLake, rng: random.Random, queries_per_table:
     prepared["scan"] = checks.check_scans(snapshot, reference, queries, rng)
     prepared["summaries"] = checks.check_summaries(snapshot, reference)
     prepared["console"] = checks.check_console(snapshot, reference, queries, rng)
-    if is_folder and not snapshot.has_held:  # Delta readers do not see held rows
+    if is_folder and not snapshot.has_uncommitted_rows:  # Delta readers do not see held rows
         prepared["deltalake"] = checks.check_delta_readers(mirror.location, reference, queries, queries_per_table // 3)
     return prepared
 

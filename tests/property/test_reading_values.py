@@ -12,8 +12,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from edgewater.errors import RejectError
-from edgewater.protocol.reading_values import NO_READING, ReadingValue, reading_value
-from edgewater.protocol.time_units import microseconds_since_1970, time_unit
+from edgewater.protocol.reading_values import NO_READING, ReadingValue, to_reading_value
+from edgewater.protocol.time_units import guess_time_unit, microseconds_since_1970
 
 blanks = st.text(" \t\r\n", max_size=3)
 
@@ -28,7 +28,7 @@ def number(value: float) -> ReadingValue:
 @example(10**400, True)
 @example(-(10**400), False)
 def test_integer_too_large_for_float64_keeps_its_digits_as_text(value: int, as_text: bool) -> None:
-    found = reading_value(str(value), numbers_in_text=True) if as_text else reading_value(value)
+    found = to_reading_value(str(value), numbers_in_text=True) if as_text else to_reading_value(value)
     assert value == (found.number if found.text is None else int(found.text))
     assert found.number == (None if abs(value) >= 1 << 1024 else float(value))
 
@@ -36,11 +36,13 @@ def test_integer_too_large_for_float64_keeps_its_digits_as_text(value: int, as_t
 @given(st.floats())
 def test_float_of_any_type_keeps_its_value_and_nan_gives_no_reading(value: float) -> None:
     expected = NO_READING if math.isnan(value) else number(value)
-    assert reading_value(value) == reading_value(np.float64(value)) == reading_value(Decimal(value)) == expected
-    assert reading_value(repr(value), numbers_in_text=True) == expected
+    assert (
+        to_reading_value(value) == to_reading_value(np.float64(value)) == to_reading_value(Decimal(value)) == expected
+    )
+    assert to_reading_value(repr(value), numbers_in_text=True) == expected
     with np.errstate(over="ignore"):
         small = np.float32(value)
-    assert reading_value(small) == (NO_READING if math.isnan(value) else number(float(small)))
+    assert to_reading_value(small) == (NO_READING if math.isnan(value) else number(float(small)))
 
 
 @given(st.sampled_from(["true", "on", "yes", "false", "off", "no"]), st.data(), blanks, st.booleans())
@@ -48,7 +50,7 @@ def test_switch_words_become_1_and_0_in_any_letter_case(
     word: str, data: st.DataObject, blank: str, numbers: bool
 ) -> None:
     spelled = "".join(data.draw(st.sampled_from([letter, letter.upper()])) for letter in word)
-    assert reading_value(blank + spelled + blank, numbers_in_text=numbers) == number(word in ("true", "on", "yes"))
+    assert to_reading_value(blank + spelled + blank, numbers_in_text=numbers) == number(word in ("true", "on", "yes"))
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"])), st.booleans())
@@ -60,7 +62,7 @@ def test_switch_words_become_1_and_0_in_any_letter_case(
 @example("0" * 5000 + "9007199254740993", True)  # `int` refuses so many digits
 def test_text_value_is_unchanged_or_parsed_as_a_number(value: str, numbers: bool) -> None:
     """`1_000` stays text, although Python would parse it as a number."""
-    found = reading_value(value, numbers_in_text=numbers)
+    found = to_reading_value(value, numbers_in_text=numbers)
     if found.text is not None:
         assert found.text == value
     elif found.number is None:
@@ -74,7 +76,7 @@ def test_text_value_is_unchanged_or_parsed_as_a_number(value: str, numbers: bool
     "absent", [None, math.nan, "", " \n", "NaN", Decimal("NaN"), Decimal("sNaN"), np.float32("nan"), np.ma.masked]
 )
 def test_empty_value_gives_no_reading(absent: object) -> None:
-    assert reading_value(absent) == NO_READING
+    assert to_reading_value(absent) == NO_READING
 
 
 @pytest.mark.parametrize(
@@ -93,7 +95,7 @@ def test_empty_value_gives_no_reading(absent: object) -> None:
     ],
 )
 def test_numpy_and_standard_library_scalars_are_converted(value: object, expected: ReadingValue) -> None:
-    assert reading_value(value) == expected
+    assert to_reading_value(value) == expected
 
 
 @pytest.mark.parametrize(
@@ -103,7 +105,7 @@ def test_numpy_and_standard_library_scalars_are_converted(value: object, expecte
 )
 def test_unsupported_value_raises_a_specific_error(value: object) -> None:
     with pytest.raises(RejectError):
-        reading_value(value)
+        to_reading_value(value)
 
 
 @given(st.integers(100_000_000_000_000, 99_999_999_999_999_999))
@@ -112,7 +114,7 @@ def test_timestamp_is_the_same_in_s_ms_us_and_ns(us: int) -> None:
     for given_as, unit, grain_us in (
         (us // 1_000_000, "s", 1_000_000), (us // 1000, "ms", 1000), (us, "us", 1), (us * 1000, "ns", 1),
     ):  # fmt: skip
-        assert time_unit(given_as) == unit
+        assert guess_time_unit(given_as) == unit
         assert microseconds_since_1970(given_as) == us // grain_us * grain_us
 
 

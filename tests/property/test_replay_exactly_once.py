@@ -33,8 +33,8 @@ def small_units() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(replay_batcher, "READINGS_FULL", 4)
         patch.setattr(run_module, "READINGS_FULL", 4)
-        patch.setattr("edge_agent.file_import.replay_batcher.LETTERS_FULL", 2)
-        patch.setattr("edge_agent.file_import.replay_run.LANES_MAX", 3)
+        patch.setattr("edge_agent.file_import.replay_batcher.DEAD_LETTERS_FULL", 2)
+        patch.setattr("edge_agent.file_import.replay_run.OPEN_SENDERS_MAX", 3)
         yield
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.spool.overflow import POLICIES
-from edge_agent.spool.spool import Place, Spool, SpoolSettings
+from edge_agent.spool.spool import Spool, SpoolPosition, SpoolSettings
 from edge_agent.spool_file import FILE_NAME
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
@@ -56,13 +56,13 @@ class Model:
             for _ in range(self.random.randrange(1, 6))
         ]
         for new, answer in zip(news, self.spool.append(news), strict=True):
-            if isinstance(answer, Place):
+            if isinstance(answer, SpoolPosition):
                 place = answer.epoch, answer.seq
                 assert place not in self.accepted
                 self.accepted[place] = _value(new.body)
 
     def trim(self) -> None:
-        epochs = self.spool.epochs()
+        epochs = self.spool.list_sessions()
         if epochs:
             epoch = self.random.choice(epochs)
             acknowledged = self.random.randint(0, epoch.last_seq + 1)
@@ -100,14 +100,14 @@ class Model:
         self.spool = self.opened()
 
     def forget(self) -> None:
-        for epoch in self.spool.epochs():
+        for epoch in self.spool.list_sessions():
             if not epoch.own and epoch.acknowledged >= epoch.last_seq:
-                self.spool.forget(epoch.epoch)
+                self.spool.delete_session(epoch.epoch)
 
     def check(self) -> None:
         """Every accepted seq has one fate; and the order is whole, without a gap or an overlap."""
         left = dict(self.accepted)
-        for epoch in self.spool.epochs():
+        for epoch in self.spool.list_sessions():
             known = self.acknowledgements.get(epoch.epoch, 0)
             assert epoch.acknowledged == known
             expected = known + 1
@@ -127,7 +127,7 @@ class Model:
             assert place not in self.damaged
             assert value_of(message) == value
         else:
-            assert header.reason is wire.Reason.DROPPED or place in self.damaged
+            assert header.reason is wire.GapReason.DROPPED or place in self.damaged
             for item in wire.decode_skipped(header, body):
                 assert (item.stream, item.rows) == ("readings", 1)
 

@@ -15,7 +15,7 @@ from edgewater.testing import JobKit
 from lake.commits import open_commits
 from lake.stores import paths
 from lake.user_transactions.transaction import transact
-from stream_jobs.jobs.queries import QueryError, check_queries
+from stream_jobs.jobs.queries import JobQueryError, check_queries
 from stream_jobs.stateful.runner import Follower
 from tests.property.test_following import FIRST, table_of
 
@@ -162,7 +162,7 @@ def test_failing_windows_do_not_block_others_and_are_remembered_after_restart(wo
     ],
 )
 def test_query_that_cannot_be_stored_is_rejected_at_load_time(query, why):
-    with pytest.raises(QueryError, match=why):
+    with pytest.raises(JobQueryError, match=why):
         check_queries(job_of(query))
 
 

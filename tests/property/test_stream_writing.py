@@ -14,19 +14,26 @@ from hypothesis import strategies as st
 
 import lake
 from edgewater.protocol import wire
-from edgewater.protocol.columns import Column, booleans, floats, integers, strings, timestamps
+from edgewater.protocol.columns import (
+    Column,
+    boolean_column,
+    float_column,
+    integer_column,
+    string_column,
+    timestamp_column,
+)
 from edgewater.protocol.dedup import PartitionDedup
-from stream_jobs.jobs.append_buffer import Appends
+from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job
-from stream_jobs.worker.step import Phases, run_step
+from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.kit.worker_world import ALL_MINE, epoch, records_of
 
 MAKERS = {
-    "float64": (floats, st.floats(allow_nan=False)),
-    "int64": (integers, st.integers(-(1 << 63), (1 << 63) - 1) | st.integers(-9, 9)),
-    "bool": (booleans, st.booleans()),
-    "string": (strings, st.text(max_size=5).filter(lambda text: text.isprintable())),
-    "timestamp": (timestamps, st.integers(-(1 << 60), 1 << 60)),
+    "float64": (float_column, st.floats(allow_nan=False)),
+    "int64": (integer_column, st.integers(-(1 << 63), (1 << 63) - 1) | st.integers(-9, 9)),
+    "bool": (boolean_column, st.booleans()),
+    "string": (string_column, st.text(max_size=5).filter(lambda text: text.isprintable())),
+    "timestamp": (timestamp_column, st.integers(-(1 << 60), 1 << 60)),
 }
 Rows = dict[str, list[Any]]
 
@@ -37,7 +44,7 @@ def batches(draw: Any) -> tuple[str, list[Column], Rows]:
     rows = draw(st.integers(1, 3))
     names = draw(st.lists(st.sampled_from(["a", "b", "B", "Device", "device", "x" * 128]), unique=True, max_size=3))
     values: Rows = {"ts": [0] * rows}
-    columns = [timestamps("ts", values["ts"])]
+    columns = [timestamp_column("ts", values["ts"])]
     for name in names:
         make, kind = MAKERS[draw(st.sampled_from(sorted(MAKERS)))]
         values[name] = draw(st.lists(st.none() | kind, min_size=rows, max_size=rows))
@@ -62,7 +69,9 @@ def test_undeclared_stream_batch_is_written_unchanged_or_dead_lettered(
     with tempfile.TemporaryDirectory() as directory, lake.open(directory, create=True) as here:
         edges = [0, *sorted(cut for cut in cuts if cut < len(records)), len(records)]
         for first, after in itertools.pairwise(edges):
-            result = run_step(job, {0: dedup}, {0: records[first:after]}, Phases(), Appends(here.check))
+            result = process_micro_batch(
+                job, {0: dedup}, {0: records[first:after]}, PhaseTimer(), AppendBuffer(here.check)
+            )
             here.commit(result.appends)
         snapshot = here.snapshot()
         found = _rows(snapshot.query("SELECT * FROM things").arrow()) if "things" in snapshot.tables else []

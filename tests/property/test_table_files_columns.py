@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edgewater.errors import StopError
-from edgewater.file_formats import Options, Plan, Question, column_profile, plan_of, planner, reader, row_readers
+from edgewater.file_formats import FileOptions, Plan, Question, column_profile, plan_file, planner, reader, row_readers
 from edgewater.file_formats.blocks import blocks
 from edgewater.file_formats.csv_fast_path import columns_of
-from edgewater.file_formats.plan import Position, TimePlan
+from edgewater.file_formats.plan import FilePosition, TimePlan
 from edgewater.file_formats.reader import read_batches
-from edgewater.file_formats.timestamp_parser import Times
+from edgewater.file_formats.timestamp_parser import TimestampParser
 
 START = datetime(2024, 10, 26, 20, 15)  # noqa: DTZ001 - the files say no zone
 FORMS = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S.%fZ", "%d.%m.%Y;%H:%M:%S", "%m/%d/%Y %H:%M", "%Y-%m-%dT%H:%M:%S+02:00")
@@ -73,12 +73,12 @@ def written(draw):
 def told(path, options):
     """Everything that a file says: its plan or question, and each batch, also behind a position."""
     try:
-        plan = plan_of(path, options)
+        plan = plan_file(path, options)
     except StopError as error:
         return str(error)
     if isinstance(plan, Question):
         return plan
-    found = list(read_batches(plan, path, Position(), size=40))
+    found = list(read_batches(plan, path, FilePosition(), size=40))
     return (
         plan,
         found,
@@ -92,7 +92,7 @@ def test_columnar_and_row_reading_agree_on_irregular_files(tmp_path, monkeypatch
     draw = random.Random(f"{seed} {round_}")
     path = tmp_path / "file"
     path.write_bytes(written(draw))
-    options = Options(timezone=draw.choice(("", "Europe/Berlin")), date_order=draw.choice(("", "mdy")))
+    options = FileOptions(timezone=draw.choice(("", "Europe/Berlin")), date_order=draw.choice(("", "mdy")))
     small = functools.partial(blocks, size=draw.choice((50, 1000)))
     monkeypatch.setattr(column_profile, "blocks", small)
     monkeypatch.setattr(planner, "blocks", small)
@@ -102,8 +102,8 @@ def test_columnar_and_row_reading_agree_on_irregular_files(tmp_path, monkeypatch
         raise ValueError
 
     monkeypatch.setattr(row_readers, "columns_of", lambda *_: None)
-    monkeypatch.setattr(Times, "_by_minutes", no_time)
-    monkeypatch.setattr(planner._FirstGuess, "add", lambda *_: None)
+    monkeypatch.setattr(TimestampParser, "_by_minutes", no_time)
+    monkeypatch.setattr(planner._EarlyTimestampScan, "add", lambda *_: None)
     monkeypatch.setattr(reader, "_plain_numbers", lambda *_: None)
     assert in_columns == told(path, options)
 
@@ -111,7 +111,7 @@ def test_columnar_and_row_reading_agree_on_irregular_files(tmp_path, monkeypatch
 def test_clean_file_never_falls_back_to_row_reading(tmp_path, monkeypatch):
     path = tmp_path / "file"
     path.write_text("time,a\n" + "".join(f'"2024-10-26 20:{at:02}:00",{at}\r\n' for at in range(60)))
-    plan = plan_of(path)
+    plan = plan_file(path)
     assert isinstance(plan, Plan)
     monkeypatch.setattr(row_readers, "_csv_chunk", None)
     assert [batch.rows for batch in read_batches(plan, path)] == [60]
@@ -121,10 +121,10 @@ def test_later_rows_decide_the_time_format_when_first_rows_have_only_dates(tmp_p
     path = tmp_path / "file"
     clocks = ["", "", "", "08:00", "09:00"]
     path.write_text("date,time,a\n" + "".join(f"2024-03-13,{clock},{at}\n" for at, clock in enumerate(clocks)))
-    plan = plan_of(path)
+    plan = plan_file(path)
     assert plan.last_us % 86_400_000_000 == 9 * 3_600_000_000
     monkeypatch.setattr(column_profile, "blocks", functools.partial(blocks, size=2))
-    assert plan_of(path) == plan
+    assert plan_file(path) == plan
 
 
 @settings(max_examples=400)
@@ -152,5 +152,5 @@ def clocks():
 @given(st.lists(clocks(), min_size=1, max_size=3), st.sampled_from(" T"), st.booleans())
 def test_parsing_a_column_of_mixed_times_matches_parsing_each_value(found, mark, two):
     columns = [["2024-03-13"] * len(found), found] if two else [[f"2024-03-13{mark}{clock}" for clock in found]]
-    times = Times(TimePlan(indexes=(0,)))
-    assert times.read(columns) == times._one_by_one(columns, None)
+    times = TimestampParser(TimePlan(indexes=(0,)))
+    assert times.parse(columns) == times._parse_each_row(columns, None)

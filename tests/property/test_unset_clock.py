@@ -11,13 +11,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from edge_agent.clock.correction import ClockKeeper, keeper_for, release
-from edge_agent.clock.sync_check import EARLIEST_US, Evidence
-from edge_agent.clock.system_clock import boot_of
+from edge_agent.clock.correction import ClockCorrector, create_clock_corrector, release_held_rows
+from edge_agent.clock.sync_check import EARLIEST_US, ClockEvidence
+from edge_agent.clock.system_clock import read_boot_id
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import columns, wire
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
 from tests.kit.spooled import open_spool
 from tests.kit.unset_clock import fates
@@ -59,8 +59,8 @@ class Clocks:
     def offset_us(self) -> int:
         return self._began_us + self.off_us + self._world.random.randrange(-JITTER_US, JITTER_US)
 
-    def evidence(self, *, stepped: bool = False) -> Evidence:
-        return Evidence(service=True, synchronised=self.synchronised, stepped=stepped)
+    def evidence(self, *, stepped: bool = False) -> ClockEvidence:
+        return ClockEvidence(service=True, synchronised=self.synchronised, stepped=stepped)
 
     def set(self) -> None:
         """The time service has answered."""
@@ -86,8 +86,8 @@ class ClockWorld(World):
     def device_clock(self) -> Clock:
         return self.clocks
 
-    def clock_keeper(self, spool: Spool) -> ClockKeeper | None:
-        return keeper_for(spool, self.clocks, WAIT_S)
+    def clock_keeper(self, spool: Spool) -> ClockCorrector | None:
+        return create_clock_corrector(spool, self.clocks, WAIT_S)
 
     def step(self) -> None:
         """One thing happens."""
@@ -106,7 +106,10 @@ class ClockWorld(World):
         times = [self.clocks.time_us() - late for late in (2, 1, 0)]
         true = self.clock.time_us()
         body = wire.encode_columns(
-            [columns.timestamps("ts", times), columns.floats("true", [float(true - late) for late in (2, 1, 0)])]
+            [
+                columns.timestamp_column("ts", times),
+                columns.float_column("true", [float(true - late) for late in (2, 1, 0)]),
+            ]
         )
         self.in_hand.append(NewBatch("levels", 3, body, "tank", priority=self.random.randrange(3)))
         if self.random.random() < 0.7:
@@ -114,9 +117,9 @@ class ClockWorld(World):
 
     def hand_over(self, device: Device) -> None:
         """The agent gets what the functions have."""
-        things = [Submitted(None, each) for each in self.in_hand]
+        things = [SubmittedBatch(None, each) for each in self.in_hand]
         self.in_hand = []
-        device.sender.turn(things)
+        device.sender.run_once(things)
 
     def kill(self, device: Device) -> None:
         """The functions die with the agent."""
@@ -237,7 +240,7 @@ def test_rows_stay_flagged_if_the_device_reboots_before_its_clock_is_set(tmp_pat
     assert set(_fates(world)) == {"right", "marked"}
     sent = [wire.decode_header(payload) for payload in world.bridge.accepted.values()]
     found = {
-        row.get("unset_clock") for head, body in sent for row in rows_of_body(wire.batch_body(head, body), head.rows)
+        row.get("unset_clock") for head, body in sent for row in decode_rows(wire.batch_body(head, body), head.rows)
     }
     assert {None if mark is None else mark.partition("/")[0] for mark in found} == {None, boot}
     world.close()
@@ -246,25 +249,25 @@ def test_rows_stay_flagged_if_the_device_reboots_before_its_clock_is_set(tmp_pat
 def test_clock_correction_is_inactive_when_the_clock_is_set_or_the_wait_is_zero(tmp_path: Path, seed: int) -> None:
     world = ClockWorld(tmp_path, seed)
     spool = world.device.spool
-    assert keeper_for(spool, world.clocks, 0) is None
+    assert create_clock_corrector(spool, world.clocks, 0) is None
     world.faults = 0.0
     world.clocks.set()
     world.finish()
-    assert world.device.sender.clock_keeper is not None
+    assert world.device.sender.clock_corrector is not None
     world.clock.advance(601)
     world.turn(world.device)
-    assert world.device.sender.clock_keeper is None
-    assert keeper_for(spool, world.clocks, WAIT_S) is None
+    assert world.device.sender.clock_corrector is None
+    assert create_clock_corrector(spool, world.clocks, WAIT_S) is None
     world.clocks.synchronised = False  # the service has lost its servers since: a clock that was set goes on
-    assert keeper_for(spool, world.clocks, WAIT_S) is None
+    assert create_clock_corrector(spool, world.clocks, WAIT_S) is None
     world.close()
 
 
 def test_held_rows_are_sent_flagged_by_a_sender_without_clock_correction(tmp_path: Path) -> None:
     """Their times are not corrected later, because they may already have been sent."""
     spool = open_spool(tmp_path)
-    spool.write_properties({"clock:boot": msgspec.json.encode({"boot": boot_of(), "state": "waits"}).decode()})
-    release(spool)
+    spool.write_properties({"clock:boot": msgspec.json.encode({"boot": read_boot_id(), "state": "waits"}).decode()})
+    release_held_rows(spool)
     note = spool.properties("clock:boot")["clock:boot"]
     spool.close()
     assert note is not None

@@ -53,10 +53,10 @@ def values_of(column: columns.Column) -> list[object]:
 def test_columns_with_nulls_survive_a_message_round_trip(values: tuple[list, ...], seq: int, compress: bool) -> None:
     integers, floats, booleans, texts_in = values
     made = [
-        columns.integers("i", integers),
-        columns.floats("f", floats),
-        columns.booleans("b", booleans),
-        columns.strings("s", texts_in),
+        columns.integer_column("i", integers),
+        columns.float_column("f", floats),
+        columns.boolean_column("b", booleans),
+        columns.string_column("s", texts_in),
     ]
     message = wire.encode_batch(
         wire.encode_columns(made), device="d", epoch=EPOCH, seq=seq, rows=len(integers), stream="s", compress=compress
@@ -71,9 +71,9 @@ def sample_message() -> bytes:
     """A batch of three rows."""
     body = wire.encode_columns(
         [
-            columns.timestamps("ts", array("q", [1, 2, 3])),
-            columns.strings("name", ["a", "b", "a"]),
-            columns.floats("value", array("d", [1.0, 2.5, -3.0])),
+            columns.timestamp_column("ts", array("q", [1, 2, 3])),
+            columns.string_column("name", ["a", "b", "a"]),
+            columns.float_column("value", array("d", [1.0, 2.5, -3.0])),
         ]
     )
     return wire.encode_batch(body, device="dev-1", epoch=EPOCH, seq=7, rows=3, stream="readings", function="host")
@@ -101,10 +101,10 @@ def test_corrupt_message_is_rejected_or_decodes_to_the_original(data: st.DataObj
 def test_skip_record_round_trip_keeps_stream_and_row_count_of_each_seq(
     first: int, entries: list[tuple[str, int]]
 ) -> None:
-    skipped = [wire.Skipped(first + i, stream, rows) for i, (stream, rows) in enumerate(entries)]
+    skipped = [wire.SkippedBatch(first + i, stream, rows) for i, (stream, rows) in enumerate(entries)]
     last = first + len(entries) - 1
     message = wire.encode_skip(
-        device="d", epoch=EPOCH, seq_first=first, seq_last=last, reason=wire.Reason.DROPPED, skipped=skipped
+        device="d", epoch=EPOCH, seq_first=first, seq_last=last, reason=wire.GapReason.DROPPED, skipped=skipped
     )
     header, body = wire.decode_header(message)
     assert wire.decode_skipped(header, body) == skipped
@@ -112,7 +112,7 @@ def test_skip_record_round_trip_keeps_stream_and_row_count_of_each_seq(
 
 
 def test_header_with_the_longest_names_fits_the_size_limit() -> None:
-    body = wire.encode_columns([columns.integers("i", [1])])
+    body = wire.encode_columns([columns.integer_column("i", [1])])
     message = wire.encode_batch(
         body,
         device="d" * limits.DEVICE_ID_CHARACTERS_MAX,

@@ -8,18 +8,18 @@ from pathlib import Path
 from edgewater.system.clock import SystemClock
 from stream_jobs.stateful.runner import Follower
 from tests.property.test_following import made_job
-from tests.unit.edgewater_server.alarms.test_service import HOT, Stack, readings
+from tests.unit.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 
 
 def test_open_alarm_is_not_notified_again_and_step_state_continues(tmp_path: Path) -> None:
     with tarfile.open(Path(__file__).with_name("2a3e8d6-alarms.tar.xz")) as sample:
         sample.extraction_filter = getattr(tarfile, "data_filter", None)
         sample.extractall(tmp_path)  # noqa: S202 - our own
-    stack = Stack(tmp_path, HOT)
+    stack = AlarmSetup(tmp_path, HOT)
     for seq, value in ((10, 90), (11, 20)):
         assert stack.texts() == []
         stack.lake.write({"readings": readings(value, seq=seq, ago_s=0)})
-        stack.started().look()
+        stack.start_service().run_once()
     (text,) = stack.texts()
     assert text.startswith("Over: boiler-1: temperature 95, above 80")
     Follower(stack.lake, made_job(), SystemClock()).look()

@@ -20,9 +20,9 @@ import pytest
 
 from edgewater.cli.dispatch import command_parser, top_parser
 from edgewater.cli.main import COMMANDS, main
-from edgewater.settings.loading import load
-from edgewater.settings.sections import declaration
-from edgewater_server.gateway.call_rules import read_rules
+from edgewater.settings.loading import load_settings
+from edgewater.settings.sections import import_settings_class
+from edgewater_server.gateway.call_rules import read_call_rules
 from tests.kit import forked
 from tests.kit.processes import Product, edgewater
 from tests.kit.running_stack import Running
@@ -140,8 +140,8 @@ def test_every_setting_is_read_from_a_file_and_from_the_environment(release: Pat
     assert sum(map(len, sections.values())) > 150
     for section, values in sections.items():
         variables = {f"EDGEWATER_{section}__{name}".upper(): str(value) for name, value in values.items()}
-        from_file = load(declaration(section), section, file=file, environment={})
-        assert load(declaration(section), section, environment=variables) == from_file
+        from_file = load_settings(import_settings_class(section), section, file=file, environment={})
+        assert load_settings(import_settings_class(section), section, environment=variables) == from_file
 
 
 @pytest.mark.parametrize("release", releases_with("tables.toml"), ids=lambda release: release.name)
@@ -159,7 +159,7 @@ def test_every_key_of_alarms_calls_and_mappings_is_understood(
     message = ["--topic", "plant/7/state", "--payload", '{"at": 1767319445, "temp": 20}']
     assert main(["mapping", "check", "--config", str(file), *message]) == 0
     assert re.search(r"boiler-7 .* temperature +20", capsys.readouterr().out)
-    assert len(read_rules(file)) == len(tables["calls"])
+    assert len(read_call_rules(file)) == len(tables["calls"])
 
 
 def _routes(service: str) -> list[str]:

@@ -23,7 +23,7 @@ from deltalake import DeltaTable
 
 import edgewater as public
 from edgewater.cli.main import main
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
 from edgewater.system.status_file import StatusFile
 from lake import Lake
@@ -221,7 +221,7 @@ def test_import_sends_only_waiting_and_new_rows(plant: Path, embedded_mqtt: Embe
     sent = [
         (header.device, row["value"])
         for header, body in map(decode_header, bridge.accepted)
-        for row in rows_of_body(batch_body(header, body), header.rows)
+        for row in decode_rows(batch_body(header, body), header.rows)
     ]
     assert sorted(sent) == [("boiler-1", 98), ("valve", "ajar"), ("valve", "shut")]
 

@@ -16,12 +16,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 
 import lake
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
 from edgewater.system.clock import ManualClock
-from edgewater.tls.enrollment_messages import digest_of
-from edgewater.tls.identity import client_context, holder_of, server_context
-from edgewater_server.ca.authority import Authority
+from edgewater.tls.enrollment_messages import authorities_digest
+from edgewater.tls.identity import client_context, read_certificate_info, server_context
+from edgewater_server.ca.authority import CertificateAuthority
 from tests.kit import forked
 from tests.kit.processes import Product, edgewater
 from tests.kit.services import EmbeddedLog
@@ -74,14 +74,16 @@ def test_released_spool_has_its_backlog_and_accepts_more_rows(release: Path, tmp
     spool = open_spool(place, device="pump", clock=ManualClock(wanted["at_s"] * 1_000_000))
     accepted(spool, batch(rows=3))
     messages = [
-        decode_header(held.message) for epoch in spool.epochs() for held in spool.read(epoch.epoch, 1, 1 << 20, 1000)
+        decode_header(held.message)
+        for epoch in spool.list_sessions()
+        for held in spool.read(epoch.epoch, 1, 1 << 20, 1000)
     ]
     spool.close()
     numbers = [
         row["number"]
         for header, body in messages
         if header.stream == "doors"
-        for row in rows_of_body(batch_body(header, body), header.rows)
+        for row in decode_rows(batch_body(header, body), header.rows)
     ]
     assert sorted(numbers) == list(range(wanted["waiting"]))
     assert sum(header.rows for header, _ in messages) == wanted["waiting"] + 3
@@ -168,10 +170,10 @@ LETTERS = "SELECT count(*), min(reason) FROM dead_letters"
 def test_released_ca_recognizes_and_renews_its_certificates(release: Path, tmp_path: Path) -> None:
     """The test uses the time at which the sample was written, because its certificates expire."""
     place, at_s = unpacked(release, "certificates", tmp_path), expected(release)["at_s"]
-    authority = Authority(place / "ca")
-    assert [one.name for one in authority.holders(at_s)] == ["pump", "service:bridge"]
+    authority = CertificateAuthority(place / "ca")
+    assert [one.name for one in authority.active_certificates(at_s)] == ["pump", "service:bridge"]
     for folder, name in (("pump", "pump"), ("bridge", "service:bridge")):
-        holder = holder_of(place / folder)
+        holder = read_certificate_info(place / folder)
         assert (holder.name, holder.from_s <= at_s < holder.until_s) == (name, True)
         client_context(place / folder)
         server_context(place / folder)
@@ -180,12 +182,12 @@ def test_released_ca_recognizes_and_renews_its_certificates(release: Path, tmp_p
         (issuer,) = x509.load_pem_x509_certificates(trusted)
         certificate.verify_directly_issued_by(issuer)
         der = certificate.public_bytes(Encoding.DER)
-        assert not authority.renew(der, digest_of(trusted.decode()), at_s).certificate
-        renewed = authority.renew(der, digest_of(trusted.decode()), at_s + 61 * DAY_S).certificate
+        assert not authority.renew(der, authorities_digest(trusted.decode()), at_s).certificate
+        renewed = authority.renew(der, authorities_digest(trusted.decode()), at_s + 61 * DAY_S).certificate
         (newer,) = x509.load_pem_x509_certificates(renewed.encode())
         newer.verify_directly_issued_by(issuer)
         assert newer.public_key() == certificate.public_key()
         assert newer.not_valid_after_utc > certificate.not_valid_after_utc
     authority.revoke("pump", at_s + 62 * DAY_S)
-    assert {one.name for one in authority.holders(at_s + 62 * DAY_S)} == {"service:bridge"}
+    assert {one.name for one in authority.active_certificates(at_s + 62 * DAY_S)} == {"service:bridge"}
     authority.close()

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from packaging.version import Version
 
-from edge_agent.install.paths import Layout, user_layout
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edge_agent.install.paths import InstallLayout, user_layout
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.played_systemd import PlayedSystemd
@@ -94,7 +94,7 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
     assert numbers.count(0) == 5
 
 
-def _passed(layout: Layout) -> bool:
+def _passed(layout: InstallLayout) -> bool:
     trial = json.loads((layout.program / "trial.json").read_bytes())
     verdict = layout.state / "verdict.json"
     found = json.loads(verdict.read_bytes()) if verdict.exists() else {}
@@ -103,4 +103,4 @@ def _passed(layout: Layout) -> bool:
 
 def _rows(message: bytes) -> list[dict[str, object]]:
     header, body = decode_header(message)
-    return list(rows_of_body(batch_body(header, body), header.rows))
+    return list(decode_rows(batch_body(header, body), header.rows))

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from . import groups, metadata, produce_fetch, topic_admin
-from .context import Answer, Broker, Handler, Large
+from .context import BrokerContext, BudgetedResponse, Handler, HandlerResult
 
-__all__ = ["HANDLERS", "Answer", "Broker", "Handler", "Large"]
+__all__ = ["HANDLERS", "BrokerContext", "BudgetedResponse", "Handler", "HandlerResult"]
 
 HANDLERS: dict[int, Handler] = {
     0: produce_fetch.produce,

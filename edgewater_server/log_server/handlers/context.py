@@ -8,30 +8,30 @@ from dataclasses import dataclass
 from typing import Any
 
 from edgewater.system.clock import Clock
-from edgewater_server.log_server.codec import Request
-from edgewater_server.log_server.group_coordinator import Coordinator
-from edgewater_server.log_server.memory_budget import Room
+from edgewater_server.log_server.codec import KafkaRequest
+from edgewater_server.log_server.group_coordinator import GroupCoordinator
+from edgewater_server.log_server.memory_budget import MemoryBudget
 from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import Store
+from edgewater_server.log_server.store import LogStore
 
-__all__ = ["LEADER_EPOCH", "NODE_ID", "Answer", "Broker", "Handler", "Large"]
+__all__ = ["LEADER_EPOCH", "NODE_ID", "BrokerContext", "BudgetedResponse", "Handler", "HandlerResult"]
 
 NODE_ID = 0
 LEADER_EPOCH = 0
 
 
 @dataclass
-class Broker:
+class BrokerContext:
     """The single node, which leads all partitions and coordinates all groups. `host` and `port` are advertised."""
 
     settings: LogSettings
-    store: Store
-    coordinator: Coordinator
+    store: LogStore
+    coordinator: GroupCoordinator
     clock: Clock
     loop: asyncio.AbstractEventLoop
     host: str
     port: int
-    unsent: Room
+    unsent: MemoryBudget
     """The memory budget for records in responses that clients have not read yet."""
 
     def now_ms(self) -> int:
@@ -40,14 +40,14 @@ class Broker:
 
 
 @dataclass(frozen=True, slots=True)
-class Large:
+class BudgetedResponse:
     """A response whose records hold `bytes` of `BrokerContext.unsent`. The connection that sends it releases them."""
 
     response: Any
     bytes: int
 
 
-Answer = Any
+HandlerResult = Any
 """A response message, a BudgetedResponse, None if the protocol has no response, or an awaitable of one of these."""
 
-Handler = Callable[[Broker, Request], Answer | Awaitable[Answer]]
+Handler = Callable[[BrokerContext, KafkaRequest], HandlerResult | Awaitable[HandlerResult]]

@@ -20,18 +20,18 @@ from edgewater_server.log_server.codec import (
     DescribeGroupsResponse,
     HeartbeatResponse,
     JoinGroupResponse,
+    KafkaRequest,
     LeaveGroupResponse,
     ListGroupsResponse,
     OffsetCommitResponse,
     OffsetDeleteResponse,
     OffsetFetchResponse,
-    Request,
     SyncGroupResponse,
 )
-from edgewater_server.log_server.consumer_group import Joining, JoinReply, SyncReply
-from edgewater_server.log_server.error_codes import Code, ProtocolError
+from edgewater_server.log_server.consumer_group import JoinReply, JoinRequest, SyncReply
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
 
-from .context import Broker
+from .context import BrokerContext
 
 __all__ = [
     "delete_groups",
@@ -52,11 +52,11 @@ _INVITES_FROM_VERSION = 4
 _LEAVES_MANY_FROM_VERSION = 3
 
 
-def join_group(broker: Broker, request: Request) -> Any:
+def join_group(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle JoinGroup. The response is sent when the group's next generation has formed."""
     body = request.body
     rebalance_ms = body.rebalance_timeout_ms if body.rebalance_timeout_ms >= 0 else body.session_timeout_ms
-    joining = Joining(
+    joining = JoinRequest(
         member_id=body.member_id,
         instance_id=body.group_instance_id,
         client_id=request.client_id,
@@ -69,16 +69,16 @@ def join_group(broker: Broker, request: Request) -> Any:
     try:
         reply = broker.coordinator.join(body.group_id, joining, invite=request.version >= _INVITES_FROM_VERSION)
     except ProtocolError as error:
-        return _joined(JoinReply(code=error.code, member_id=body.member_id))
-    return _joined(reply) if isinstance(reply, JoinReply) else _await_reply(reply)
+        return _build_join_response(JoinReply(code=error.code, member_id=body.member_id))
+    return _build_join_response(reply) if isinstance(reply, JoinReply) else _await_reply(reply)
 
 
 async def _await_reply(future: asyncio.Future[JoinReply | SyncReply]) -> Any:
     reply = await future
-    return _joined(reply) if isinstance(reply, JoinReply) else _synced(reply)
+    return _build_join_response(reply) if isinstance(reply, JoinReply) else _build_sync_response(reply)
 
 
-def _joined(reply: JoinReply) -> Any:
+def _build_join_response(reply: JoinReply) -> Any:
     members = [
         JoinGroupResponse.JoinGroupResponseMember(member_id=member_id, group_instance_id=instance_id, metadata=metadata)
         for member_id, instance_id, metadata in reply.members
@@ -93,7 +93,7 @@ def _joined(reply: JoinReply) -> Any:
     )
 
 
-def sync_group(broker: Broker, request: Request) -> Any:
+def sync_group(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle SyncGroup, in which the leader sends the assignments and every member receives its own."""
     body = request.body
     assignments = {entry.member_id: entry.assignment or b"" for entry in body.assignments}
@@ -102,15 +102,15 @@ def sync_group(broker: Broker, request: Request) -> Any:
             body.group_id, body.member_id, body.group_instance_id, body.generation_id, assignments
         )
     except ProtocolError as error:
-        return _synced(SyncReply(error.code))
+        return _build_sync_response(SyncReply(error.code))
     return _await_reply(future)
 
 
-def _synced(reply: SyncReply) -> Any:
+def _build_sync_response(reply: SyncReply) -> Any:
     return SyncGroupResponse(error_code=reply.code, assignment=reply.assignment)
 
 
-def heartbeat(broker: Broker, request: Request) -> Any:
+def heartbeat(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle Heartbeat, which extends the member's session."""
     body = request.body
     try:
@@ -120,30 +120,30 @@ def heartbeat(broker: Broker, request: Request) -> Any:
     return HeartbeatResponse(error_code=code)
 
 
-def leave_group(broker: Broker, request: Request) -> Any:
+def leave_group(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle LeaveGroup, which removes members without waiting for their session timeout."""
     body = request.body
     if request.version < _LEAVES_MANY_FROM_VERSION:
-        return LeaveGroupResponse(error_code=_leave(broker, body.group_id, body.member_id, None))
+        return LeaveGroupResponse(error_code=_remove_member(broker, body.group_id, body.member_id, None))
     members = [
         LeaveGroupResponse.MemberResponse(
             member_id=member.member_id,
             group_instance_id=member.group_instance_id,
-            error_code=_leave(broker, body.group_id, member.member_id, member.group_instance_id),
+            error_code=_remove_member(broker, body.group_id, member.member_id, member.group_instance_id),
         )
         for member in body.members
     ]
-    return LeaveGroupResponse(error_code=Code.NONE, members=members)
+    return LeaveGroupResponse(error_code=ErrorCode.NONE, members=members)
 
 
-def _leave(broker: Broker, group: str, member_id: str, instance_id: str | None) -> Code:
+def _remove_member(broker: BrokerContext, group: str, member_id: str, instance_id: str | None) -> ErrorCode:
     try:
         return broker.coordinator.leave(group, member_id, instance_id)
     except ProtocolError as error:
         return error.code
 
 
-def offset_commit(broker: Broker, request: Request) -> Any:
+def offset_commit(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle OffsetCommit, storing the offsets of the partitions that exist."""
     body = request.body
     try:
@@ -152,13 +152,13 @@ def offset_commit(broker: Broker, request: Request) -> Any:
         )
     except ProtocolError as error:
         code = error.code
-    codes: dict[tuple[str, int], Code] = {}
+    codes: dict[tuple[str, int], ErrorCode] = {}
     accepted: list[CommittedOffset] = []
     for topic in body.topics:
         for partition in topic.partitions:
             key = (topic.name, partition.partition_index)
-            codes[key] = code if code is not Code.NONE else _check_offset(broker, topic.name, partition)
-            if codes[key] is Code.NONE:
+            codes[key] = code if code is not ErrorCode.NONE else _check_offset(broker, topic.name, partition)
+            if codes[key] is ErrorCode.NONE:
                 metadata = partition.committed_metadata or ""
                 accepted.append(
                     CommittedOffset(*key, partition.committed_offset, partition.committed_leader_epoch, metadata)
@@ -169,7 +169,7 @@ def offset_commit(broker: Broker, request: Request) -> Any:
         except sqlite3.Error as error:
             _LOG.error("offsets of group %s were not stored: %s", body.group_id, error)
             codes.update(
-                {(partition.topic, partition.partition): Code.COORDINATOR_NOT_AVAILABLE for partition in accepted}
+                {(partition.topic, partition.partition): ErrorCode.COORDINATOR_NOT_AVAILABLE for partition in accepted}
             )
     topics = [
         OffsetCommitResponse.OffsetCommitResponseTopic(
@@ -186,20 +186,20 @@ def offset_commit(broker: Broker, request: Request) -> Any:
     return OffsetCommitResponse(topics=topics)
 
 
-def _check_offset(broker: Broker, topic: str, requested: Any) -> Code:
+def _check_offset(broker: BrokerContext, topic: str, requested: Any) -> ErrorCode:
     try:
         broker.store.partition(topic, requested.partition_index)
     except ProtocolError as error:
         return error.code
     if len(requested.committed_metadata or "") > METADATA_CHARACTERS_MAX:
-        return Code.OFFSET_METADATA_TOO_LARGE
-    return Code.NONE
+        return ErrorCode.OFFSET_METADATA_TOO_LARGE
+    return ErrorCode.NONE
 
 
-def offset_delete(broker: Broker, request: Request) -> Any:
+def offset_delete(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle OffsetDelete, which deletes a group's offsets for some partitions."""
     body = request.body
-    codes: dict[tuple[str, int], Code] = {}
+    codes: dict[tuple[str, int], ErrorCode] = {}
     for topic in body.topics:
         for partition in topic.partitions:
             try:
@@ -207,16 +207,16 @@ def offset_delete(broker: Broker, request: Request) -> Any:
             except ProtocolError as error:
                 codes[topic.name, partition.partition_index] = error.code
             else:
-                codes[topic.name, partition.partition_index] = Code.NONE
+                codes[topic.name, partition.partition_index] = ErrorCode.NONE
     try:
         codes |= broker.coordinator.delete_offsets(
-            body.group_id, [key for key, code in codes.items() if code is Code.NONE]
+            body.group_id, [key for key, code in codes.items() if code is ErrorCode.NONE]
         )
     except ProtocolError as error:
         return OffsetDeleteResponse(error_code=error.code, topics=[])
     except sqlite3.Error as error:
         _LOG.error("offsets of group %s were not deleted: %s", body.group_id, error)
-        return OffsetDeleteResponse(error_code=Code.COORDINATOR_NOT_AVAILABLE, topics=[])
+        return OffsetDeleteResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE, topics=[])
     topics = [
         OffsetDeleteResponse.OffsetDeleteResponseTopic(
             name=topic.name,
@@ -229,13 +229,13 @@ def offset_delete(broker: Broker, request: Request) -> Any:
         )
         for topic in body.topics
     ]
-    return OffsetDeleteResponse(error_code=Code.NONE, topics=topics)
+    return OffsetDeleteResponse(error_code=ErrorCode.NONE, topics=topics)
 
 
-def offset_fetch(broker: Broker, request: Request) -> Any:
+def offset_fetch(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle OffsetFetch, for the requested partitions or for all of them."""
     body = request.body
-    committed = broker.coordinator.committed(body.group_id)
+    committed = broker.coordinator.load_committed(body.group_id)
     if body.topics is None:
         requested: dict[str, list[int]] = {}
         for topic, number in committed:
@@ -244,46 +244,51 @@ def offset_fetch(broker: Broker, request: Request) -> Any:
         requested = {topic.name: list(topic.partition_indexes) for topic in body.topics}
     topics = [
         OffsetFetchResponse.OffsetFetchResponseTopic(
-            name=name, partitions=[_fetched(number, committed.get((name, number))) for number in numbers]
+            name=name, partitions=[_build_offset_entry(number, committed.get((name, number))) for number in numbers]
         )
         for name, numbers in requested.items()
     ]
-    return OffsetFetchResponse(topics=topics, error_code=Code.NONE)
+    return OffsetFetchResponse(topics=topics, error_code=ErrorCode.NONE)
 
 
-def _fetched(number: int, offset: CommittedOffset | None) -> Any:
+def _build_offset_entry(number: int, offset: CommittedOffset | None) -> Any:
     return OffsetFetchResponse.OffsetFetchResponseTopic.OffsetFetchResponsePartition(
         partition_index=number,
         committed_offset=-1 if offset is None else offset.offset,
         committed_leader_epoch=-1 if offset is None else offset.leader_epoch,
         metadata="" if offset is None else offset.metadata,
-        error_code=Code.NONE,
+        error_code=ErrorCode.NONE,
     )
 
 
-def list_groups(broker: Broker, _: Request) -> Any:
+def list_groups(broker: BrokerContext, _: KafkaRequest) -> Any:
     """Handle ListGroups, listing the groups that have members or committed offsets."""
     groups = []
     for name in broker.coordinator.names:
-        group = broker.coordinator.group(name)
+        group = broker.coordinator.get_group(name)
         kind = "consumer" if group is None else group.protocol_type
         groups.append(ListGroupsResponse.ListedGroup(group_id=name, protocol_type=kind))
-    return ListGroupsResponse(error_code=Code.NONE, groups=groups)
+    return ListGroupsResponse(error_code=ErrorCode.NONE, groups=groups)
 
 
-def describe_groups(broker: Broker, request: Request) -> Any:
+def describe_groups(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle DescribeGroups, which returns the state and members of each group."""
     existing = set(broker.coordinator.names)
-    groups = [_describe(broker, name, known=name in existing) for name in dict.fromkeys(request.body.groups)]
+    groups = [_describe_group(broker, name, known=name in existing) for name in dict.fromkeys(request.body.groups)]
     return DescribeGroupsResponse(groups=groups)
 
 
-def _describe(broker: Broker, name: str, *, known: bool) -> Any:
-    group = broker.coordinator.group(name)
+def _describe_group(broker: BrokerContext, name: str, *, known: bool) -> Any:
+    group = broker.coordinator.get_group(name)
     if group is None:
         state, kind = ("Empty", "consumer") if known else ("Dead", "")
         return DescribeGroupsResponse.DescribedGroup(
-            error_code=Code.NONE, group_id=name, group_state=state, protocol_type=kind, protocol_data="", members=[]
+            error_code=ErrorCode.NONE,
+            group_id=name,
+            group_state=state,
+            protocol_type=kind,
+            protocol_data="",
+            members=[],
         )
     members = [
         DescribeGroupsResponse.DescribedGroup.DescribedGroupMember(
@@ -291,13 +296,13 @@ def _describe(broker: Broker, name: str, *, known: bool) -> Any:
             group_instance_id=member.joining.instance_id,
             client_id=member.joining.client_id,
             client_host=member.joining.client_host,
-            member_metadata=member.metadata(group.protocol),
+            member_metadata=member.get_metadata(group.protocol),
             member_assignment=member.assignment,
         )
         for member in group.members.values()
     ]
     return DescribeGroupsResponse.DescribedGroup(
-        error_code=Code.NONE,
+        error_code=ErrorCode.NONE,
         group_id=name,
         group_state=group.state.value,
         protocol_type=group.protocol_type,
@@ -306,7 +311,7 @@ def _describe(broker: Broker, name: str, *, known: bool) -> Any:
     )
 
 
-def delete_groups(broker: Broker, request: Request) -> Any:
+def delete_groups(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle DeleteGroups, which deletes empty groups and their offsets."""
     results = [
         DeleteGroupsResponse.DeletableGroupResult(group_id=name, error_code=broker.coordinator.delete(name))

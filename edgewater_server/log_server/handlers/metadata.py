@@ -17,14 +17,14 @@ from edgewater_server.log_server.codec import (
     DescribeClusterResponse,
     FindCoordinatorResponse,
     InitProducerIdResponse,
+    KafkaRequest,
     MetadataResponse,
-    Request,
-    advertised,
+    list_advertised_versions,
 )
-from edgewater_server.log_server.error_codes import Code, ProtocolError
-from edgewater_server.log_server.store import Topic
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
+from edgewater_server.log_server.store import LogTopic
 
-from .context import LEADER_EPOCH, NODE_ID, Broker
+from .context import LEADER_EPOCH, NODE_ID, BrokerContext
 
 __all__ = ["api_versions", "describe_cluster", "find_coordinator", "init_producer_id", "metadata"]
 
@@ -32,25 +32,25 @@ _LOG = logging.getLogger(__name__)
 _GROUP_KEY = 0
 
 
-def api_versions(_: Broker, __: Request | None, code: Code = Code.NONE) -> Any:
+def api_versions(_: BrokerContext, __: KafkaRequest | None, code: ErrorCode = ErrorCode.NONE) -> Any:
     """Handle ApiVersions. Transactions and the new consumer group protocol are not advertised."""
     keys = [
         ApiVersionsResponse.ApiVersion(api_key=key, min_version=min_version, max_version=max_version)
-        for key, min_version, max_version in advertised()
+        for key, min_version, max_version in list_advertised_versions()
     ]
     return ApiVersionsResponse(error_code=code, api_keys=keys)
 
 
-def metadata(broker: Broker, request: Request) -> Any:
+def metadata(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle Metadata, describing this broker and the topics requested by name or id."""
     requested = request.body.topics
     if requested is None or (request.version == 0 and not requested):
-        topics = [_describe(topic) for topic in broker.store.topics.values()]
+        topics = [_describe_topic(topic) for topic in broker.store.topics.values()]
     else:
         by_id = {topic.id: topic.name for topic in broker.store.topics.values()}
         create = broker.settings.auto_create_topics and request.body.allow_auto_topic_creation
         unique = {(entry.name, entry.topic_id): entry for entry in requested}
-        topics = [_find(broker, entry, by_id, create=create) for entry in unique.values()]
+        topics = [_describe_requested_topic(broker, entry, by_id, create=create) for entry in unique.values()]
     return MetadataResponse(
         brokers=[
             MetadataResponse.MetadataResponseBroker(node_id=NODE_ID, host=broker.host, port=broker.port, rack=None)
@@ -61,12 +61,14 @@ def metadata(broker: Broker, request: Request) -> Any:
     )
 
 
-def _find(broker: Broker, requested: Any, by_id: dict[uuid.UUID, str], *, create: bool) -> Any:
+def _describe_requested_topic(
+    broker: BrokerContext, requested: Any, by_id: dict[uuid.UUID, str], *, create: bool
+) -> Any:
     name: str | None = requested.name
     if name is None:
         name = by_id.get(requested.topic_id)
     if name is None:
-        code = Code.UNKNOWN_TOPIC_ID
+        code = ErrorCode.UNKNOWN_TOPIC_ID
         return MetadataResponse.MetadataResponseTopic(
             error_code=code, name=None, topic_id=requested.topic_id, partitions=[]
         )
@@ -74,20 +76,20 @@ def _find(broker: Broker, requested: Any, by_id: dict[uuid.UUID, str], *, create
         try:
             broker.store.create_topic(name, broker.settings.partitions_default, {})
         except (ProtocolError, OSError, sqlite3.Error) as error:
-            code = error.code if isinstance(error, ProtocolError) else Code.KAFKA_STORAGE_ERROR
+            code = error.code if isinstance(error, ProtocolError) else ErrorCode.KAFKA_STORAGE_ERROR
             _LOG.warning("topic %s was not created: %s", name[:100], error)
             return MetadataResponse.MetadataResponseTopic(error_code=code, name=name, partitions=[])
     topic = broker.store.topics.get(name)
     if topic is None:
-        code = Code.UNKNOWN_TOPIC_OR_PARTITION
+        code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return MetadataResponse.MetadataResponseTopic(error_code=code, name=name, partitions=[])
-    return _describe(topic)
+    return _describe_topic(topic)
 
 
-def _describe(topic: Topic) -> Any:
+def _describe_topic(topic: LogTopic) -> Any:
     partitions = [
         MetadataResponse.MetadataResponseTopic.MetadataResponsePartition(
-            error_code=Code.NONE,
+            error_code=ErrorCode.NONE,
             partition_index=number,
             leader_id=NODE_ID,
             leader_epoch=LEADER_EPOCH,
@@ -98,37 +100,37 @@ def _describe(topic: Topic) -> Any:
         for number in range(len(topic.partitions))
     ]
     return MetadataResponse.MetadataResponseTopic(
-        error_code=Code.NONE, name=topic.name, topic_id=topic.id, is_internal=False, partitions=partitions
+        error_code=ErrorCode.NONE, name=topic.name, topic_id=topic.id, is_internal=False, partitions=partitions
     )
 
 
-def describe_cluster(broker: Broker, _: Request) -> Any:
+def describe_cluster(broker: BrokerContext, _: KafkaRequest) -> Any:
     """Handle DescribeCluster. The only broker is also the controller."""
     brokers = [DescribeClusterResponse.DescribeClusterBroker(broker_id=NODE_ID, host=broker.host, port=broker.port)]
     return DescribeClusterResponse(cluster_id=broker.store.catalog.cluster_id, controller_id=NODE_ID, brokers=brokers)
 
 
-def find_coordinator(broker: Broker, request: Request) -> Any:
+def find_coordinator(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle FindCoordinator. This node coordinates every group; transactions are rejected."""
     if request.body.key_type != _GROUP_KEY:
-        code, message = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "transactions are not supported by this log"
+        code, message = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "transactions are not supported by this log"
         return FindCoordinatorResponse(error_code=code, error_message=message, node_id=-1, host="", port=-1)
     return FindCoordinatorResponse(
-        error_code=Code.NONE, error_message=None, node_id=NODE_ID, host=broker.host, port=broker.port
+        error_code=ErrorCode.NONE, error_message=None, node_id=NODE_ID, host=broker.host, port=broker.port
     )
 
 
-def init_producer_id(broker: Broker, request: Request) -> Any:
+def init_producer_id(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle InitProducerId for an idempotent producer. A transactional id gets an error that clients do not retry."""
     if request.body.transactional_id is not None:
         return InitProducerIdResponse(
-            error_code=Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, producer_id=-1, producer_epoch=-1
+            error_code=ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, producer_id=-1, producer_epoch=-1
         )
     try:
-        producer_id = broker.store.catalog.producer_id()
+        producer_id = broker.store.catalog.allocate_producer_id()
     except sqlite3.Error as error:
         # Apache Kafka returns this code while it has no ids available, and clients retry.
         _LOG.error("cannot allocate a producer id: %s", error)
-        code = Code.COORDINATOR_LOAD_IN_PROGRESS
+        code = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         return InitProducerIdResponse(error_code=code, producer_id=-1, producer_epoch=-1)
-    return InitProducerIdResponse(error_code=Code.NONE, producer_id=producer_id, producer_epoch=0)
+    return InitProducerIdResponse(error_code=ErrorCode.NONE, producer_id=producer_id, producer_epoch=0)

@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from edgewater.errors import DecodeError
-from edgewater_server.log_server.codec import FetchResponse, ListOffsetsResponse, ProduceResponse, Request
-from edgewater_server.log_server.error_codes import Code, ProtocolError
-from edgewater_server.log_server.partition import Partition
+from edgewater_server.log_server.codec import FetchResponse, KafkaRequest, ListOffsetsResponse, ProduceResponse
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
+from edgewater_server.log_server.partition import LogPartition
 
-from .context import LEADER_EPOCH, Answer, Broker, Large
+from .context import LEADER_EPOCH, BrokerContext, BudgetedResponse, HandlerResult
 
 __all__ = ["fetch", "list_offsets", "produce"]
 
@@ -33,58 +33,61 @@ _PartitionResponse = ProduceResponse.TopicProduceResponse.PartitionProduceRespon
 _PartitionData = FetchResponse.FetchableTopicResponse.PartitionData
 
 
-class _Produced:
+class _PendingProduce:
     """A produce request in flight: its response, and the number of partitions that are not yet synced."""
 
-    def __init__(self, broker: Broker, body: Any) -> None:
+    def __init__(self, broker: BrokerContext, body: Any) -> None:
         self.body = body
         self.now_ms = broker.now_ms()
-        self._future: asyncio.Future[Answer] = broker.loop.create_future()
-        self._open = 1
+        self._future: asyncio.Future[HandlerResult] = broker.loop.create_future()
+        self._outstanding = 1
         self.response = ProduceResponse(responses=[], throttle_time_ms=0)
 
-    def wait_for(self, partition: Partition, next_offset: int, entry: Any) -> None:
+    def wait_for(self, partition: LogPartition, next_offset: int, entry: Any) -> None:
         """Delay the response until everything below `next_offset` is synced."""
-        self._open += 1
+        self._outstanding += 1
 
-        def on_synced(code: Code) -> None:
-            if code is not Code.NONE:
+        def on_synced(code: ErrorCode) -> None:
+            if code is not ErrorCode.NONE:
                 entry.error_code, entry.base_offset = code, -1
                 entry.error_message = partition.failure
-            self._close_one()
+            self._count_down()
 
         partition.when_synced(next_offset, on_synced)
 
-    def _close_one(self) -> None:
-        self._open -= 1
-        if not self._open and not self._future.done():
+    def _count_down(self) -> None:
+        self._outstanding -= 1
+        if not self._outstanding and not self._future.done():
             self._future.set_result(self.response)
 
-    def answer(self) -> asyncio.Future[Answer]:
+    def finish(self) -> asyncio.Future[HandlerResult]:
         """Return the future of the response. Call this once, after all calls of `wait_for()`."""
-        self._close_one()
+        self._count_down()
         return self._future
 
 
-def produce(broker: Broker, request: Request) -> Any:
+def produce(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle Produce, appending one batch to each partition."""
     body = request.body
-    pending = _Produced(broker, body)
+    pending = _PendingProduce(broker, body)
     for topic in body.topic_data:
-        entries = [_produce_one(broker, topic.name, partition_data, pending) for partition_data in topic.partition_data]
+        entries = [
+            _produce_to_partition(broker, topic.name, partition_data, pending)
+            for partition_data in topic.partition_data
+        ]
         pending.response.responses.append(
             ProduceResponse.TopicProduceResponse(name=topic.name, partition_responses=entries)
         )
     if body.acks == _ACKS_NONE:
         return None
-    return pending.answer()
+    return pending.finish()
 
 
-def _produce_one(broker: Broker, topic: str, data: Any, pending: _Produced) -> Any:
+def _produce_to_partition(broker: BrokerContext, topic: str, data: Any, pending: _PendingProduce) -> Any:
     body = pending.body
     entry = _PartitionResponse(
         index=data.index,
-        error_code=Code.NONE,
+        error_code=ErrorCode.NONE,
         base_offset=-1,
         log_append_time_ms=-1,
         log_start_offset=-1,
@@ -109,49 +112,49 @@ def _produce_one(broker: Broker, topic: str, data: Any, pending: _Produced) -> A
 def _check_produce(body: Any) -> None:
     if body.transactional_id is not None:
         message = "transactions are not supported by this log"
-        raise ProtocolError(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
+        raise ProtocolError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
     if body.acks not in {_ACKS_ALL, _ACKS_NONE, _ACKS_LEADER}:
-        raise ProtocolError(Code.INVALID_REQUIRED_ACKS, f"acks of {body.acks}; use 0, 1 or -1 (all)")
+        raise ProtocolError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks of {body.acks}; use 0, 1 or -1 (all)")
 
 
 @dataclass
-class _Read:
+class _PartitionRead:
     """The result of reading one partition for a fetch."""
 
     topic: str
     number: int
-    code: Code
+    code: ErrorCode
     records: bytes = b""
-    partition: Partition | None = None
+    partition: LogPartition | None = None
 
 
-def fetch(broker: Broker, request: Request) -> Any:
+def fetch(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle Fetch, waiting up to max_wait_ms for min_bytes of records."""
-    reads = _read_all(broker, request.body)
+    reads = _read_partitions(broker, request.body)
     wait_s = min(request.body.max_wait_ms / 1000, WAIT_MAX_S)
-    if wait_s <= 0 or _enough(broker, request.body, reads):
-        return _held(broker, reads)
+    if wait_s <= 0 or _is_fetch_ready(broker, request.body, reads):
+        return _build_budgeted_response(broker, reads)
     return broker.loop.create_task(_wait_and_fetch(broker, request.body, reads, broker.loop.time() + wait_s))
 
 
-async def _wait_and_fetch(broker: Broker, body: Any, reads: list[_Read], deadline_s: float) -> Any:
-    while not _enough(broker, body, reads) and broker.loop.time() < deadline_s:
+async def _wait_and_fetch(broker: BrokerContext, body: Any, reads: list[_PartitionRead], deadline_s: float) -> Any:
+    while not _is_fetch_ready(broker, body, reads) and broker.loop.time() < deadline_s:
         partitions = [read.partition for read in reads if read.partition]
         del reads
-        await _any_moved(broker, partitions, deadline_s)
-        reads = _read_all(broker, body)
-    return _held(broker, reads)
+        await _wait_for_change(broker, partitions, deadline_s)
+        reads = _read_partitions(broker, body)
+    return _build_budgeted_response(broker, reads)
 
 
-def _held(broker: Broker, reads: list[_Read]) -> Any:
+def _build_budgeted_response(broker: BrokerContext, reads: list[_PartitionRead]) -> Any:
     size = sum(len(read.records) for read in reads)
     if not size:
-        return _fetched(reads)
-    broker.unsent.hold(size)
-    return Large(_fetched(reads), size)
+        return _build_fetch_response(reads)
+    broker.unsent.force_acquire(size)
+    return BudgetedResponse(_build_fetch_response(reads), size)
 
 
-async def _any_moved(broker: Broker, partitions: list[Partition], deadline_s: float) -> None:
+async def _wait_for_change(broker: BrokerContext, partitions: list[LogPartition], deadline_s: float) -> None:
     """Wait until a partition has new records, the memory budget has space again, or the deadline passes."""
     changed: asyncio.Future[None] = broker.loop.create_future()
 
@@ -161,7 +164,7 @@ async def _any_moved(broker: Broker, partitions: list[Partition], deadline_s: fl
 
     watcher: Callable[[], None] = wake
     timer = broker.loop.call_at(deadline_s, wake)
-    if not broker.unsent.left:
+    if not broker.unsent.available:
         broker.unsent.waiters[watcher] = None
     for partition in partitions:
         partition.watchers.add(watcher)
@@ -174,45 +177,49 @@ async def _any_moved(broker: Broker, partitions: list[Partition], deadline_s: fl
             partition.watchers.discard(watcher)
 
 
-def _read_all(broker: Broker, body: Any) -> list[_Read]:
-    budget_left = broker.unsent.left
+def _read_partitions(broker: BrokerContext, body: Any) -> list[_PartitionRead]:
+    budget_left = broker.unsent.available
     remaining = min(max(body.max_bytes, 0), broker.settings.fetch_bytes_max, budget_left)
-    reads: list[_Read] = []
+    reads: list[_PartitionRead] = []
     empty = budget_left > 0
     for topic in body.topics:
         for requested in topic.partitions:
             bytes_max = min(remaining, max(requested.partition_max_bytes, 0))
-            read = _read_one(broker, topic.topic, requested, bytes_max, whole_first=empty)
+            read = _read_partition(broker, topic.topic, requested, bytes_max, whole_first=empty)
             remaining = max(0, remaining - len(read.records))
             empty = empty and not read.records
             reads.append(read)
     return reads
 
 
-def _read_one(broker: Broker, topic: str, requested: Any, bytes_max: int, *, whole_first: bool) -> _Read:
+def _read_partition(
+    broker: BrokerContext, topic: str, requested: Any, bytes_max: int, *, whole_first: bool
+) -> _PartitionRead:
     try:
         partition = broker.store.partition(topic, requested.partition)
     except ProtocolError as error:
-        return _Read(topic, requested.partition, error.code)
+        return _PartitionRead(topic, requested.partition, error.code)
     if not bytes_max and not whole_first:
-        return _Read(topic, requested.partition, Code.NONE, partition=partition)
+        return _PartitionRead(topic, requested.partition, ErrorCode.NONE, partition=partition)
     try:
         records = partition.read(requested.fetch_offset, bytes_max, whole_first=whole_first)
     except ProtocolError as error:
-        return _Read(topic, requested.partition, error.code, partition=partition)
+        return _PartitionRead(topic, requested.partition, error.code, partition=partition)
     except (OSError, DecodeError) as error:
         _LOG.error("read of %s-%d at offset %d failed: %s", topic, requested.partition, requested.fetch_offset, error)
-        return _Read(topic, requested.partition, Code.KAFKA_STORAGE_ERROR, partition=partition)
-    return _Read(topic, requested.partition, Code.NONE, records, partition)
+        return _PartitionRead(topic, requested.partition, ErrorCode.KAFKA_STORAGE_ERROR, partition=partition)
+    return _PartitionRead(topic, requested.partition, ErrorCode.NONE, records, partition)
 
 
-def _enough(broker: Broker, body: Any, reads: list[_Read]) -> bool:
+def _is_fetch_ready(broker: BrokerContext, body: Any, reads: list[_PartitionRead]) -> bool:
     """Return True if there are enough bytes to respond, or an error that the client should see."""
     min_bytes = min(body.min_bytes, body.max_bytes, broker.settings.fetch_bytes_max)
-    return sum(len(read.records) for read in reads) >= min_bytes or any(read.code is not Code.NONE for read in reads)
+    return sum(len(read.records) for read in reads) >= min_bytes or any(
+        read.code is not ErrorCode.NONE for read in reads
+    )
 
 
-def _fetched(reads: list[_Read]) -> Any:
+def _build_fetch_response(reads: list[_PartitionRead]) -> Any:
     topics: dict[str, list[Any]] = {}
     for read in reads:
         synced, start = -1, -1
@@ -232,10 +239,10 @@ def _fetched(reads: list[_Read]) -> Any:
     responses = [
         FetchResponse.FetchableTopicResponse(topic=name, partitions=partitions) for name, partitions in topics.items()
     ]
-    return FetchResponse(throttle_time_ms=0, error_code=Code.NONE, session_id=0, responses=responses)
+    return FetchResponse(throttle_time_ms=0, error_code=ErrorCode.NONE, session_id=0, responses=responses)
 
 
-async def list_offsets(broker: Broker, request: Request) -> Any:
+async def list_offsets(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle ListOffsets: find the earliest offset, the latest, or the first at or after a timestamp.
 
     The handler yields to the event loop before each search by timestamp.
@@ -246,13 +253,13 @@ async def list_offsets(broker: Broker, request: Request) -> Any:
         for requested in topic.partitions:
             if requested.timestamp >= 0:
                 await asyncio.sleep(0)
-            partitions.append(_list_one(broker, topic.name, requested))
+            partitions.append(_list_partition_offset(broker, topic.name, requested))
         topics.append(ListOffsetsResponse.ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
     return ListOffsetsResponse(topics=topics)
 
 
-def _list_one(broker: Broker, topic: str, requested: Any) -> Any:
-    code, offset, timestamp_ms = Code.NONE, -1, -1
+def _list_partition_offset(broker: BrokerContext, topic: str, requested: Any) -> Any:
+    code, offset, timestamp_ms = ErrorCode.NONE, -1, -1
     try:
         partition = broker.store.partition(topic, requested.partition_index)
         if requested.timestamp == _LATEST:
@@ -260,14 +267,14 @@ def _list_one(broker: Broker, topic: str, requested: Any) -> Any:
         elif requested.timestamp == _EARLIEST:
             offset = partition.log_start_offset
         elif requested.timestamp < 0:
-            code = Code.UNSUPPORTED_VERSION
+            code = ErrorCode.UNSUPPORTED_VERSION
         else:
-            offset, timestamp_ms = partition.offset_at(requested.timestamp) or (-1, -1)
+            offset, timestamp_ms = partition.find_offset_by_time(requested.timestamp) or (-1, -1)
     except ProtocolError as error:
         code = error.code
     except (OSError, DecodeError) as error:
         _LOG.error("search of %s-%d by time failed: %s", topic, requested.partition_index, error)
-        code = Code.KAFKA_STORAGE_ERROR
+        code = ErrorCode.KAFKA_STORAGE_ERROR
     return ListOffsetsResponse.ListOffsetsTopicResponse.ListOffsetsPartitionResponse(
         partition_index=requested.partition_index,
         error_code=code,

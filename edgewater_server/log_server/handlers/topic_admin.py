@@ -23,12 +23,12 @@ from edgewater_server.log_server.codec import (
     DeleteTopicsResponse,
     DescribeConfigsResponse,
     IncrementalAlterConfigsResponse,
-    Request,
+    KafkaRequest,
 )
-from edgewater_server.log_server.error_codes import Code, ProtocolError
-from edgewater_server.log_server.topic_config import CONFIG_TYPES, check_configs, defaults
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
+from edgewater_server.log_server.topic_config import CONFIG_TYPES, check_configs, get_topic_defaults
 
-from .context import NODE_ID, Broker
+from .context import NODE_ID, BrokerContext
 
 __all__ = [
     "alter_configs",
@@ -47,7 +47,7 @@ _LISTS = {"cleanup.policy": "delete"}
 """Settings that are lists, with their defaults."""
 
 
-async def _attempt(change: Callable[[], object]) -> tuple[Code, str | None]:
+async def _apply_change(change: Callable[[], object]) -> tuple[ErrorCode, str | None]:
     """Yield to the event loop, then run `change`. Return the error code and message for the client."""
     await asyncio.sleep(0)
     try:
@@ -55,23 +55,25 @@ async def _attempt(change: Callable[[], object]) -> tuple[Code, str | None]:
     except ProtocolError as error:
         return error.code, str(error)
     except (OSError, sqlite3.Error) as error:
-        return Code.KAFKA_STORAGE_ERROR, f"the disk refused the change: {error}; free some space or check the disk"
-    return Code.NONE, None
+        return ErrorCode.KAFKA_STORAGE_ERROR, f"the disk refused the change: {error}; free some space or check the disk"
+    return ErrorCode.NONE, None
 
 
-async def create_topics(broker: Broker, request: Request) -> Any:
+async def create_topics(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle CreateTopics. With validate_only, only check whether the topics could be created."""
     results = []
     for topic in request.body.topics:
-        code, message = await _attempt(partial(_create, broker, topic, validate_only=request.body.validate_only))
+        code, message = await _apply_change(
+            partial(_create_topic, broker, topic, validate_only=request.body.validate_only)
+        )
         results.append(
             CreateTopicsResponse.CreatableTopicResult(name=topic.name, error_code=code, error_message=message)
         )
     return CreateTopicsResponse(topics=results)
 
 
-def _create(broker: Broker, topic: Any, *, validate_only: bool) -> None:
-    partitions = _partitions_wanted(broker, topic)
+def _create_topic(broker: BrokerContext, topic: Any, *, validate_only: bool) -> None:
+    partitions = _get_requested_partitions(broker, topic)
     configs = {config.name: config.value for config in topic.configs}
     if validate_only:
         broker.store.check_topic(topic.name, partitions, configs)
@@ -79,37 +81,39 @@ def _create(broker: Broker, topic: Any, *, validate_only: bool) -> None:
         broker.store.create_topic(topic.name, partitions, configs)
 
 
-def _partitions_wanted(broker: Broker, topic: Any) -> int:
+def _get_requested_partitions(broker: BrokerContext, topic: Any) -> int:
     """Return the partition count that was requested, directly or by assignment. Only one replica is possible."""
     if topic.assignments:
         if any(assignment.broker_ids != [NODE_ID] for assignment in topic.assignments):
-            raise ProtocolError(Code.INVALID_REPLICA_ASSIGNMENT, f"the only node is {NODE_ID}; assign partitions to it")
+            raise ProtocolError(
+                ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"the only node is {NODE_ID}; assign partitions to it"
+            )
         if sorted(assignment.partition_index for assignment in topic.assignments) != list(
             range(len(topic.assignments))
         ):
-            raise ProtocolError(Code.INVALID_REPLICA_ASSIGNMENT, "assign partitions 0, 1, 2 ... without a gap")
+            raise ProtocolError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "assign partitions 0, 1, 2 ... without a gap")
         return len(topic.assignments)
     if topic.replication_factor not in {-1, 1}:
         message = f"replication factor {topic.replication_factor}; this log is one node, use 1"
-        raise ProtocolError(Code.INVALID_REPLICATION_FACTOR, message)
+        raise ProtocolError(ErrorCode.INVALID_REPLICATION_FACTOR, message)
     return broker.settings.partitions_default if topic.num_partitions == -1 else int(topic.num_partitions)
 
 
-async def delete_topics(broker: Broker, request: Request) -> Any:
+async def delete_topics(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle DeleteTopics, which also deletes the topics' records and committed offsets."""
     results = []
     for name in request.body.topic_names:
-        code, message = await _attempt(partial(broker.store.delete_topic, name))
+        code, message = await _apply_change(partial(broker.store.delete_topic, name))
         results.append(DeleteTopicsResponse.DeletableTopicResult(name=name, error_code=code, error_message=message))
     return DeleteTopicsResponse(responses=results)
 
 
-async def create_partitions(broker: Broker, request: Request) -> Any:
+async def create_partitions(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle CreatePartitions, which increases the partition count of topics."""
     change = broker.store.check_more_partitions if request.body.validate_only else broker.store.create_partitions
     results = []
     for topic in request.body.topics:
-        code, message = await _attempt(partial(change, topic.name, topic.count))
+        code, message = await _apply_change(partial(change, topic.name, topic.count))
         result = CreatePartitionsResponse.CreatePartitionsTopicResult(
             name=topic.name, error_code=code, error_message=message
         )
@@ -117,48 +121,48 @@ async def create_partitions(broker: Broker, request: Request) -> Any:
     return CreatePartitionsResponse(results=results)
 
 
-async def delete_records(broker: Broker, request: Request) -> Any:
+async def delete_records(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle DeleteRecords: advance log start offsets, and delete the segments that lie entirely below them."""
     topics = []
     for topic in request.body.topics:
-        partitions = [await _delete_records_one(broker, topic.name, requested) for requested in topic.partitions]
+        partitions = [await _delete_partition_records(broker, topic.name, requested) for requested in topic.partitions]
         topics.append(DeleteRecordsResponse.DeleteRecordsTopicResult(name=topic.name, partitions=partitions))
     return DeleteRecordsResponse(topics=topics)
 
 
-async def _delete_records_one(broker: Broker, topic: str, requested: Any) -> Any:
+async def _delete_partition_records(broker: BrokerContext, topic: str, requested: Any) -> Any:
     low_watermark = -1
 
     def delete() -> None:
         nonlocal low_watermark
         low_watermark = broker.store.delete_records(topic, requested.partition_index, requested.offset)
 
-    code, _ = await _attempt(delete)
+    code, _ = await _apply_change(delete)
     return DeleteRecordsResponse.DeleteRecordsTopicResult.DeleteRecordsPartitionResult(
         partition_index=requested.partition_index, low_watermark=low_watermark, error_code=code
     )
 
 
-def describe_configs(broker: Broker, request: Request) -> Any:
+def describe_configs(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle DescribeConfigs, which returns the settings of topics or of this node with the source of each value."""
     resources = {(resource.resource_type, resource.resource_name): resource for resource in request.body.resources}
-    return DescribeConfigsResponse(results=[_describe(broker, resource) for resource in resources.values()])
+    return DescribeConfigsResponse(results=[_describe_resource(broker, resource) for resource in resources.values()])
 
 
-def _describe(broker: Broker, resource: Any) -> Any:
+def _describe_resource(broker: BrokerContext, resource: Any) -> Any:
     values: dict[str, tuple[str, int]] = {}
-    code, message = Code.NONE, None
+    code, message = ErrorCode.NONE, None
     if resource.resource_type == _TOPIC:
         topic = broker.store.topics.get(resource.resource_name)
         if topic is None:
-            code, message = Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {resource.resource_name[:100]!r}"
+            code, message = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {resource.resource_name[:100]!r}"
         else:
-            values = {name: (value, _SOURCE_DEFAULT) for name, value in defaults(broker.settings).items()}
+            values = {name: (value, _SOURCE_DEFAULT) for name, value in get_topic_defaults(broker.settings).items()}
             values |= {name: (value, _SOURCE_TOPIC) for name, value in topic.configs.items()}
     elif resource.resource_type == _BROKER and resource.resource_name in {"", str(NODE_ID)}:
-        values = {name: (value, _SOURCE_BROKER) for name, value in _broker_configs(broker).items()}
+        values = {name: (value, _SOURCE_BROKER) for name, value in _get_broker_configs(broker).items()}
     else:
-        code, message = Code.INVALID_REQUEST, "only topics and this node have settings here"
+        code, message = ErrorCode.INVALID_REQUEST, "only topics and this node have settings here"
     requested_keys = resource.configuration_keys
     return DescribeConfigsResponse.DescribeConfigsResult(
         error_code=code,
@@ -182,7 +186,7 @@ def _describe(broker: Broker, resource: Any) -> Any:
     )
 
 
-def _broker_configs(broker: Broker) -> dict[str, str]:
+def _get_broker_configs(broker: BrokerContext) -> dict[str, str]:
     settings = broker.settings
     return {
         "auto.create.topics.enable": str(settings.auto_create_topics).lower(),
@@ -199,12 +203,12 @@ def _broker_configs(broker: Broker) -> dict[str, str]:
     }
 
 
-async def incremental_alter_configs(broker: Broker, request: Request) -> Any:
+async def incremental_alter_configs(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle IncrementalAlterConfigs, which changes individual topic settings."""
     responses = []
     for resource in request.body.resources:
-        change = _alter(broker, resource, validate_only=request.body.validate_only)
-        code, message = await _attempt(change)
+        change = _prepare_incremental_change(broker, resource, validate_only=request.body.validate_only)
+        code, message = await _apply_change(change)
         response = IncrementalAlterConfigsResponse.AlterConfigsResourceResponse(
             error_code=code,
             error_message=message,
@@ -215,16 +219,16 @@ async def incremental_alter_configs(broker: Broker, request: Request) -> Any:
     return IncrementalAlterConfigsResponse(responses=responses)
 
 
-def _changed(value: str | None, change: Any) -> str | None:
+def _apply_config_operation(value: str | None, change: Any) -> str | None:
     """Return the setting's new value, or None to use its default."""
     if change.config_operation == _SET:
         return str(change.value) if change.value is not None else None
     if change.config_operation == _DELETE:
         return None
     if change.config_operation not in {_APPEND, _SUBTRACT}:
-        raise ProtocolError(Code.INVALID_REQUEST, f"there is no operation {change.config_operation} on settings")
+        raise ProtocolError(ErrorCode.INVALID_REQUEST, f"there is no operation {change.config_operation} on settings")
     if change.name not in _LISTS:
-        raise ProtocolError(Code.INVALID_CONFIG, f"{change.name[:100]} is not a list; use the SET operation")
+        raise ProtocolError(ErrorCode.INVALID_CONFIG, f"{change.name[:100]} is not a list; use the SET operation")
     current = [
         item.strip() for item in (value if value is not None else _LISTS[change.name]).split(",") if item.strip()
     ]
@@ -234,11 +238,13 @@ def _changed(value: str | None, change: Any) -> str | None:
     return ",".join(item for item in current if item not in operands)
 
 
-async def alter_configs(broker: Broker, request: Request) -> Any:
+async def alter_configs(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle AlterConfigs, with which older clients replace all settings of a topic."""
     responses = []
     for resource in request.body.resources:
-        code, message = await _attempt(partial(_replace, broker, resource, validate_only=request.body.validate_only))
+        code, message = await _apply_change(
+            partial(_replace_configs, broker, resource, validate_only=request.body.validate_only)
+        )
         response = AlterConfigsResponse.AlterConfigsResourceResponse(
             error_code=code,
             error_message=message,
@@ -249,26 +255,26 @@ async def alter_configs(broker: Broker, request: Request) -> Any:
     return AlterConfigsResponse(responses=responses)
 
 
-def _replace(broker: Broker, resource: Any, *, validate_only: bool) -> None:
-    _check_topic_settings(resource)
+def _replace_configs(broker: BrokerContext, resource: Any, *, validate_only: bool) -> None:
+    _require_topic_resource(resource)
     broker.store.topic(resource.resource_name)
     checked = check_configs({config.name: config.value for config in resource.configs})
     if not validate_only:
         broker.store.set_configs(resource.resource_name, checked)
 
 
-def _check_topic_settings(resource: Any) -> None:
+def _require_topic_resource(resource: Any) -> None:
     if resource.resource_type != _TOPIC:
         message = "only topics' settings can be changed; the node's are set on start"
-        raise ProtocolError(Code.INVALID_REQUEST, message)
+        raise ProtocolError(ErrorCode.INVALID_REQUEST, message)
 
 
-def _alter(broker: Broker, resource: Any, *, validate_only: bool) -> Callable[[], None]:
+def _prepare_incremental_change(broker: BrokerContext, resource: Any, *, validate_only: bool) -> Callable[[], None]:
     def change() -> None:
-        _check_topic_settings(resource)
+        _require_topic_resource(resource)
         configs: dict[str, str | None] = dict(broker.store.topic(resource.resource_name).configs)
         for operation in resource.configs:
-            configs[operation.name] = _changed(configs.get(operation.name), operation)
+            configs[operation.name] = _apply_config_operation(configs.get(operation.name), operation)
         checked = check_configs(configs)
         if not validate_only:
             broker.store.set_configs(resource.resource_name, checked)

@@ -14,25 +14,25 @@ from typing import Protocol
 from edgewater import limits
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import Table
+from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.crash_points import crash_point
-from stream_jobs.bridge.shard_mover import too_large
-from stream_jobs.bridge.shard_moves import Moves, handovers, next_due
+from stream_jobs.bridge.shard_mover import describe_oversized_marker
+from stream_jobs.bridge.shard_moves import ShardMoveTracker, list_handovers, next_due_marker
 from stream_jobs.checkpoints.records import END
-from stream_jobs.checkpoints.restore import header_of, restore
-from stream_jobs.checkpoints.truncation_check import read_on
+from stream_jobs.checkpoints.restore import restore_partition, try_decode_header
+from stream_jobs.checkpoints.truncation_check import read_verified
 from stream_jobs.kafka_client import LogChangedError, LogRecord, Producer
 
-__all__ = ["Observed"]
+__all__ = ["CurrentPlacement"]
 
-TRIES_MAX = 5
+ATTEMPTS_MAX = 5
 
 
-class LogReader(Protocol):
+class PlacementLogClient(Protocol):
     """The methods of `kafka_client.LogClient` that this module uses."""
 
-    def all_tables(self) -> list[Table]: ...
+    def all_tables(self) -> list[ShardTable]: ...
 
     def partition_count(self, topic: str) -> int: ...
 
@@ -43,23 +43,23 @@ class LogReader(Protocol):
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]: ...
 
 
-class Observed:
+class CurrentPlacement:
     """The shard tables and deduplication states as of the last `refresh()`."""
 
-    def __init__(self, client: LogReader) -> None:
+    def __init__(self, client: PlacementLogClient) -> None:
         self._client = client
-        self.tables: list[Table] = []
+        self.tables: list[ShardTable] = []
         self.dedups: dict[int, PartitionDedup] = {}
         self._last_crcs: dict[int, int | None] = {}
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Read the records appended since the last call. If some have been deleted, restore from the checkpoints again.
 
         Raise StopError if there is no shard table yet, and RetryError if the log is unavailable.
         """
-        for attempts_left in reversed(range(TRIES_MAX)):
+        for attempts_left in reversed(range(ATTEMPTS_MAX)):
             try:
-                self._look()
+                self._refresh_once()
             except LogChangedError as error:
                 self.dedups.clear()
                 if not attempts_left:
@@ -67,51 +67,51 @@ class Observed:
             else:
                 return
 
-    def _look(self) -> None:
+    def _refresh_once(self) -> None:
         self.tables = self._client.all_tables()
         if not self.tables:
             raise StopError("the log has no shard table yet; start a bridge (`edgewater bridge run`), which writes it")
         for partition in range(self._client.partition_count(LOG_BATCHES)):
-            self._read_on(partition)
+            self._catch_up(partition)
 
-    def _read_on(self, partition: int) -> None:
+    def _catch_up(self, partition: int) -> None:
         dedup = self.dedups.get(partition)
         if dedup is None:
-            restored = restore(self._client, partition, self.tables[0])
+            restored = restore_partition(self._client, partition, self.tables[0])
             self.dedups[partition], self._last_crcs[partition] = restored.dedup, restored.last_crc
             return
-        for record in read_on(self._client, partition, dedup.next_offset, self._last_crcs[partition], END):
-            header, body = header_of(record.value)
+        for record in read_verified(self._client, partition, dedup.next_offset, self._last_crcs[partition], END):
+            header, body = try_decode_header(record.value)
             is_marker = header is not None and not header.device
             dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if is_marker else b"")
             self._last_crcs[partition] = record.crc32
 
     @property
-    def table(self) -> Table:
+    def table(self) -> ShardTable:
         """The current shard table."""
         return self.tables[-1]
 
-    def pending(self) -> list[int]:
+    def pending_shards(self) -> list[int]:
         """Return the shards that are not yet in the partition that the current table assigns them to."""
         return [
             shard
             for shard in range(limits.SHARDS)
-            if next_due(shard, handovers(self.tables, shard), self.dedups) is not None
+            if next_due_marker(shard, list_handovers(self.tables, shard), self.dedups) is not None
         ]
 
-    def finish(self, producer: Producer, on_progress: Callable[[int], None]) -> None:
+    def finish_moves(self, producer: Producer, on_progress: Callable[[int], None]) -> None:
         """Move every pending shard, calling `on_progress` with the number that remain before each round.
 
         Raise StopError if a shard's state is too large to be moved.
         """
-        while pending := self.pending():
+        while pending := self.pending_shards():
             on_progress(len(pending))
-            moves = Moves()
-            moves.follow(self.tables)
-            for marker in moves.due(self.dedups, lambda _: True):
+            moves = ShardMoveTracker()
+            moves.set_tables(self.tables)
+            for marker in moves.take_due_markers(self.dedups, lambda _: True):
                 if not marker.message:
-                    raise StopError(too_large(marker))
+                    raise StopError(describe_oversized_marker(marker))
                 crash_point("shards.finish.before")
                 producer.append_now(LOG_BATCHES, marker.partition, None, marker.message)
                 crash_point("shards.finish.after")
-            self.look()
+            self.refresh()

@@ -16,16 +16,16 @@ from typing import NamedTuple, Protocol
 from edgewater.errors import DecodeError
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.protocol.wire import message_header
+from edgewater.protocol.wire import parse_message_header
 from stream_jobs.kafka_client import LogRecord
 
-__all__ = ["SAMPLE_RECORDS", "Readable", "Sample", "rates", "sampled"]
+__all__ = ["SAMPLE_RECORDS", "PartitionSample", "SamplingLogClient", "compute_shard_rates", "sample_partition"]
 
 SAMPLE_RECORDS = 2000
 _SPAN_MIN_MS = 1000
 
 
-class Readable(Protocol):
+class SamplingLogClient(Protocol):
     """The methods of `kafka_client.LogClient` that sampling uses."""
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
@@ -33,7 +33,7 @@ class Readable(Protocol):
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]: ...
 
 
-class Sample(NamedTuple):
+class PartitionSample(NamedTuple):
     """The bytes per shard in one partition's sample, and the append times of its first and last record."""
 
     shard_bytes: dict[int, int]
@@ -41,7 +41,7 @@ class Sample(NamedTuple):
     last_ms: int
 
 
-def sampled(log: Readable, partition: int) -> Sample | None:
+def sample_partition(log: SamplingLogClient, partition: int) -> PartitionSample | None:
     """Sample the partition's most recent records, or return None if it is empty. Raise the log client's errors."""
     start, end = log.offsets(LOG_BATCHES, partition)
     shard_bytes: Counter[int] = Counter()
@@ -49,15 +49,15 @@ def sampled(log: Readable, partition: int) -> Sample | None:
     for record in log.read(LOG_BATCHES, partition, max(start, end - SAMPLE_RECORDS), end):
         times.append(record.append_time_ms)
         try:
-            header = message_header(record.value)
+            header = parse_message_header(record.value)
         except DecodeError:
             continue
         if header.device:
             shard_bytes[shard_of(header.device)] += len(record.value)
-    return Sample(dict(shard_bytes), min(times), max(times)) if times else None
+    return PartitionSample(dict(shard_bytes), min(times), max(times)) if times else None
 
 
-def rates(samples: list[Sample]) -> dict[int, float]:
+def compute_shard_rates(samples: list[PartitionSample]) -> dict[int, float]:
     """Return the bytes per second of each shard that occurs in the samples."""
     newest_ms = max((sample.last_ms for sample in samples), default=0)
     shard_rates: dict[int, float] = {}

@@ -17,14 +17,14 @@ from dataclasses import dataclass
 
 from edgewater.errors import RejectError
 
-__all__ = ["RATIO_MAX", "Plan", "balanced", "check_weights", "ratio"]
+__all__ = ["RATIO_MAX", "RebalancePlan", "check_weights", "compute_imbalance", "plan_rebalance"]
 
 RATIO_MAX = 1.1
 """The default target for the imbalance, which is the highest ratio of a partition's load to its fair share."""
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RebalancePlan:
     """The planned partition of each shard (`partitions[shard]`), and the imbalance before and after the moves."""
 
     partitions: tuple[int, ...]
@@ -38,18 +38,18 @@ def check_weights(weights: Sequence[float]) -> None:
         raise RejectError(f"partition weights are {list(weights)}; each is 0 to 1000, and at least one above 0")
 
 
-def _sums(partitions: Sequence[int], loads: Mapping[int, float], count: int) -> list[float]:
+def _partition_loads(partitions: Sequence[int], loads: Mapping[int, float], count: int) -> list[float]:
     sums = [0.0] * count
     for shard, partition in enumerate(partitions):
         sums[partition] += loads.get(shard, 0.0)
     return sums
 
 
-def _parts(total: float, weights: Sequence[float]) -> list[float]:
+def _fair_shares(total: float, weights: Sequence[float]) -> list[float]:
     return [total * weight / sum(weights) for weight in weights]
 
 
-def ratio(partitions: Sequence[int], loads: Mapping[int, float], weights: Sequence[float]) -> float:
+def compute_imbalance(partitions: Sequence[int], loads: Mapping[int, float], weights: Sequence[float]) -> float:
     """Return the highest ratio of a partition's load to its fair share, or 1.0 if there is no load.
 
     If a partition with weight 0 has any load, its ratio is taken to be twice the total load.
@@ -58,17 +58,17 @@ def ratio(partitions: Sequence[int], loads: Mapping[int, float], weights: Sequen
     total = sum(loads.values())
     if not total:
         return 1.0
-    sums = _sums(partitions, loads, len(weights))
-    return max(_over(load, share, total) for load, share in zip(sums, _parts(total, weights), strict=True))
+    sums = _partition_loads(partitions, loads, len(weights))
+    return max(_load_ratio(load, share, total) for load, share in zip(sums, _fair_shares(total, weights), strict=True))
 
 
-def _over(load: float, share: float, total: float) -> float:
+def _load_ratio(load: float, share: float, total: float) -> float:
     return load / share if share else (2.0 * total if load else 0.0)
 
 
-def balanced(
+def plan_rebalance(
     partitions: Sequence[int], loads: Mapping[int, float], weights: Sequence[float], ratio_max: float = RATIO_MAX
-) -> Plan:
+) -> RebalancePlan:
     """Plan how to spread shards with these loads (in any unit) over `len(weights)` partitions.
 
     Raise RejectError if the weights are invalid or `ratio_max` is below 1.
@@ -78,11 +78,11 @@ def balanced(
         raise RejectError(f"a bound of {ratio_max:g} cannot be met; 1 is an even load")
     planned = list(partitions)
     total = sum(loads.values())
-    shares = _parts(total, weights)
-    ratio_before = ratio(planned, loads, weights)
+    shares = _fair_shares(total, weights)
+    ratio_before = compute_imbalance(planned, loads, weights)
     for _ in range(len(planned)):
-        partition_loads = _sums(planned, loads, len(weights))
-        ratios = [_over(load, share, total) for load, share in zip(partition_loads, shares, strict=True)]
+        partition_loads = _partition_loads(planned, loads, len(weights))
+        ratios = [_load_ratio(load, share, total) for load, share in zip(partition_loads, shares, strict=True)]
         heavy = max(range(len(partition_loads)), key=lambda partition: ratios[partition])
         if ratios[heavy] <= ratio_max:
             break
@@ -90,7 +90,7 @@ def balanced(
             (partition for partition in range(len(partition_loads)) if weights[partition]),
             key=lambda partition: partition_loads[partition] / shares[partition] if shares[partition] else 0.0,
         )
-        shard = _chosen(
+        shard = _choose_shard(
             planned,
             loads,
             heavy,
@@ -100,10 +100,10 @@ def balanced(
         if shard is None:
             break
         planned[shard] = light
-    return Plan(tuple(planned), ratio_before, ratio(planned, loads, weights))
+    return RebalancePlan(tuple(planned), ratio_before, compute_imbalance(planned, loads, weights))
 
 
-def _chosen(
+def _choose_shard(
     partitions: Sequence[int], loads: Mapping[int, float], heavy: int, surplus: float, capacity: float
 ) -> int | None:
     """Return the shard of partition `heavy` whose load is closest to `surplus` and below `capacity`, or None."""

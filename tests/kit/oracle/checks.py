@@ -15,11 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from deltalake import DeltaTable
 
-from edgewater_server.console.device_history import last_values, series
-from edgewater_server.console.latest_values import latest_values
+from edgewater_server.console.device_history import query_last_values, query_series
+from edgewater_server.console.latest_values import query_latest_values
 from lake import Snapshot
-from lake.devices.last_seen import seen_devices
-from lake.query.engine import run
+from lake.devices.last_seen import list_seen_devices
+from lake.query.engine import run_query
 
 from .answers import Answer, Row, describe_difference, to_answer
 from .queries import Comparison, QueryGenerator
@@ -75,7 +75,7 @@ def check_summaries(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
 
     seen = [
         (device.device, device.last_at, device.rows, ",".join(sorted(device.readings)))
-        for device in seen_devices(snapshot)[0].values()
+        for device in list_seen_devices(snapshot)[0].values()
     ]
     sql = f"""
         SELECT device, epoch(max(last)), sum(rows)::BIGINT, string_agg(name, ',' ORDER BY name) FROM (
@@ -88,16 +88,16 @@ def check_summaries(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
 
     # Of a large lake only the newest files are read. The times after `since` must be right all the same.
     with mock.patch("lake.devices.last_seen.ROWS_READ_MAX", 20):
-        devices, since = seen_devices(snapshot)
+        devices, since = list_seen_devices(snapshot)
     since_s = since.timestamp() if since else 0
     recent = [(name, device.last_at) for name, device in devices.items() if (device.last_at or 0) > since_s]
     sql = f"SELECT device, last_at FROM ({sql}) AS seen (device, last_at) WHERE last_at > {since_s}"
     yield from _compare("seen_devices of the newest files", recent, reference, sql)
 
     # Every row after the time that `newest` names must be in the files that it chooses.
-    relation, before = snapshot.newest("plant", "ts", 2)
+    relation, before = snapshot.relation_of_newest_files("plant", "ts", 2)
     sql = "SELECT id FROM plant" + ("" if before is None else f" WHERE ts > '{before.isoformat()}'")
-    yield from _compare("newest", to_answer(run([relation], sql).arrow()).rows, reference, sql)
+    yield from _compare("newest", to_answer(run_query([relation], sql).arrow()).rows, reference, sql)
 
 
 def check_console(
@@ -111,7 +111,7 @@ def check_console(
     middle_s = rng.choice(minutes)[0] if minutes else START_US / 1e6
     names = rng.choice(((), (), ("temp", "flow", "energy")))
     for before_s, after_s, points in ((60, 120, 100), (7200, 7200, 50), (rng.choice((60, 5400, 20_000)), 9000, 3)):
-        chart = series(snapshot, device, middle_s - before_s, middle_s + after_s, points, names)
+        chart = query_series(snapshot, device, middle_s - before_s, middle_s + after_s, points, names)
         yield from _check_series(chart, reference, device, names)
 
     # A second device must not get the results that were cached for the first.
@@ -122,7 +122,7 @@ def check_console(
 
 
 def _check_last_values(snapshot: Snapshot, reference: Reference, device: str) -> Iterator[str]:
-    last = [(row["name"], row["value"], row["at"]) for row in last_values(snapshot, device)]
+    last = [(row["name"], row["value"], row["at"]) for row in query_last_values(snapshot, device)]
     sql = "SELECT name, {value}, epoch(max(ts)) FROM {table} WHERE device = {device} GROUP BY name"
     expected = [
         row
@@ -138,7 +138,9 @@ def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[s
     devices = [name for (name,) in reference.query("SELECT DISTINCT device FROM readings_1m").rows]
 
     def read() -> list[Row]:
-        return [(name, *item) for name, values in latest_values(snapshot, devices).items() for item in values.items()]
+        return [
+            (name, *item) for name, values in query_latest_values(snapshot, devices).items() for item in values.items()
+        ]
 
     sql = f"SELECT device, name, first(value {_LATEST_FIRST}) AS v FROM {_AGGREGATED} GROUP BY ALL HAVING isfinite(v)"
     yield from _compare("latest_values", read(), reference, sql)

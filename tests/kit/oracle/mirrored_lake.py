@@ -10,7 +10,7 @@ import pyarrow as pa
 
 import lake
 from lake.tables.aggregate import partials_from
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.kit.lake_keeper import ClockAhead
 
 from .reference import Reference
@@ -58,20 +58,20 @@ class MirroredLake:
         self._held += batches
         self._offset += 1
         commits = self.lake._commits
-        link = Link(
+        link = PositionUpdate(
             job=_JOB,
             partition=0,
-            origin_transaction=commits.chain(_JOB, 0).transaction,
+            origin_transaction=commits.read_position(_JOB, 0).transaction,
             offset=self._offset,
             topic_id="topic",
             last_record_crc=None,
             state=b"",
         )
-        assert commits.hold(_to_appends(self._held, encode), [link])
+        assert commits.expose_uncommitted(_to_appends(self._held, encode), [link])
         self._mirror(batches)
 
     def commit_held(self) -> None:
-        assert self.lake._commits.settle()
+        assert self.lake._commits.flush_uncommitted()
         self.lake._commits.publish()
         self._held = []
 

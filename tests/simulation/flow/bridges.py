@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.topics import device_of
-from stream_jobs.bridge.log_writer import BridgeLog
+from edgewater.protocol.topics import split_device_topic
+from stream_jobs.bridge.log_writer import BridgeLogWriter
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.bridge.settings import GROUPED, BridgeSettings
-from stream_jobs.bridge.shard_assignment import Serving, shares
+from stream_jobs.bridge.shard_assignment import ShardAssignment, assign_shards
 
 from .fibers import Fiber, KilledError
 from .log import Client, Producer
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["Bridge", "Group"]
 
 
-class _BridgeLog(BridgeLog):
+class _BridgeLog(BridgeLogWriter):
     follow_interval_s = 0.1
 
 
@@ -65,7 +65,7 @@ class Group:
         """Everybody will be told of the new division."""
         self.generation += 1
         if self.members:
-            for name, share in shares(dict.fromkeys(self.members, b"1")).items():
+            for name, share in assign_shards(dict.fromkeys(self.members, b"1")).items():
                 self.members[name].coming = self.generation, share
 
     def left(self, name: str) -> None:
@@ -98,7 +98,7 @@ class _Mqtt:
     def __init__(self, world: World) -> None:
         self._world = world
 
-    def fields(self) -> list[object]:
+    def status_fields(self) -> list[object]:
         """For the status."""
         return []
 
@@ -159,14 +159,14 @@ class Bridge:
             self.producer = Producer(world.log, world.zombies.append)
             return self.producer
 
-        def side(settings: BridgeSettings, window: Any, tally: Any, clock: Any) -> BridgeLog:
+        def side(settings: BridgeSettings, window: Any, tally: Any, clock: Any) -> BridgeLogWriter:
             return _BridgeLog(
                 settings, window, tally, clock, connect=lambda _: Client(world.log, self._fails),
                 connect_producer=connect_producer,
             )  # fmt: skip
 
-        def serving(settings: BridgeSettings, wake: Any) -> Serving:
-            found = Serving(settings, wake)
+        def serving(settings: BridgeSettings, wake: Any) -> ShardAssignment:
+            found = ShardAssignment(settings, wake)
             if found._member is not None:
                 found._member = _Member(world.group, self.name)  # type: ignore[assignment]
             return found
@@ -214,7 +214,7 @@ class Bridge:
             return
         service = self.service
         service._tick(self.world.clock.monotonic_s())
-        service._work()
+        service._process_results()
         service._flush()
 
     def receive(self, topic: str, payload: bytes) -> bool:
@@ -222,8 +222,8 @@ class Bridge:
         service = self.service
         if service is None or self.asleep or not service._bridge_log.ready:
             return False
-        _, device = device_of(topic)
-        if shard_of(device) not in service._serving.shards:
+        _, device = split_device_topic(topic)
+        if shard_of(device) not in service._assignment.shards:
             return False
         self._guarded(lambda: service.receive(topic, payload))
         return True

@@ -19,7 +19,7 @@ from edgewater.protocol.wire import Header, Kind
 from lake.stores import paths
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision, Publication, decode_record
-from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.checkpoints.restore import try_decode_header
 from tests.simulation.lake_transaction.delta_table import added_by, state_of
 
 from .workers import PARAMETERS
@@ -133,7 +133,7 @@ class Checks:
         """A spool has deleted what is at or below an acknowledgement."""
         self.dedup_log()
         reached = self._reached.get((device.name, epoch), 0)
-        if acknowledged <= reached or any(dedup.forgotten(device.name, epoch) for dedup in self.oracle.values()):
+        if acknowledged <= reached or any(dedup.is_expired(device.name, epoch) for dedup in self.oracle.values()):
             return
         self.violation(f"{device.label} trims epoch {epoch} up to {acknowledged}, the log has {reached} durably")
 
@@ -145,7 +145,7 @@ class Checks:
             part = self._world.log.part(LOG_BATCHES, number)
             states = self._states[number]
             for record in part.records[len(states) - 1 : part.synced]:
-                header, body = header_of(record.value)
+                header, body = try_decode_header(record.value)
                 verdict = dedup.apply(record.offset, record.append_time_ms, header, bytes(body))
                 states.append(dedup.to_bytes())
                 name = verdict.outcome.name
@@ -163,11 +163,11 @@ class Checks:
         """Every bridge's dedup state is the log's at its offset."""
         if bridge.service is None:
             return
-        if bridge.service._tally.lost_records and not self._world.rewound:
+        if bridge.service._counters.lost_records and not self._world.rewound:
             self.violation(f"{bridge.name} reports batches as lost, and nobody lost any")
         self.dedup_log()
         for number in range(self._world.log.partitions):
-            part = bridge.service._bridge_log.bridge(number)
+            part = bridge.service._bridge_log.get_partition_state(number)
             if part is None or any(part is each for each in self._stale):
                 continue
             offset = part.dedup.next_offset
@@ -185,7 +185,7 @@ class Checks:
         self.dedup_log()
         part = self._world.log.part(LOG_BATCHES, number)
         for record in part.records[offset : part.synced]:
-            header, _ = header_of(record.value)
+            header, _ = try_decode_header(record.value)
             for place in _seqs(header):
                 self.forgotten.discard(place)
                 value = self.values.get(place)
@@ -194,7 +194,7 @@ class Checks:
         del self._states[number][offset + 1 :]
         self.oracle[number] = PartitionDedup.from_bytes(self._states[number][-1])
         for bridge in self._world.bridges:
-            found = bridge.service._bridge_log.bridge(number) if bridge.service else None
+            found = bridge.service._bridge_log.get_partition_state(number) if bridge.service else None
             if found is not None and found.dedup.next_offset > offset:
                 self._stale.append(found)
 
@@ -202,7 +202,7 @@ class Checks:
         """The user's limit deleted records; what of them is not written is gone, and counted by the log."""
         part = self._world.log.part(LOG_BATCHES, number)
         for record in part.records[first:end]:
-            header, _ = header_of(record.value)
+            header, _ = try_decode_header(record.value)
             for place in _seqs(header):
                 value = self.values.get(place)
                 if value is not None and place not in self.landed:
@@ -213,7 +213,7 @@ class Checks:
 
     def recorded(self, path: str, content: bytes) -> None:
         """A record was created in the transaction log."""
-        (number,) = paths.numbers_in([path.rpartition("/")[2]])
+        (number,) = paths.parse_record_numbers([path.rpartition("/")[2]])
         if number <= len(self.history):
             return  # a late writer's, put into the cleaned range: whoever takes it for the log is found out
         if number > len(self.history) + 1:
@@ -238,7 +238,7 @@ class Checks:
         for path in added_by(content):
             if path in before:
                 self.violation(f"{table} gets {path} a second time: its transaction is applied twice")
-            if paths.staging_of(f"{table}/{path}") not in decided:
+            if paths.parse_staging_id(f"{table}/{path}") not in decided:
                 self.violation(f"{table} gets {path}, whose transaction is not decided")
 
     def _decided(self, number: int, decision: Decision) -> None:
@@ -323,7 +323,7 @@ class Checks:
 
     def deleting(self, name: str, path: str) -> None:
         """A cleaner is about to delete a file."""
-        staging = paths.staging_of(path)
+        staging = paths.parse_staging_id(path)
         table, _, file = path.rpartition("/")
         state = self.reference.tables.get(table.rpartition("/")[2])
         if state is not None and file in state.files:
@@ -338,8 +338,8 @@ class Checks:
     def power_lost(self) -> None:
         """The store lost names: the log is what is left without a gap, and nothing acknowledged may be gone."""
         store = self._world.store
-        present = paths.numbers_in(list(store.folders.get(paths.TRANSACTIONS, ())))
-        checkpoints = paths.numbers_in(list(store.folders.get(paths.CHECKPOINTS, ())))
+        present = paths.parse_record_numbers(list(store.folders.get(paths.TRANSACTIONS, ())))
+        checkpoints = paths.parse_record_numbers(list(store.folders.get(paths.CHECKPOINTS, ())))
         last = checkpoints[-1] if checkpoints else 0
         while last + 1 in present:
             last += 1

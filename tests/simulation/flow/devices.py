@@ -15,13 +15,19 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from edge_agent.spool.spool import NewBatch, Place, Spool
+from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition
 from edge_agent.spool_file import SpoolFile
-from edge_agent.uplink.mqtt_connection import Connected, Connection, Disconnected, Event, Received
-from edge_agent.uplink.reconnect import Reconnect
-from edge_agent.uplink.send_window import Uplink, UplinkSettings
+from edge_agent.uplink.mqtt_connection import (
+    Connected,
+    ConnectionEvent,
+    Disconnected,
+    MessageReceived,
+    UplinkConnection,
+)
+from edge_agent.uplink.reconnect import ReconnectPolicy
+from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.sender import Sender
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.load_balancing import parse_endpoints
@@ -40,9 +46,9 @@ def body_of(value: int, rows: int, pad: int) -> bytes:
     """The body of a batch whose readings all have `value`, and `pad` more bytes of a name that no row has."""
     return wire.encode_columns(
         [
-            columns.timestamps("ts", array("q", [_AT_US + index for index in range(rows)])),
-            columns.dictionary("name", array("B", [0] * rows), ("level", "x" * pad)),
-            columns.floats("value", array("d", [float(value)] * rows)),
+            columns.timestamp_column("ts", array("q", [_AT_US + index for index in range(rows)])),
+            columns.dictionary_column("name", array("B", [0] * rows), ("level", "x" * pad)),
+            columns.float_column("value", array("d", [float(value)] * rows)),
         ]
     )
 
@@ -113,10 +119,10 @@ class _Spool(Spool):
         self.tentative.append((int(batch.function), epoch, seq, batch.rows))
 
     def trim(self, epoch: int, acknowledged: int) -> bool:
-        self.trimmed(epoch, min(acknowledged, self._epochs.held[epoch].last_seq))
+        self.trimmed(epoch, min(acknowledged, self._sessions.by_epoch[epoch].last_seq))
         return super().trim(epoch, acknowledged)
 
-    def append(self, batches: Sequence[NewBatch]) -> list[Place | EdgewaterError]:
+    def append(self, batches: Sequence[NewBatch]) -> list[SpoolPosition | EdgewaterError]:
         self.tentative = []
         answers = super().append(batches)
         self.settle()
@@ -125,7 +131,7 @@ class _Spool(Spool):
     def settle(self) -> None:
         """Tell of what was under way and is in the file; also what the process was killed behind."""
         for value, epoch, seq, rows in self.tentative:
-            if self._run("SELECT 1 FROM messages WHERE epoch = ? AND seq_first <= ?", (epoch, seq)).fetchone():
+            if self._execute("SELECT 1 FROM messages WHERE epoch = ? AND seq_first <= ?", (epoch, seq)).fetchone():
                 self.placed(value, epoch, seq, rows)
         self.tentative = []
 
@@ -149,7 +155,7 @@ class Device:
     def open(self) -> None:
         """As the agent does at start."""
         world = self.world
-        self.new: list[Submitted] = []
+        self.new: list[SubmittedBatch] = []
         self.spool = _Spool(
             self.disk,  # type: ignore[arg-type]
             self.name, self.settings, self.clock, random_32=lambda: self.random.getrandbits(32),
@@ -160,15 +166,15 @@ class Device:
         self.file: SimulatedSpoolFile = self.spool._file  # type: ignore[assignment]
         self.sender = Sender(
             self.spool,
-            Uplink(UplinkSettings(unacked_bytes_max=4000), self.random, lambda: self.random.randbytes(8)),
-            Reconnect(parse_endpoints("mqtt://a"), "random", self.random),
+            SendWindow(SendWindowSettings(unacked_bytes_max=4000), self.random, lambda: self.random.randbytes(8)),
+            ReconnectPolicy(parse_endpoints("mqtt://a"), "random", self.random),
             connect=self._connect,
             clock=self.clock,
             answer=lambda token, refused: world.checks.answered(self, int(str(token)), refused),
         )
         self.alive = True
 
-    def _connect(self, url: str, deliver: Callable[[Event], None]) -> Connection:
+    def _connect(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:
         self.connection = PlayedConnection(url, lambda topic, payload: self.world.carry_up(self, topic, payload))
         return self.connection
 
@@ -178,26 +184,26 @@ class Device:
         if self.connection is not None and self.connection.open and not self.sender.status.connected_url:
             events.append(Connected(self.connection))
         new, self.new = self.new, []
-        self.sender.turn([*new, *events])
+        self.sender.run_once([*new, *events])
 
     def submit(self, value: int, lot: random.Random) -> None:
         """A function has rows."""
         rows = lot.randrange(1, 3)
         pad = lot.randrange(0, 400)
         batch = NewBatch("readings", rows, body_of(value, rows, pad), str(value), bytes(8), lot.randrange(1, 3))
-        self.new.append(Submitted(value, batch))
+        self.new.append(SubmittedBatch(value, batch))
 
     def receive(self, payload: bytes) -> None:
         """An acknowledgement message arrives."""
         if self.connection is not None and self.connection.open:
-            self.sender.turn([Received(self.connection, payload)])
+            self.sender.run_once([MessageReceived(self.connection, payload)])
 
     def disconnect(self) -> None:
         """The network fails."""
         if self.connection is not None:
             connection, self.connection = self.connection, None
             connection.open = False
-            self.sender.turn([Disconnected(connection, "cut")])
+            self.sender.run_once([Disconnected(connection, "cut")])
 
     def kill(self, *, power: bool) -> None:
         """What was committed (`power`: synced) is on disk; the rest is gone."""

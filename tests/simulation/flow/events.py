@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 
 from edgewater import limits
 from edgewater.errors import RetryError
-from edgewater.protocol.shard_tables import encode_table, following
+from edgewater.protocol.shard_tables import encode_table, next_shard_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
-from lake.time_travel import pinned
-from stream_jobs.bridge.shard_moves import missing
-from stream_jobs.checkpoints.restore import header_of
-from stream_jobs.worker.log_trimming import lowest
+from lake.time_travel import resolve_snapshot
+from stream_jobs.bridge.shard_moves import reconstruct_lost_tables
+from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.worker.log_trimming import find_retention_bound
 from tests.simulation.lake_transaction.operations import FAILED, LOST, RETRIED
 
 from .devices import Device, Disk
@@ -118,7 +118,7 @@ def worker(world: World, lot: random.Random) -> None:
 def read(world: World, lot: random.Random) -> None:
     """A reader pins the newest snapshot."""
     try:
-        through, tables = world.reader._coordinator.view(lambda log_state: pinned(log_state, None, 0))
+        through, tables = world.reader._coordinator.read_state(lambda log_state: resolve_snapshot(log_state, None, 0))
     except RetryError:
         return
     world.checks.snapshot(through, {name: at.version for name, at in tables.items()})
@@ -314,7 +314,7 @@ def foreign(world: World, lot: random.Random) -> None:
     ]
     if messages:
         message = lot.choice(messages)
-        header, _ = header_of(message)
+        header, _ = try_decode_header(message)
         if header is not None and header.device:
             world.log.append(LOG_BATCHES, lot.randrange(world.log.partitions), b"", message)
 
@@ -376,7 +376,7 @@ def upkeep(world: World, lot: random.Random) -> None:
     for number in range(world.log.partitions):
         landed = world.landed(number) if world.retention_after_lake else 1 << 60
         oldest = min(world.checkpointed(number), default=None)
-        before = lowest(number, {("readings", number): landed}, {}, oldest, 1 << 60).offset - 1
+        before = find_retention_bound(number, {("readings", number): landed}, {}, oldest, 1 << 60).offset - 1
         if before > 0:
             world.log.delete_before(LOG_BATCHES, number, before)
 
@@ -399,13 +399,13 @@ def table(world: World, lot: random.Random) -> None:
     """Some devices' shards shall be elsewhere."""
     tables = world.log.tables()
     world.checks.dedup_log()
-    moving = missing(tables, world.checks.oracle) != []
+    moving = reconstruct_lost_tables(tables, world.checks.oracle) != []
     if len(tables) >= TABLES_MAX or moving or world.checks.counted_expired:
         return
     wanted = list(tables[-1].partitions)
     for name in lot.sample(world.device_names, lot.randrange(1, len(world.device_names) + 1)):
         wanted[shard_of(name)] = lot.randrange(world.log.partitions)
-    world.log.append(LOG_TABLES, 0, None, encode_table(following(tables[-1], wanted)))
+    world.log.append(LOG_TABLES, 0, None, encode_table(next_shard_table(tables[-1], wanted)))
 
 
 @_event

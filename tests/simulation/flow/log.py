@@ -15,18 +15,18 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from edgewater.errors import RetryError
-from edgewater.protocol.shard_tables import Table, counting, encode_table
+from edgewater.protocol.shard_tables import ShardTable, decode_valid_tables, encode_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.system.clock import ManualClock
-from edgewater_server.log_server.maintenance import expired_below
+from edgewater_server.log_server.maintenance import find_retention_cutoff
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.topic_config import TopicConfig
-from stream_jobs.kafka_client import Done, LogChangedError, LogRecord
+from stream_jobs.kafka_client import AppendCallback, LogChangedError, LogRecord
 
 __all__ = ["Client", "Log", "Part", "Producer", "Rules"]
 
 SEGMENT_RECORDS = 4
-_DEFAULTS = TopicConfig.of({}, LogSettings())
+_DEFAULTS = TopicConfig.from_configs({}, LogSettings())
 
 
 class Rules:
@@ -55,7 +55,7 @@ class Request:
     partition: int
     key: bytes | None
     value: bytes
-    done: Done | None
+    done: AppendCallback | None
     offset: int = -1
     """Where it is in the page cache; -1: not there yet."""
     time_ms: int = -1
@@ -63,7 +63,7 @@ class Request:
 
 @dataclass
 class _Segment:
-    """What `expired_below` asks of a segment."""
+    """What `find_retention_cutoff` asks of a segment."""
 
     size: int
     next_offset: int
@@ -108,10 +108,10 @@ class Log:
         """The offset up to which it is served."""
         return part.synced if self.rules.synced_before_served else len(part.records)
 
-    def tables(self) -> list[Table]:
+    def tables(self) -> list[ShardTable]:
         """All that count."""
         part = self.part(LOG_TABLES, 0)
-        return counting(record.value for record in part.records[: part.synced])
+        return decode_valid_tables(record.value for record in part.records[: part.synced])
 
     def killed(self) -> None:
         """kill -9 and a start: the page cache stays, and recovery takes what is there."""
@@ -151,7 +151,7 @@ class Log:
             segments.append(_Segment(size, records[-1].offset + 1, records[-1].append_time_ms))
         config = _retention(keep_bytes)
         now_ms = self.clock.time_us() // 1000
-        below = min(upto, expired_below(segments, config, synced_offset=part.synced, now_ms=now_ms))  # type: ignore[arg-type]
+        below = min(upto, find_retention_cutoff(segments, config, synced_offset=part.synced, now_ms=now_ms))  # type: ignore[arg-type]
         gone = max(0, below - part.start)
         part.start += gone
         part.expired += gone
@@ -181,22 +181,22 @@ class Client:
         """They are there."""
         self._reach()
 
-    def ensure_tables(self, partitions: int, producer: Any) -> tuple[Table, Table]:
+    def ensure_tables(self, partitions: int, producer: Any) -> tuple[ShardTable, ShardTable]:
         """They are there."""
         tables = self.all_tables()
         return tables[0], tables[-1]
 
-    def all_tables(self) -> list[Table]:
+    def all_tables(self) -> list[ShardTable]:
         """As `LogClient.all_tables`."""
         self._reach()
         return self._log.tables()
 
-    def tables(self) -> tuple[Table, Table] | None:
+    def tables(self) -> tuple[ShardTable, ShardTable] | None:
         """As `LogClient.tables`."""
         tables = self.all_tables()
         return tables[0], tables[-1]
 
-    def write_table(self, table: Table, producer: Any) -> bool:
+    def write_table(self, table: ShardTable, producer: Any) -> bool:
         """As `LogClient.write_table`."""
         self._reach()
         self._log.append(LOG_TABLES, 0, None, encode_table(table))
@@ -254,7 +254,7 @@ class Producer:
         """New ones whenever the log was started."""
         return self._log.starts
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: Done) -> None:
+    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None:
         """Under way from now on."""
         self.waiting.append(Request(topic, partition, key, bytes(value), done))
 

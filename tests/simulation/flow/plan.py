@@ -195,32 +195,32 @@ def patched() -> Iterator[None]:
             "edgewater.limits.SHARDS": SHARDS,
             "edge_agent.spool.spool.SpoolFile": devices.SimulatedSpoolFile,
             "lake.tables.delta.DeltaTable": SimulatedDeltaTable,
-            "lake.commits._wider": lambda *_: {},
+            "lake.commits._find_widened_columns": lambda *_: {},
             # A thread in real time; its only part, to apply what is decided, is an event here.
             "lake.commits.NEAR": None,
             "lake.commits.REMOTE": None,
             "lake.stores.paths.new_id": _new_id,
             "lake.transaction_log.coordinator.ThreadPoolExecutor": _InTurn,
             "lake.transaction_log.coordinator.Renewal": nullcontext,
-            "lake.transaction_log.coordinator.own_place": str,
-            "lake.transaction_log.coordinator.own_process": str,
+            "lake.transaction_log.coordinator.get_process_namespace": str,
+            "lake.transaction_log.coordinator.get_process_identity": str,
             "lake.transaction_log.coordinator.threading": _THREADING,
             "lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN": 10,
             "stream_jobs.checkpoints.records.CHECKPOINTS_KEPT": 2,
             # Nearly each state is kept as what has changed, some of it in files.
-            "stream_jobs.worker.step_commit.WHOLE_BYTES": 1,
+            "stream_jobs.worker.step_commit.DELTA_THRESHOLD_BYTES": 1,
             "stream_jobs.worker.step_commit.INLINE_CHANGE_BYTES_MAX": 60,
             "lake.tables.staging.INLINE_CHANGE_BYTES_MAX": 60,
             "stream_jobs.worker.lake_writer.ThreadPoolExecutor": fibers.FiberExecutor,
             "stream_jobs.worker.lake_writer.threading": _THREADING,
-            "stream_jobs.worker.lake_writer.run_step": workers.run_step,
+            "stream_jobs.worker.lake_writer.process_micro_batch": workers.run_step,
             "stream_jobs.worker.service.ThreadPoolExecutor": fibers.FiberExecutor,
-            "stream_jobs.bridge.shard_assignment._member_of": lambda *_: object(),
+            "stream_jobs.bridge.shard_assignment._create_group_member": lambda *_: object(),
         }.items():
             put(patch(target, value))
         put(patch.object(lake.tables.staging, "stage", workers.stage))
-        message_handler.route.cache_clear()
-        stack.callback(message_handler.route.cache_clear)
+        message_handler.parse_device_topic.cache_clear()
+        stack.callback(message_handler.parse_device_topic.cache_clear)
         yield
 
 

@@ -30,11 +30,11 @@ class Sabotage:
 
 SPOOL = "edge_agent.spool.spool:Spool."
 SENDER = "edge_agent.uplink.sender:Sender."
-UPLINK = "edge_agent.uplink.send_window:Uplink."
+UPLINK = "edge_agent.uplink.send_window:SendWindow."
 DEDUP = "edgewater.protocol.dedup:PartitionDedup."
-BRIDGE = "stream_jobs.bridge.partition_state:PartitionBridge."
-CHECKPOINTS = "stream_jobs.bridge.checkpoint_schedule:PartitionCheckpoints."
-HANDOVERS = "stream_jobs.worker.shard_handover:Handovers."
+BRIDGE = "stream_jobs.bridge.partition_state:BridgePartitionState."
+CHECKPOINTS = "stream_jobs.bridge.checkpoint_schedule:CheckpointScheduler."
+HANDOVERS = "stream_jobs.worker.shard_handover:HandoverTracker."
 LAKE_WRITER = "stream_jobs.worker.lake_writer:LakeWriter."
 LAKE_FOLD = "lake.transaction_log.log_state:LogState."
 COORDINATOR = "lake.transaction_log.coordinator:Coordinator."
@@ -55,9 +55,9 @@ SABOTAGES = (
         "the device trims on acknowledgements, not on PUBACK",
         (
             Edit(
-                f"{SENDER}_send_held",
-                "self._count(spooled)",
-                "self._trimming.acknowledged[spooled.epoch] = spooled.seq_last",
+                f"{SENDER}_publish_messages",
+                "self._count_sent(spooled)",
+                "self._trimmer.acknowledged[spooled.epoch] = spooled.seq_last",
             ),
         ),
     ),
@@ -66,8 +66,8 @@ SABOTAGES = (
         (
             Edit(
                 f"{SPOOL}_load",
-                "self._epochs.add(Epoch(epoch, priority, acknowledged, last_seq, own=False))",
-                "self._epochs.add(Epoch(epoch, priority, acknowledged, last_seq, own=True))",
+                "self._sessions.add(SpoolSession(epoch, priority, acknowledged, last_seq, own=False))",
+                "self._sessions.add(SpoolSession(epoch, priority, acknowledged, last_seq, own=True))",
             ),
         ),
         focus=("copy", "restore", "kill_device"),
@@ -76,9 +76,9 @@ SABOTAGES = (
         "a function is answered after the spool's commit",
         (
             Edit(
-                "edge_agent.uplink.spool_writer:Intake._append",
+                "edge_agent.uplink.spool_writer:SpoolWriter._append",
                 "results = self._spool.append(",
-                '[self._answer(each.token, "") for each in batches]\n        results = self._spool.append(',
+                '[self._acknowledge(each.token, "") for each in batches]\n        results = self._spool.append(',
             ),
         ),
         focus=("kill_device",),
@@ -92,15 +92,15 @@ SABOTAGES = (
         "what the spool drops becomes a gap record",
         (
             Edit(
-                "edge_agent.spool.messages:Messages._skip_after",
-                "self.replace(epoch, (first, last), reason, listed, change)",
+                "edge_agent.spool.messages:MessageTable._write_merged_gap",
+                "self.replace_with_gap(epoch, (first, last), reason, listed, change)",
                 "self.delete(epoch, first, last, change)",
             ),
         ),
     ),
     Sabotage(
         "the device asks again when no acknowledgement comes",
-        (Edit(f"{UPLINK}stalled", "due = True", "due = False"),),
+        (Edit(f"{UPLINK}check_stalls", "due = True", "due = False"),),
         focus=("lose", "kill_bridge"),
     ),
     # The dedup
@@ -175,7 +175,7 @@ SABOTAGES = (
         "the shard's state is that of the log at OUT, not what its mover knew when it sent OUT",
         (
             Edit(
-                "stream_jobs.bridge.shard_moves:next_due",
+                "stream_jobs.bridge.shard_moves:next_due_marker",
                 "encode_marker(Kind.OUT, shard=shard, table_number=number)",
                 "encode_marker(Kind.OUT, shard=shard, table_number=number, "
                 "state=dedups[handover.old].shard_state(shard))",
@@ -197,9 +197,9 @@ SABOTAGES = (
         (
             Edit(
                 "stream_jobs.bridge.service:BridgeService._acknowledged",
-                "return bridge.acknowledged(device, epoch)",
+                "return bridge.acknowledged_seq(device, epoch)",
                 "ahead = bridge._ahead.get((device, epoch))\n"
-                "    return bridge.acknowledged(device, epoch) if ahead is None else ahead.position",
+                "    return bridge.acknowledged_seq(device, epoch) if ahead is None else ahead.position",
             ),
         ),
         focus=(*2 * ("append",), "append_fails"),
@@ -208,18 +208,22 @@ SABOTAGES = (
         "a gap in the answers' offsets is read back",
         (
             Edit(
-                f"{BRIDGE}read_to",
+                f"{BRIDGE}read_back_target",
                 "return offset + 1\n    return None if offset",
                 "return None\n    return None if offset",
             ),
-            Edit(f"{BRIDGE}settle", "if offset == self.dedup.next_offset:", "if offset >= self.dedup.next_offset:"),
+            Edit(
+                f"{BRIDGE}complete_append",
+                "if offset == self.dedup.next_offset:",
+                "if offset >= self.dedup.next_offset:",
+            ),
         ),
     ),
     Sabotage(
         "a gap that is deleted is not passed over",
         (
             Edit(
-                "stream_jobs.bridge.partition_reader:read_on",
+                "stream_jobs.bridge.partition_reader:read_verified",
                 "if start > following:",
                 "following, last_crc = (start, None) if start > following else (following, last_crc)\n    if False:",
             ),
@@ -229,9 +233,9 @@ SABOTAGES = (
     Sabotage(
         "an answer without an offset is not trusted",
         (
-            Edit(f"{BRIDGE}read_to", "return END\n    following", "return None\n    following"),
+            Edit(f"{BRIDGE}read_back_target", "return END\n    following", "return None\n    following"),
             Edit(
-                f"{BRIDGE}settle",
+                f"{BRIDGE}complete_append",
                 "if offset == self.dedup.next_offset:",
                 "offset = self.dedup.next_offset if offset < 0 else offset\n    if offset == self.dedup.next_offset:",
             ),
@@ -240,7 +244,11 @@ SABOTAGES = (
     ),
     Sabotage(
         "a checkpoint has the whole deduplication state, OUT too",
-        (Edit("stream_jobs.checkpoints.restore:_start", "    return dedup", f"{_FORGETS_OUT}return dedup"),),
+        (
+            Edit(
+                "stream_jobs.checkpoints.restore:_load_initial_state", "    return dedup", f"{_FORGETS_OUT}return dedup"
+            ),
+        ),
         focus=_MOVING,
     ),
     Sabotage(
@@ -248,32 +256,36 @@ SABOTAGES = (
         (
             Edit(
                 f"{CHECKPOINTS}write",
-                "value = self._encoded(part.topic_id, bridge.dedup, part.last_crc)",
+                "value = self._encode_checkpoint(part.topic_id, bridge.dedup, part.last_crc)",
                 "stale = PartitionDedup.from_bytes(bridge.dedup.to_bytes())\n"
                 "    for state in stale.epochs().values(): state.acknowledged = max(0, state.acknowledged - 1)\n"
-                "    value = self._encoded(part.topic_id, stale, part.last_crc)",
+                "    value = self._encode_checkpoint(part.topic_id, stale, part.last_crc)",
             ),
         ),
         focus=("kill_bridge",),
     ),
     Sabotage(
         "the checkpoint with the highest offset counts, not the one written last",
-        (Edit("stream_jobs.checkpoints.restore:highest", "(k.checkpoint.offset, -k.position)", "k.position"),),
+        (
+            Edit(
+                "stream_jobs.checkpoints.restore:highest_checkpoint", "(k.checkpoint.offset, -k.position)", "k.position"
+            ),
+        ),
         focus=3 * ("expire", "pause_bridge", "kill_bridge"),
     ),
     Sabotage(
         "only what nobody has is recorded as lost: the log is read to its end first",
         (
-            Edit(f"{BRIDGE}hello", "if not at_end:", "if False:"),
-            Edit(f"{BRIDGE}hello", "if key in self._ahead:\n        return Held.WAIT", "pass"),
+            Edit(f"{BRIDGE}handle_hello", "if not at_end:", "if False:"),
+            Edit(f"{BRIDGE}handle_hello", "if key in self._ahead:\n        return HelloAction.WAIT", "pass"),
         ),
         focus=("pause_bridge", "cut", "zombie"),
     ),
     Sabotage(
         "the bridge tells a log that was truncated by the checksum of the record before",
         (
-            Edit("stream_jobs.bridge.partition_reader:read_on", "elif record.crc32 != last_crc:", "elif False:"),
-            Edit("stream_jobs.checkpoints.restore:fits", "if last_crc is None or start >= offset:", "if True:"),
+            Edit("stream_jobs.bridge.partition_reader:read_verified", "elif record.crc32 != last_crc:", "elif False:"),
+            Edit("stream_jobs.checkpoints.restore:matches_log", "if last_crc is None or start >= offset:", "if True:"),
         ),
         focus=4 * ("rewind",),
     ),
@@ -296,14 +308,20 @@ SABOTAGES = (
     # The worker
     Sabotage(
         "the worker tells a log that was truncated by the checksum of the record before",
-        (Edit("stream_jobs.worker.resume_position:resume_at", "if facts.last_crc is not None and", "if False and"),),
+        (
+            Edit(
+                "stream_jobs.worker.resume_position:choose_resume_offset",
+                "if facts.last_crc is not None and",
+                "if False and",
+            ),
+        ),
         focus=(*3 * ("rewind",), "kill_worker"),
     ),
     Sabotage(
         "behind records that a limit deleted unlanded, their epochs go on",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:restore",
+                "stream_jobs.worker.lake_writer:restore_assigned_partition",
                 "if (bridge_state := later(facts.start)) is not None:",
                 "if False:",
             ),
@@ -314,7 +332,7 @@ SABOTAGES = (
         "the deduplication state is in the transaction, acknowledged seqs too",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:restore",
+                "stream_jobs.worker.lake_writer:restore_assigned_partition",
                 "else PartitionDedup.from_bytes(committed.state)",
                 "else PartitionDedup(partition, first_table)",
             ),
@@ -324,7 +342,7 @@ SABOTAGES = (
         "the lake's deduplication state has OUT",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:restore",
+                "stream_jobs.worker.lake_writer:restore_assigned_partition",
                 "    dedup.next_offset = offset",
                 f"{_FORGETS_OUT}dedup.next_offset = offset",
             ),
@@ -335,9 +353,9 @@ SABOTAGES = (
         "rows and offsets are one transaction",
         (
             Edit(
-                "stream_jobs.worker.lake_writer:commit",
+                "stream_jobs.worker.lake_writer:commit_micro_batch",
                 "prepared = retry(lambda: lake.prepare(appends, links))",
-                "retry(lambda: lake.commit(lake.prepare(appends, [])))\n"
+                "retry(lambda: lake.commit_micro_batch(lake.prepare(appends, [])))\n"
                 "        prepared = retry(lambda: lake.prepare({}, links))",
             ),
         ),
@@ -347,7 +365,7 @@ SABOTAGES = (
         "the worker takes a record only at the offset it expects",
         (
             Edit(
-                "stream_jobs.worker.record_buffer:Buffer.offer",
+                "stream_jobs.worker.record_buffer:RecordBuffer.offer",
                 "if record.offset != expected:",
                 "if record.offset < expected:",
             ),
@@ -358,7 +376,9 @@ SABOTAGES = (
         "the lake's offset decides, not the group's",
         (
             Edit(
-                "stream_jobs.worker.resume_position:resume_at", '    return head.offset, ""', '    return facts.end, ""'
+                "stream_jobs.worker.resume_position:choose_resume_offset",
+                '    return head.offset, ""',
+                '    return facts.end, ""',
             ),
         ),
         focus=("kill_worker", "rebalance"),
@@ -368,7 +388,7 @@ SABOTAGES = (
         (
             Edit(
                 f"{HANDOVERS}_may_pass",
-                "waiting.out_partition == partition.number or self.passed(waiting, partition.topic_id)",
+                "waiting.out_partition == partition.number or self.is_complete(waiting, partition.topic_id)",
                 "True",
             ),
         ),
@@ -383,8 +403,8 @@ SABOTAGES = (
         "a worker looks again at a log that was started again",
         (
             Edit(
-                f"{LAKE_WRITER}_same_log",
-                "if (self._clients, log.connections) != self._taken_up_over:",
+                f"{LAKE_WRITER}_check_log_not_restarted",
+                "if (self._client_generation, log.connections) != self._restored_connection:",
                 "if False:",
             ),
         ),
@@ -434,9 +454,9 @@ SABOTAGES = (
         "orphans are deleted only after an abort is recorded",
         (
             Edit(
-                "lake.transaction_log.file_liveness:Fates.of",
-                "Fate.OPEN if may_be_decided(self._fold, staging) else Fate.UNNEEDED",
-                "Fate.GIVEN_UP",
+                "lake.transaction_log.file_liveness:FileClassifier.classify",
+                "FileState.OPEN if may_be_decided(self._fold, staging) else FileState.UNNEEDED",
+                "FileState.GIVEN_UP",
             ),
         ),
         focus=("clean", "kill_worker", "pause_worker"),

@@ -104,7 +104,9 @@ def test_flow_simulation_detects_each_removed_safety_rule(
 
 
 def test_sabotage_that_only_breaks_the_code_does_not_count_as_detected() -> None:
-    broken = Sabotage("", (Edit("edge_agent.uplink.send_window:Uplink.stalled", "due = True", "{}['nothing']"),))
+    broken = Sabotage(
+        "", (Edit("edge_agent.uplink.send_window:SendWindow.check_stalls", "due = True", "{}['nothing']"),)
+    )
     assert found_by(broken, seeds_max=3) is None
     with patched(), sabotaged(broken):
         kind, events = plan_of(0)

@@ -18,19 +18,19 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.commits import Commits
-from lake.maintenance.vacuum_plan import condemned
+from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.stores import paths as layout
 from lake.tables import staging as staging_module
-from lake.tables.staging import Link, Prepared, _record
-from lake.transaction_log.log_state import Parameters
-from lake.transaction_log.records import Blob, Change, Column, Decision, File, State
+from lake.tables.staging import PositionUpdate, PreparedTransaction, _to_stored_update
+from lake.transaction_log.log_state import LakeParameters
+from lake.transaction_log.records import Blob, Column, Decision, File, JobState, TableChange
 from stream_jobs.jobs.default_job import job as default_job
-from stream_jobs.worker.decoding import Deduplicated, decode, deduplicate
+from stream_jobs.worker.decoding import DeduplicationResult, decode_accepted, deduplicate
 from stream_jobs.worker.lake_writer import LakeWriter
-from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
-from stream_jobs.worker.step import StepResult
+from stream_jobs.worker.step import MicroBatchResult
 from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
 
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 __all__ = ["LAKE_ID", "PARAMETERS", "SimulatedLoop", "Worker", "opened", "run_step", "stage"]
 
 LAKE_ID = "1" * 32
-PARAMETERS = Parameters(staging_expires_after=400, snapshots_kept_s=60)
+PARAMETERS = LakeParameters(staging_expires_after=400, snapshots_kept_s=60)
 COLUMNS = (Column("row", "string"),)
 _FETCH_RECORDS_MAX = 8
 
@@ -87,13 +87,15 @@ class SimulatedLoop(asyncio.BaseEventLoop):
             asyncio._set_running_loop(before)
 
 
-def run_step(job: Any, dedups: Mapping[int, Any], records: Mapping[int, Sequence[Record]], *_: Any) -> StepResult:
+def run_step(
+    job: Any, dedups: Mapping[int, Any], records: Mapping[int, Sequence[ConsumedRecord]], *_: Any
+) -> MicroBatchResult:
     """As `steps.run_step`: what every table gets, as lists."""
-    deduplicated = Deduplicated()
+    deduplicated = DeduplicationResult()
     for partition, items in records.items():
         deduplicate(dedups[partition], items, deduplicated)
-    decoded = decode(deduplicated.accepted, job)
-    result = StepResult(outcomes=deduplicated.outcomes)
+    decoded = decode_accepted(deduplicated.accepted, job)
+    result = MicroBatchResult(outcomes=deduplicated.outcomes)
     rows, sums = [], []
     for group in decoded.groups.values():
         for batch in group.batches:
@@ -123,26 +125,28 @@ def stage(
     staging: str,
     known: Mapping[str, Any],
     appends: Mapping[str, Any],
-    links: Sequence[Link],
+    links: Sequence[PositionUpdate],
     _: Any,
-    states: Mapping[tuple[str, int], State],
-) -> Prepared:
+    states: Mapping[tuple[str, int], JobState],
+) -> PreparedTransaction:
     """As `lake.tables.staging.stage`: a file for each table, synced, and the decision that names them."""
     changes = {}
     for index, (table, rows) in enumerate(appends.items()):
         path = layout.data_path(table, staging, index)
         storage.write(path, json.dumps(rows).encode())
         storage.sync_files([path])
-        changes[table] = Change(None if table in known else COLUMNS, (File(path.rpartition("/")[2], len(rows), {}),))
+        changes[table] = TableChange(
+            None if table in known else COLUMNS, (File(path.rpartition("/")[2], len(rows), {}),)
+        )
     recorded = []
     for index, link in enumerate(links):
         blob = Blob(inline=link.state, size=len(link.state))
-        if staging_module._is_large(link):
+        if staging_module._needs_state_file(link):
             blob = Blob(path=layout.state_path(staging, index), size=blob.size, crc32=f"{zlib.crc32(link.state):08x}")
             storage.write(blob.path, link.state)
             storage.sync_files([blob.path])
-        recorded.append(_record(link, staging_module._state(link, blob, states)))
-    return Prepared(Decision(staging, changes, tuple(recorded)))
+        recorded.append(_to_stored_update(link, staging_module._build_state(link, blob, states)))
+    return PreparedTransaction(Decision(staging, changes, tuple(recorded)))
 
 
 class _Source:
@@ -161,7 +165,7 @@ class _Source:
         """As of the last fetch."""
         return self.ends.get(partition)
 
-    def fetch(self, lot: random.Random, *, everything: bool) -> list[Record]:
+    def fetch(self, lot: random.Random, *, everything: bool) -> list[ConsumedRecord]:
         """Some records of each partition; out of range is the first that there is."""
         log = self._worker.world.log
         found = []
@@ -174,7 +178,7 @@ class _Source:
             if not everything and lot.random() < 0.1:
                 first = min(max(part.start, first + lot.choice((-2, -1, 1))), end)  # as after a rebalance
             upto = end if everything else min(end, first + lot.randrange(1, _FETCH_RECORDS_MAX))
-            found += [Record(number, r.offset, r.append_time_ms, r.value) for r in part.records[first:upto]]
+            found += [ConsumedRecord(number, r.offset, r.append_time_ms, r.value) for r in part.records[first:upto]]
             self.positions[number] = max(first, upto)
         return found
 
@@ -236,18 +240,18 @@ class Worker:
 
             def writer(clock: Any, alarm: Any) -> LakeWriter:
                 return LakeWriter(
-                    job=default_job, lake=self.lake, link=Link, open_log=lambda: Client(world.log, self._fails),
+                    job=default_job, lake=self.lake, link=PositionUpdate, open_log=lambda: Client(world.log, self._fails),
                     clock=clock, alarm=alarm,
                 )  # fmt: skip
 
             self.service = WorkerService(settings, writer, self.source, lambda _: None, world.clock)
-            self.service.alarm = self.service.writer._alarm = lambda text: world.checks.alarmed(self.name, text)  # type: ignore[method-assign]
+            self.service.raise_alert = self.service.writer._alarm = lambda text: world.checks.alarmed(self.name, text)  # type: ignore[method-assign]
             self.service.write_status = lambda *_: None  # type: ignore[method-assign]
             self._upkeep = FiberExecutor(1, "upkeep")
             for executor in self.executors:
                 executor.may_wait = self._may_wait
             self.tasks = [
-                self.loop.create_task(self.service._pump()),
+                self.loop.create_task(self.service._run_micro_batches()),
                 self.loop.create_task(self.service._tick_forever()),
             ]
         self._delivering = self._assigning = None
@@ -263,17 +267,17 @@ class Worker:
         if self.service is None:
             return
         self.source.positions = {}
-        self.service.revoked()
+        self.service.on_revoked()
         self._assigning = self.loop.create_task(self._assigned(numbers))
         self.tasks.append(self._assigning)
 
     async def _assigned(self, numbers: list[int]) -> None:
         assert self.service is not None
-        positions = await self.service.assigned(numbers)
+        positions = await self.service.on_assigned(numbers)
         if self.numbers is numbers:
             self.source.positions = dict(positions)
 
-    async def _deliver(self, records: list[Record]) -> None:
+    async def _deliver(self, records: list[ConsumedRecord]) -> None:
         assert self.service is not None
         for record in records:
             await self.service.offer(record)
@@ -330,7 +334,7 @@ class Worker:
         return any(executor.busy for executor in self.executors)
 
     def clean(self) -> None:
-        """As `lake.maintenance.file_deletion.Deleting.step` does, but that any worker may: what nothing needs
+        """As `lake.maintenance.file_deletion.Vacuum.step` does, but that any worker may: what nothing needs
         is deleted."""
         if self.service is not None and not self._upkeep.busy:
             self._upkeep.submit(self._clean)
@@ -344,9 +348,9 @@ class Worker:
         ]
         try:
             now_us = self.world.clock.time_us()
-            for staging in coordinator.view(lambda log_state: condemned(log_state, paths, now_us)).to_abort:
+            for staging in coordinator.read_state(lambda log_state: plan_vacuum(log_state, paths, now_us)).to_abort:
                 coordinator.give_up(staging)
-            found = coordinator.view(lambda log_state: condemned(log_state, paths, now_us))
+            found = coordinator.read_state(lambda log_state: plan_vacuum(log_state, paths, now_us))
             for path in (*found.orphans, *found.files):
                 self.world.checks.deleting(self.name, path)
                 storage.delete(path)

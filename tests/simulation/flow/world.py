@@ -19,7 +19,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, ack_topic
 from edgewater.system.clock import ManualClock
 from stream_jobs.checkpoints.records import decode_checkpoint
-from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.checkpoints.restore import try_decode_header
 from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
 
@@ -148,7 +148,7 @@ class World:
 
     def _note_append(self, _: str, topic: str, partition: int, offset: int, value: bytes) -> None:
         if self.trace is not None:
-            header, _body = header_of(value)
+            header, _body = try_decode_header(value)
             what = f"{len(value)} bytes"
             if header is not None and header.device:
                 seqs = (
@@ -319,7 +319,7 @@ class World:
 
     def _unrest(self) -> str:
         held = {device.label: device.spool.batches for device in self.devices if not device.spool.drained}
-        waiting = {device.label: len(device.new) + len(device.sender.intake.waiting) for device in self.devices}
+        waiting = {device.label: len(device.new) + len(device.sender.spool_writer.pending) for device in self.devices}
         chains = self.checks.reference.chains
         lags = {
             number: (
@@ -330,7 +330,7 @@ class World:
         }
         threads = [executor.prefix for executor in self.workers[0].executors if executor.busy]
         service = self.workers[0].service
-        moving = [str(waits) for waits in service._waiting.values()] if service is not None else []
+        moving = [str(waits) for waits in service._pending_handovers.values()] if service is not None else []
         return (
             f"spools hold {held}, functions wait {waiting}, on the way {len(self.up)}, lake and log at {lags}, pending "
             f"{list(self.checks.reference.pending)}, busy {threads}, {moving}, missing "
@@ -338,7 +338,9 @@ class World:
         )
 
     def _at_rest(self) -> bool:
-        if self.up or any(each.new or each.sender.intake.waiting or not each.spool.drained for each in self.devices):
+        if self.up or any(
+            each.new or each.sender.spool_writer.pending or not each.spool.drained for each in self.devices
+        ):
             return False
         service = self.workers[0].service
         partitions = service._partitions if service is not None else {}

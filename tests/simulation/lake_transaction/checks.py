@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from lake.stores import paths as layout
-from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Decision, Publication, Record, decode_record
 
 from .delta_table import added_by, state_of
@@ -59,10 +59,10 @@ def _decoded(content: bytes, number: int) -> Record:
     return decode_record(content, number)
 
 
-_references: dict[tuple[tuple[bytes, ...], Parameters], Reference] = {}
+_references: dict[tuple[tuple[bytes, ...], LakeParameters], Reference] = {}
 
 
-def reference(history: tuple[bytes, ...], parameters: Parameters) -> Reference:
+def reference(history: tuple[bytes, ...], parameters: LakeParameters) -> Reference:
     """What a log says."""
     key = (history, parameters)
     if key not in _references:
@@ -181,7 +181,7 @@ def committed(world: World, table: str, content: bytes) -> None:
     for path in added_by(content):
         if any(path in added_by(before) for before in earlier):
             violation(f"{table} gets {path} a second time: its transaction is applied twice")
-        staging = layout.staging_of(f"{table}/{path}")
+        staging = layout.parse_staging_id(f"{table}/{path}")
         if staging not in decided:
             aborted = staging in known.state.aborted
             violation(f"{table} gets {path}, whose transaction is {'aborted' if aborted else 'not decided'}")
@@ -193,7 +193,7 @@ def committed(world: World, table: str, content: bytes) -> None:
 def deleted(world: World, path: str) -> None:
     """A data file was deleted."""
     log_state = reference(world.history, world.parameters).state
-    staging = layout.staging_of(path)
+    staging = layout.parse_staging_id(path)
     assert staging is not None
     table, _, name = path.rpartition("/")
     state = log_state.tables.get(table.rpartition("/")[2])
@@ -251,8 +251,8 @@ def _is_decided(known: Reference, staging: str, number: int) -> None:
 
 def power_lost(world: World) -> None:
     """Everything stopped, and some names are gone: the log is what is left without a gap."""
-    present = layout.numbers_in(list(world._list("", layout.TRANSACTIONS)))
-    checkpoints = layout.numbers_in(list(world._list("", layout.CHECKPOINTS)))
+    present = layout.parse_record_numbers(list(world._list("", layout.TRANSACTIONS)))
+    checkpoints = layout.parse_record_numbers(list(world._list("", layout.CHECKPOINTS)))
     last = checkpoints[-1] if checkpoints else 0
     while last + 1 in present:
         last += 1

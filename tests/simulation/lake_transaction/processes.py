@@ -20,12 +20,20 @@ from edgewater.errors import EdgewaterError, FencedError, RetryError
 from edgewater.system.clock import ManualClock
 from lake.stores import paths
 from lake.tables.delta import DeltaLog
-from lake.time_travel import pinned
+from lake.time_travel import resolve_snapshot
 from lake.transaction_log.coordinator import Coordinator
-from lake.transaction_log.file_liveness import Fates
+from lake.transaction_log.file_liveness import FileClassifier
 from lake.transaction_log.log import TransactionLog
-from lake.transaction_log.log_state import LeaseState, LogState, Parameters
-from lake.transaction_log.records import Change, Column, Decision, File, Link, RemovedFile, State
+from lake.transaction_log.log_state import LakeParameters, LeaseState, LogState
+from lake.transaction_log.records import (
+    Column,
+    Decision,
+    File,
+    JobState,
+    RemovedFile,
+    StoredPositionUpdate,
+    TableChange,
+)
 
 from . import checks
 from .delta_table import SimulatedDeltaTable
@@ -71,7 +79,7 @@ _running = _Running()
 class Process:
     """A handle on the simulated lake, put together as `lake.commits.Commits` puts it together."""
 
-    def __init__(self, channel: Channel, parameters: Parameters) -> None:
+    def __init__(self, channel: Channel, parameters: LakeParameters) -> None:
         self.channel = channel
         self.storage = SimulatedStorage(channel)
         clock = ManualClock(AT_US)
@@ -81,7 +89,7 @@ class Process:
             return DeltaLog(self.storage, paths.table_folder(name), _LAKE, parameters.snapshots_kept_s)
 
         self.coordinator = Coordinator(self.log, table, clock, channel.name)
-        self.coordinator._watch = _Watch(channel)  # type: ignore[assignment]  # when is the world's choice
+        self.coordinator._lease_monitor = _Watch(channel)  # type: ignore[assignment]  # when is the world's choice
 
     def has_folded(self) -> None:
         """Let the checks compare this process's state with the log."""
@@ -97,7 +105,7 @@ class _Watch:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
 
-    def free(self, state: LeaseState | None) -> bool:
+    def is_free(self, state: LeaseState | None) -> bool:
         """Whether the lease may be taken now."""
         if state is None or state.lease.duration_ms == 0:
             return True
@@ -136,15 +144,15 @@ def patched(records_between: int) -> Iterator[None]:
             "lake.stores.paths.new_id": _new_id,
             "lake.transaction_log.coordinator.ThreadPoolExecutor": _InTurn,
             "lake.transaction_log.coordinator.Renewal": nullcontext,  # by real time; test_lake_transactions.py has them
-            "lake.transaction_log.coordinator.own_place": str,
-            "lake.transaction_log.coordinator.own_process": str,
+            "lake.transaction_log.coordinator.get_process_namespace": str,
+            "lake.transaction_log.coordinator.get_process_identity": str,
             "lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN": records_between,
         }.items():
             stack.enter_context(patch(name, value))
         yield
 
 
-def run(program: Program, channel: Channel, parameters: Parameters) -> None:
+def run(program: Program, channel: Channel, parameters: LakeParameters) -> None:
     """Run a program to its end, or until it is paused. An error that it does not expect is a violation."""
     _running.channel = channel
     try:
@@ -159,7 +167,7 @@ def _staged(
     process: Process,
     base: int,
     rows: list[str],
-    links: tuple[Link, ...],
+    links: tuple[StoredPositionUpdate, ...],
     tables: tuple[str, ...],
     columns: tuple[Column, ...] = COLUMNS,
 ) -> Decision:
@@ -169,7 +177,7 @@ def _staged(
     for index, table in enumerate(tables):
         path = paths.data_path(table, staging, index)
         process.storage.write(path, json.dumps(rows).encode())
-        changes[table] = Change(columns, (File(path.rpartition("/")[2], 1, {}),))
+        changes[table] = TableChange(columns, (File(path.rpartition("/")[2], 1, {}),))
     return Decision(staging, changes, links)
 
 
@@ -207,8 +215,8 @@ def writer(partition: int, rounds: int = 1, apply: bool = False, tables: tuple[s
 
     def run(process: Process) -> None:
         for _ in range(rounds):
-            base, origin, offset = process.coordinator.view(head)
-            link = Link("job", partition, origin, offset + 1, "", State())
+            base, origin, offset = process.coordinator.read_state(head)
+            link = StoredPositionUpdate("job", partition, origin, offset + 1, "", JobState())
             decision = _staged(process, base, [f"{partition}:{offset}"], (link,), tables)
             _decide(process, decision)
             if apply:
@@ -225,7 +233,7 @@ def user(row: str, tries: int = 2, tables: tuple[str, ...] = TABLES, columns: tu
 
     def run(process: Process) -> None:
         for _ in range(tries):
-            base = process.coordinator.view(lambda log_state: log_state.number)
+            base = process.coordinator.read_state(lambda log_state: log_state.number)
             decision = _staged(process, base, [f"{row} of {process.channel.name}"], (), tables, columns)
             for _ in range(_TRIES):
                 try:
@@ -253,13 +261,15 @@ def compactor(table: str = "a", times: int = 1) -> Program:
 
     def run(process: Process) -> None:
         for _ in range(times):
-            base, names = process.coordinator.view(live)
+            base, names = process.coordinator.read_state(live)
             rows = _rows(process, table, names)
             if not rows:
                 continue
             decision = _staged(process, base, sorted(rows), (), (table,))
             (added,) = decision.changes[table].adds
-            change = Change(adds=(added,), removes=tuple(RemovedFile(name, 1) for name in names), data_change=False)
+            change = TableChange(
+                adds=(added,), removes=tuple(RemovedFile(name, 1) for name in names), data_change=False
+            )
             _decide(process, Decision(decision.staging, {table: change}))
 
     return run
@@ -309,13 +319,13 @@ def cleaner(times: int = 1, tables: tuple[str, ...] = TABLES) -> Program:
 
 
 def _clean(process: Process, path: str) -> None:
-    staging = paths.staging_of(path)
+    staging = paths.parse_staging_id(path)
     if staging is None:
         return
     try:
-        if process.coordinator.view(lambda log_state: Fates(log_state).is_orphan(path)) or process.coordinator.give_up(
-            staging
-        ):
+        if process.coordinator.read_state(
+            lambda log_state: FileClassifier(log_state).is_orphan(path)
+        ) or process.coordinator.give_up(staging):
             process.storage.delete(path)
     except RetryError:
         return
@@ -339,7 +349,7 @@ def reader(times: int = 1) -> Program:
     def run(process: Process) -> None:
         for _ in range(times):
             try:
-                through, tables = process.coordinator.view(lambda log_state: pinned(log_state, None, 0))
+                through, tables = process.coordinator.read_state(lambda log_state: resolve_snapshot(log_state, None, 0))
             except RetryError:
                 continue
             process.has_folded()

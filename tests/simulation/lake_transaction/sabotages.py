@@ -111,7 +111,7 @@ SABOTAGES = (
         (
             Edit(
                 f"{DELTA}start_from",
-                'self._storage.alone(f"{self._folder}/_delta_log")',
+                'self._storage.lock_exclusively(f"{self._folder}/_delta_log")',
                 "__import__('contextlib').nullcontext()",
             ),
         ),

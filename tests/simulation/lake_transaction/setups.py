@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lake.transaction_log.log_state import Parameters
+from lake.transaction_log.log_state import LakeParameters
 
 from .explore import Setup
 from .processes import MORE_COLUMNS, Program, applier, busy, cleaner, compactor, half_applier, reader, user, writer
@@ -44,7 +44,7 @@ SMALL = (
         "a lost reply, and what it decided is compacted",
         (("u1", user("u", tables=("a",))), ("k1", compactor()), ("a1", applier())),
         # Less than nothing: what is removed is forgotten with the next publication.
-        WorldKind(directory=False, lost=1, takeovers=0, parameters=Parameters(snapshots_kept_s=-1)),
+        WorldKind(directory=False, lost=1, takeovers=0, parameters=LakeParameters(snapshots_kept_s=-1)),
     ),
     Setup(
         "power losses",
@@ -76,7 +76,7 @@ SMALL = (
             ("w1", writer(0, rounds=2, tables=())),
             ("c1", cleaner(tables=("a",))),
         ),
-        WorldKind(cleans=True, parameters=Parameters(staging_expires_after=2)),
+        WorldKind(cleans=True, parameters=LakeParameters(staging_expires_after=2)),
     ),
     Setup(
         "two compactors of one table",

@@ -68,14 +68,14 @@ class SimulatedStorage:
             self.channel.ask(("sync", folder))
 
     @contextmanager
-    def alone(self, folder: str) -> Iterator[None]:
+    def lock_exclusively(self, folder: str) -> Iterator[None]:
         """As `Storage.alone`."""
         if not self.channel.ask(("lock", folder)):
             raise RetryError(f"another process is in {folder}")
         yield
         self.channel.ask(("unlock", folder))
 
-    def turn(self, folder: str) -> AbstractContextManager[None]:
+    def queue_for_write(self, folder: str) -> AbstractContextManager[None]:
         """Nobody waits for anybody: nothing may depend on it."""
         return nullcontext()
 

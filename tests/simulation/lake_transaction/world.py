@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from lake.stores import paths as layout
-from lake.transaction_log.log_state import Parameters
+from lake.transaction_log.log_state import LakeParameters
 
 from . import checks
 from .delta_table import conflicts
@@ -39,7 +39,7 @@ class WorldKind:
     cleans: bool = False
     lost: int = 0
     takeovers: int = 1
-    parameters: Parameters = field(default_factory=Parameters)
+    parameters: LakeParameters = field(default_factory=LakeParameters)
 
 
 @dataclass
@@ -70,7 +70,7 @@ class World:
     """The exclusive or of the hashes of all objects."""
 
     @property
-    def parameters(self) -> Parameters:
+    def parameters(self) -> LakeParameters:
         """What the lake was made with."""
         return self.kind.parameters
 
@@ -188,7 +188,7 @@ class World:
         folder, _, last = path.rpartition("/")
         if folder != layout.TRANSACTIONS:
             return
-        (number,) = layout.numbers_in([last])
+        (number,) = layout.parse_record_numbers([last])
         if number <= len(self.history):
             return  # a late writer's, put into the cleaned range: whoever takes it for the log is found out
         if number > len(self.history) + 1:
@@ -252,7 +252,7 @@ class World:
 
     def is_readable(self, table: str, *, latest: bool) -> bool:
         """Whether a table has its first version whole and, for the latest, none missing in between."""
-        numbers = layout.numbers_in(list(self._list("", f"{table}/_delta_log")))
+        numbers = layout.parse_record_numbers(list(self._list("", f"{table}/_delta_log")))
         first = self.objects.get(f"{table}/_delta_log/{0:020d}.json")
         return first != b"" and not (latest and len(numbers) > self.versions.get(table, 0))
 

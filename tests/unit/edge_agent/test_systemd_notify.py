@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.systemd_notify import STATUS_INTERVAL_S, Notifier
+from edge_agent.systemd_notify import STATUS_INTERVAL_S, SystemdNotifier
 
 
 @pytest.fixture
@@ -34,33 +34,33 @@ def heard(system: socket.socket) -> list[str]:
 
 def test_notifier_sends_ready_once_and_rate_limits_pings_and_status(system: socket.socket) -> None:
     environment = {"NOTIFY_SOCKET": system.getsockname(), "WATCHDOG_USEC": "40000000", "WATCHDOG_PID": str(os.getpid())}
-    notifier = Notifier(environment)
+    notifier = SystemdNotifier(environment)
     assert environment == {}
     for now_s in range(0, 41, 5):
-        notifier.ready()
-        notifier.alive(float(now_s))
+        notifier.notify_ready()
+        notifier.ping_watchdog(float(now_s))
     assert heard(system) == ["READY=1", *["WATCHDOG=1"] * 5]
-    notifier.status("a\nb", 0.0)
-    notifier.status("c", STATUS_INTERVAL_S / 2)
-    notifier.status("c", STATUS_INTERVAL_S)
-    notifier.status("c", STATUS_INTERVAL_S * 3)
-    notifier.stopping()
+    notifier.notify_status("a\nb", 0.0)
+    notifier.notify_status("c", STATUS_INTERVAL_S / 2)
+    notifier.notify_status("c", STATUS_INTERVAL_S)
+    notifier.notify_status("c", STATUS_INTERVAL_S * 3)
+    notifier.notify_stopping()
     assert heard(system) == ["STATUS=a b", "STATUS=c", "STOPPING=1"]
     notifier.close()
 
 
 def test_notifier_sends_nothing_without_a_socket_or_for_another_pids_watchdog(system: socket.socket) -> None:
-    Notifier({}).ready()
-    notifier = Notifier({"NOTIFY_SOCKET": system.getsockname(), "WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"})
-    notifier.alive(0.0)
+    SystemdNotifier({}).notify_ready()
+    notifier = SystemdNotifier({"NOTIFY_SOCKET": system.getsockname(), "WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"})
+    notifier.ping_watchdog(0.0)
     notifier.close()
     assert heard(system) == []
 
 
 def test_unreachable_notify_socket_logs_a_single_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "edgewater.agent")  # `agent replay`, tried in this process, makes it quieter
-    notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "gone")})
-    notifier.ready()
-    notifier.stopping()
+    notifier = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "gone")})
+    notifier.notify_ready()
+    notifier.notify_stopping()
     notifier.close()
     assert [record.getMessage().partition(" of ")[2][:8] for record in caplog.records] == ["READY=1:"]

@@ -11,10 +11,10 @@ import pytest
 
 from edge_agent import FunctionKit
 from edge_agent.functions import ipc_messages as frames
-from edge_agent.functions.child_main import Runner
+from edge_agent.functions.child_main import FunctionRunner
 from edge_agent.functions.loader import load_file
 from edgewater.errors import EdgewaterError, RejectError, StopError
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
 
 Make = Callable[..., FunctionKit]
@@ -201,13 +201,13 @@ class AgentOfOneProcess:
     def send(self, message: Any) -> None:
         """Record the message. A batch is acknowledged by a later `receive()`."""
         self.sent.append(message)
-        self.owed += isinstance(message, frames.Batch)
+        self.owed += isinstance(message, frames.FunctionBatch)
 
     def receive(self, timeout_s: float) -> Any:
         """Return an acknowledgement, a message that is due, Stop at the end, or None after `timeout_s`."""
         if self.owed:
             self.owed -= 1
-            return frames.Answer()
+            return frames.BatchAck()
         now_s = self.clock.monotonic_s()
         next_s = self.things[0][0] if self.things else self.end_s
         if next_s - now_s <= timeout_s:
@@ -231,14 +231,17 @@ def test_kit_and_function_process_produce_the_same_rows(make: Make, tmp_path: Pa
     messages = [(0.7, "t/a", b"1"), (1.4, "t/b", b"2"), (1.9, "u", b"3")]
     clock = ManualClock()
     things = [
-        (at_s, frames.Deliver(topic, payload, 0)) for at_s, topic, payload in messages if topic.startswith("t/")
+        (at_s, frames.TopicInput(topic, payload, 0)) for at_s, topic, payload in messages if topic.startswith("t/")
     ] if "on_topic" in text else []  # fmt: skip
     channel = AgentOfOneProcess(clock, things, 2.05)
     path = tmp_path / "kit_functions_0.py"
-    runner = Runner(channel, frames.Load(False, str(path), "", 1000, 0.2), load_file(path), clock)  # type: ignore[arg-type]
+    runner = FunctionRunner(channel, frames.Load(False, str(path), "", 1000, 0.2), load_file(path), clock)  # type: ignore[arg-type]
     runner.run()
     sent = [
-        row for each in channel.sent if isinstance(each, frames.Batch) for row in rows_of_body(each.body, each.rows)
+        row
+        for each in channel.sent
+        if isinstance(each, frames.FunctionBatch)
+        for row in decode_rows(each.body, each.rows)
     ]
     at_s = 0.0
     for next_s, topic, payload in messages:
@@ -250,7 +253,7 @@ def test_kit_and_function_process_produce_the_same_rows(make: Make, tmp_path: Pa
     assert [{**row, "ts": 0} for row in kit.rows(stream)] == [{**row, "ts": 0} for row in sent]
     for mine, theirs in zip(kit.rows(stream), sent, strict=True):
         assert abs(mine["ts"] - theirs["ts"]) <= 1
-    assert len([each for each in channel.sent if isinstance(each, frames.Taken)]) == (
+    assert len([each for each in channel.sent if isinstance(each, frames.InputAck)]) == (
         2 if things or "topic" in text else 0
     )
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent import FunctionKit
-from edge_agent.cli.functions import checked_stem
+from edge_agent.cli.functions import validate_module_name
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
@@ -38,4 +38,4 @@ def test_window_messages_become_events_and_a_count() -> None:
 
 @pytest.mark.parametrize("name", ["boiler", "window"])
 def test_example_file_names_are_valid_function_file_names(name: str) -> None:
-    assert checked_stem(name) == name
+    assert validate_module_name(name) == name

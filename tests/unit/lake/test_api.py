@@ -15,18 +15,18 @@ from deltalake import DeltaTable
 import lake
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
 from edgewater.system.clock import ManualClock
-from lake.commits import ChainHead
+from lake.commits import ConsumerPosition
 from lake.stores.storage import DirectoryStorage
 from lake.tables.aggregate import partials_from
-from lake.tables.delta import DeltaLog, files_at, net_changes
-from lake.tables.schema import READINGS, columns_of
-from lake.tables.staging import Link
-from lake.transaction_log.records import Change, File, RemovedFile
+from lake.tables.delta import DeltaLog, net_changes, read_file_list
+from lake.tables.schema import READINGS, columns_from_schema
+from lake.tables.staging import PositionUpdate
+from lake.transaction_log.records import File, RemovedFile, TableChange
 from tests.kit.lake_rows import readings
 
 
-def _link(origin: int, offset: int = 1, state: bytes = b"state", partition: int = 0) -> Link:
-    return Link(
+def _link(origin: int, offset: int = 1, state: bytes = b"state", partition: int = 0) -> PositionUpdate:
+    return PositionUpdate(
         job="readings",
         partition=partition,
         origin_transaction=origin,
@@ -77,15 +77,15 @@ def test_commit_becomes_visible_in_all_tables_at_once(here: lake.Lake) -> None:
     assert snapshot.transaction == number
     assert snapshot.versions == {"readings": 1, "readings_1m": 1}
     assert (snapshot.rows("readings"), snapshot.rows("readings_1m")) == (10, 2)
-    assert here._commits.chain("readings", 0) == ChainHead(number, 42, "topic", 7, b"state")
-    assert here._commits.chain("readings", 1) == ChainHead(0, 0, "", None, b"")
+    assert here._commits.read_position("readings", 0) == ConsumerPosition(number, 42, "topic", 7, b"state")
+    assert here._commits.read_position("readings", 1) == ConsumerPosition(0, 0, "", None, b"")
 
 
 def test_unpublished_commit_advances_the_position_but_is_invisible_to_readers(here: lake.Lake) -> None:
     prepared = here._commits.prepare({"readings": readings(1)}, [_link(0)])
-    assert here._commits.chain("readings", 0).transaction == 0
+    assert here._commits.read_position("readings", 0).transaction == 0
     number = here._commits.commit(prepared)
-    assert here._commits.chain("readings", 0).transaction == number
+    assert here._commits.read_position("readings", 0).transaction == number
     assert _seqs(here) == []
     assert here._commits.publish() == number
     assert _seqs(here) == [1]
@@ -120,7 +120,7 @@ def test_worker_that_lost_its_partition_is_fenced(tmp_path: Path) -> None:
         old._commits.commit(stale)
     old._commits.publish()
     assert _seqs(new) == [2]
-    assert old._commits.chain("readings", 0).transaction == number
+    assert old._commits.read_position("readings", 0).transaction == number
     assert old._commits.commit(old._commits.prepare({"readings": readings(1, seq=3)}, [_link(number)])) > number
 
 
@@ -129,12 +129,12 @@ def test_job_state_round_trips_inline_or_as_a_file_and_damage_is_detected(here: 
     for size in (0, 1, 16 * 1024, 16 * 1024 + 1, 1_000_000):
         state = os.urandom(size)
         origin = here._commits.write({}, [_link(origin, state=state)])
-        assert here._commits.chain("readings", 0).state == state
+        assert here._commits.read_position("readings", 0).state == state
     folder = Path(here.location) / "states"
     newest = max(folder.iterdir(), key=lambda path: path.stat().st_size)
     newest.write_bytes(newest.read_bytes()[:-1])
     with pytest.raises(StopError, match="is missing or damaged"):
-        here._commits.chain("readings", 0)
+        here._commits.read_position("readings", 0)
 
 
 def test_snapshot_by_number_is_the_first_that_contains_the_transaction(here: lake.Lake) -> None:
@@ -181,7 +181,7 @@ def test_latest_snapshot_lists_the_same_files_as_the_delta_log(here: lake.Lake) 
     here._commits.commit(here._commits.prepare({"readings": readings(1, seq=9)}))
     snapshot = here.snapshot()
     for table in ("readings", "other"):
-        found = files_at(DirectoryStorage(Path(here.location)), f"tables/{table}", snapshot.versions[table])
+        found = read_file_list(DirectoryStorage(Path(here.location)), f"tables/{table}", snapshot.versions[table])
         names = [Path(file).name for file in snapshot.files(table)]
         assert names == snapshot.file_list(table)["path"].to_pylist()
         assert sorted(names) == sorted(found["path"].to_pylist())
@@ -294,12 +294,12 @@ def test_lake_queries_use_the_latest_snapshot(here: lake.Lake) -> None:
 
 
 def test_open_rejects_a_lake_of_a_newer_version(tmp_path: Path) -> None:
-    from lake.transaction_log.records import seal
+    from lake.transaction_log.records import encode_checksummed
 
     lake.open(tmp_path, create=True)
     text = json.loads((tmp_path / "lake.json").read_bytes())
     del text["crc32"]
-    (tmp_path / "lake.json").write_bytes(seal(text | {"version": 2}))
+    (tmp_path / "lake.json").write_bytes(encode_checksummed(text | {"version": 2}))
     with pytest.raises(StopError, match=r"lake\.json is in version 2 of edgewater-lake"):
         lake.open(tmp_path)
 
@@ -401,8 +401,8 @@ def test_delta_commit_truncated_by_power_loss_is_applied_again(here: lake.Lake) 
 
 def test_net_changes_omits_a_file_that_is_added_and_removed() -> None:
     changes = [
-        Change(adds=(File("a", 1, {}), File("b", 1, {}))),
-        Change(adds=(File("c", 1, {}),), removes=(RemovedFile("a", 1), RemovedFile("old", 1))),
+        TableChange(adds=(File("a", 1, {}), File("b", 1, {}))),
+        TableChange(adds=(File("c", 1, {}),), removes=(RemovedFile("a", 1), RemovedFile("old", 1))),
     ]
     adds, removes = net_changes(changes)
     assert [file.path for file in adds] == ["b", "c"]
@@ -412,7 +412,7 @@ def test_net_changes_omits_a_file_that_is_added_and_removed() -> None:
 def test_delta_log_applies_each_transaction_once_across_handles(tmp_path: Path) -> None:
     storage = DirectoryStorage(tmp_path)
     storage.make_folders()
-    schema = columns_of(pa.schema([("a", pa.int64())]), "t")
+    schema = columns_from_schema(pa.schema([("a", pa.int64())]), "t")
     (tmp_path / "tables" / "t").mkdir()
 
     def log() -> DeltaLog:
@@ -421,9 +421,9 @@ def test_delta_log_applies_each_transaction_once_across_handles(tmp_path: Path) 
         return opened
 
     changes = {
-        2: Change(adds=(File("f2", 1, {"numRecords": 1}),)),
-        5: Change(adds=(File("f5", 1, {"numRecords": 1}),)),
-        6: Change(adds=(File("f6", 1, {"numRecords": 2}),), removes=(RemovedFile("f2", 1),), data_change=False),
+        2: TableChange(adds=(File("f2", 1, {"numRecords": 1}),)),
+        5: TableChange(adds=(File("f5", 1, {"numRecords": 1}),)),
+        6: TableChange(adds=(File("f6", 1, {"numRecords": 2}),), removes=(RemovedFile("f2", 1),), data_change=False),
     }
     old = log()
     assert old.commit(schema, {2: changes[2]}, 3, 0) == 1
@@ -431,7 +431,7 @@ def test_delta_log_applies_each_transaction_once_across_handles(tmp_path: Path) 
     assert old.commit(schema, {2: changes[2], 5: changes[5]}, 5, 0) == 2
     assert log().commit(schema, changes, 6, 0) == 3
     assert old.commit(schema, changes, 6, 0) == 3
-    assert sorted(files_at(storage, "tables/t", 3)["path"].to_pylist()) == ["f5", "f6"]
-    assert sorted(files_at(storage, "tables/t", 2)["path"].to_pylist()) == ["f2", "f5"]
+    assert sorted(read_file_list(storage, "tables/t", 3)["path"].to_pylist()) == ["f5", "f6"]
+    assert sorted(read_file_list(storage, "tables/t", 2)["path"].to_pylist()) == ["f2", "f5"]
     with pytest.raises(RejectError, match="version 99 of tables/t cannot be read any more"):
-        files_at(storage, "tables/t", 99)
+        read_file_list(storage, "tables/t", 99)

@@ -11,7 +11,7 @@ import pytest
 import lake
 from edgewater.errors import RejectError
 from edgewater.system.clock import ManualClock
-from lake.time_travel import parsed_at, time_text
+from lake.time_travel import format_record_time, parse_snapshot_selector
 
 NOW_US = 1_790_000_000_000_000
 NOW = datetime.fromtimestamp(NOW_US / 1e6, UTC)
@@ -32,7 +32,7 @@ NOW = datetime.fromtimestamp(NOW_US / 1e6, UTC)
     ],
 )
 def test_selector_is_parsed_as_a_number_or_a_time(text: str, meant: int | datetime) -> None:
-    assert parsed_at(text, NOW_US) == meant
+    assert parse_snapshot_selector(text, NOW_US) == meant
 
 
 @pytest.mark.parametrize(
@@ -50,12 +50,12 @@ def test_selector_is_parsed_as_a_number_or_a_time(text: str, meant: int | dateti
 )
 def test_invalid_selector_is_rejected_with_the_valid_formats(text: str, reason: str) -> None:
     with pytest.raises(RejectError, match=reason):
-        parsed_at(text, NOW_US)
+        parse_snapshot_selector(text, NOW_US)
 
 
 def test_record_time_is_formatted_in_utc_even_if_out_of_range() -> None:
-    assert time_text(NOW_US + 1_500) == "2026-09-21 14:13:20.001Z"
-    assert time_text(2**62) == f"{2**62} us"
+    assert format_record_time(NOW_US + 1_500) == "2026-09-21 14:13:20.001Z"
+    assert format_record_time(2**62) == f"{2**62} us"
 
 
 def test_snapshot_by_time_is_the_last_one_published_by_then(tmp_path: Path) -> None:

@@ -9,16 +9,16 @@ import pytest
 import lake
 from edgewater.errors import FencedError
 from lake.commits import Commits, open_commits
-from lake.devices.last_seen import seen_devices
+from lake.devices.last_seen import list_seen_devices
 from lake.stores import paths
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.kit.lake_rows import readings
 
 
-def link(commits: Commits, offset: int, partition: int = 0) -> Link:
+def link(commits: Commits, offset: int, partition: int = 0) -> PositionUpdate:
     """Return a position update from the lake's current position to `offset`."""
-    head = commits.chain("readings", partition)
-    return Link(
+    head = commits.read_position("readings", partition)
+    return PositionUpdate(
         job="readings", partition=partition, origin_transaction=head.transaction, offset=offset, topic_id="t",
         last_record_crc=1, state=b"state %d" % offset,
     )  # fmt: skip
@@ -45,34 +45,36 @@ class TestReaders:
         place = worker.location
         next_link = link(worker, 2)
         rows = readings(4, seq=2, names=("held",))
-        assert worker.hold({"readings": rows}, [next_link])
+        assert worker.expose_uncommitted({"readings": rows}, [next_link])
         assert count(place) == 7
         assert count(place, "name = 'held'") == 4
         worker.commit(worker.prepare({"readings": rows}, [next_link]))
         assert count(place) == 7
         worker.publish()
         assert count(place) == 7
-        assert worker.snapshot().held_rows("readings") is None
+        assert worker.snapshot().uncommitted_rows("readings") is None
 
     def test_new_write_replaces_the_workers_previous_file(self, worker: Commits) -> None:
         for seq in range(2, 5):
-            assert worker.hold({"readings": readings(seq, seq=2)}, [link(worker, seq)])
+            assert worker.expose_uncommitted({"readings": readings(seq, seq=2)}, [link(worker, seq)])
         assert count(worker.location) == 3 + 4
         assert len(list((Path(worker.location) / paths.HELD).iterdir())) == 1
 
     def test_all_read_paths_include_the_rows_except_time_travel(self, worker: Commits) -> None:
-        assert worker.hold({"readings": readings(4, seq=2, names=("new",), device="pi5")}, [link(worker, 2)])
+        assert worker.expose_uncommitted(
+            {"readings": readings(4, seq=2, names=("new",), device="pi5")}, [link(worker, 2)]
+        )
         with lake.open(worker.location) as here:
             assert here.snapshot().rows("readings") == 7
             assert here.table("readings").scan(device="pi5").arrow().num_rows == 4
             assert {"a", "b", "new"} <= set(here.query("SELECT * FROM wide").arrow().column_names)
             assert here.snapshot(1).rows("readings") == 3
             assert here.query("SELECT count(*) AS n FROM readings").dicts() == [{"n": 7}]
-        found, _ = seen_devices(worker.snapshot())
+        found, _ = list_seen_devices(worker.snapshot())
         assert found == {}, "devices are told by readings_1m, which this lake has not"
 
     def test_truncated_file_is_ignored(self, worker: Commits) -> None:
-        assert worker.hold({"readings": readings(4, seq=2)}, [link(worker, 2)])
+        assert worker.expose_uncommitted({"readings": readings(4, seq=2)}, [link(worker, 2)])
         (file,) = (Path(worker.location) / paths.HELD).iterdir()
         file.write_bytes(file.read_bytes()[:-9])
         assert count(worker.location) == 3
@@ -80,27 +82,27 @@ class TestReaders:
     def test_newer_of_two_files_for_one_partition_wins(self, worker: Commits) -> None:
         """This happens when a partition moves and its old worker is still alive."""
         other = open_commits(worker.location)
-        assert other.hold({"readings": readings(2, seq=2)}, [link(worker, 2)])
-        assert worker.hold({"readings": readings(4, seq=2)}, [link(worker, 3)])
+        assert other.expose_uncommitted({"readings": readings(2, seq=2)}, [link(worker, 2)])
+        assert worker.expose_uncommitted({"readings": readings(4, seq=2)}, [link(worker, 3)])
         assert count(worker.location) == 7
 
 
 class TestFlushing:
     def test_delete_commits_uncommitted_rows_first_and_fences_the_worker(self, worker: Commits) -> None:
         next_link = link(worker, 2)
-        assert worker.hold({"readings": readings(4, seq=2, device="pi5")}, [next_link])
+        assert worker.expose_uncommitted({"readings": readings(4, seq=2, device="pi5")}, [next_link])
         worker.close()
         with lake.open(worker.location) as here:
             with here.transaction() as change:
                 change.delete("readings", "device = 'pi5'")
             assert change.removed == {"readings": 4}
         assert count(worker.location) == 3
-        assert worker.chain("readings", 0).offset == 2
+        assert worker.read_position("readings", 0).offset == 2
         with pytest.raises(FencedError):
-            worker.hold({"readings": readings(5, seq=2)}, [next_link])
+            worker.expose_uncommitted({"readings": readings(5, seq=2)}, [next_link])
 
     def test_transaction_reads_and_overwrites_uncommitted_rows(self, worker: Commits) -> None:
-        assert worker.hold({"readings": readings(4, seq=2)}, [link(worker, 2)])
+        assert worker.expose_uncommitted({"readings": readings(4, seq=2)}, [link(worker, 2)])
         worker.close()
         with lake.open(worker.location) as here, here.transaction() as change:
             assert change.query("SELECT count(*) AS n FROM readings").dicts() == [{"n": 7}]
@@ -109,26 +111,26 @@ class TestFlushing:
 
     def test_flush_commits_only_the_requested_partitions(self, worker: Commits) -> None:
         other = open_commits(worker.location)
-        assert other.hold({"readings": readings(2, seq=2)}, [link(worker, 2)])
-        assert worker.hold({"readings": readings(4, seq=3)}, [link(worker, 5, partition=1)])
-        assert worker.settle([("readings", 7)]) == 0
-        assert worker.settle([("readings", 0)]) == worker.chain("readings", 0).transaction > 1
+        assert other.expose_uncommitted({"readings": readings(2, seq=2)}, [link(worker, 2)])
+        assert worker.expose_uncommitted({"readings": readings(4, seq=3)}, [link(worker, 5, partition=1)])
+        assert worker.flush_uncommitted([("readings", 7)]) == 0
+        assert worker.flush_uncommitted([("readings", 0)]) == worker.read_position("readings", 0).transaction > 1
         worker.publish()
-        assert worker.chain("readings", 1).transaction == 0
+        assert worker.read_position("readings", 1).transaction == 0
         assert count(worker.location) == 9
 
 
 class TestRowsThatMustBeCommitted:
     def test_rows_that_add_a_table_or_column_are_not_exposed(self, worker: Commits) -> None:
-        assert not worker.hold({"own": readings(1)}, [link(worker, 2)])
-        assert not worker.hold({"readings": readings(1).append_column("more", [[1]])}, [link(worker, 2)])
+        assert not worker.expose_uncommitted({"own": readings(1)}, [link(worker, 2)])
+        assert not worker.expose_uncommitted({"readings": readings(1).append_column("more", [[1]])}, [link(worker, 2)])
 
     def test_rows_over_the_size_limit_are_not_exposed(self, worker: Commits) -> None:
-        assert not worker.hold({"readings": readings(20_000)}, [link(worker, 2)])
+        assert not worker.expose_uncommitted({"readings": readings(20_000)}, [link(worker, 2)])
 
     def test_rows_after_an_unpublished_commit_are_not_exposed(self, worker: Commits) -> None:
         """They would hide the rows that were exposed before that commit."""
         worker.commit(worker.prepare({"readings": readings(1, seq=2)}, [link(worker, 2)]))
-        assert not worker.hold({"readings": readings(1, seq=3)}, [link(worker, 3)])
+        assert not worker.expose_uncommitted({"readings": readings(1, seq=3)}, [link(worker, 3)])
         worker.publish()
-        assert worker.hold({"readings": readings(1, seq=3)}, [link(worker, 3)])
+        assert worker.expose_uncommitted({"readings": readings(1, seq=3)}, [link(worker, 3)])

@@ -12,20 +12,20 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from edge_agent.calls.diagnostics import Support
-from edge_agent.calls.dispatcher import WAITING_MAX, Desk, Served
-from edge_agent.settings import AgentSettings, takes_calls
+from edge_agent.calls.diagnostics import DiagnosticsHandler
+from edge_agent.calls.dispatcher import WAITING_MAX, CallDispatcher, CallTarget
+from edge_agent.settings import AgentSettings, accepts_gateway_calls
 from edgewater.errors import SettingsError
 from edgewater.protocol import call_messages
 from edgewater.protocol.call_messages import Call, Offer
-from edgewater.protocol.load_balancing import CALL_STRATEGIES, Endpoint, chooser
-from edgewater_server.gateway.call_rules import LOCAL, Rule, read_rules, rule_for
-from edgewater_server.gateway.circuit_breaker import Health
-from edgewater_server.gateway.device_client import Heard
-from edgewater_server.gateway.router import Router, Wish
-from edgewater_server.gateway.service import run
+from edgewater.protocol.load_balancing import CALL_STRATEGIES, Endpoint, create_call_balancer
+from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule, read_call_rules
+from edgewater_server.gateway.circuit_breaker import CircuitBreaker
+from edgewater_server.gateway.device_client import ReceivedOffer
+from edgewater_server.gateway.router import CallRequest, CallRouter
+from edgewater_server.gateway.service import run_gateway
 from edgewater_server.gateway.settings import GatewaySettings
-from edgewater_server.mqtt_broker.acl import Access, rules
+from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
 
 
 @pytest.mark.parametrize("strategy", CALL_STRATEGIES)
@@ -34,7 +34,7 @@ def test_strategies_distribute_calls_fairly_after_a_device_joins_or_leaves(strat
     generator = random.Random(seed)
     every = [Endpoint(f"d{number}", generator.randint(1, 5)) for number in range(generator.randint(3, 9))]
     for endpoints, gone in ((every[:-1], set()), (every, set()), (every, {"d0"})):
-        choice = chooser(strategy, endpoints, generator, {})
+        choice = create_call_balancer(strategy, endpoints, generator, {})
         got = Counter(choice.pick(gone, str(key)).url for key in range(4000))
         weights = {one.url: one.weight if strategy in ("weighted", "hash") else 1 for one in endpoints}
         weights |= dict.fromkeys(gone, 0)
@@ -46,11 +46,14 @@ def test_strategies_distribute_calls_fairly_after_a_device_joins_or_leaves(strat
 def test_hashing_moves_only_the_new_devices_keys_and_busy_devices_get_fewer_calls(seed) -> None:
     generator, busy = random.Random(seed), Counter()
     every = [Endpoint(f"d{generator.random()}") for _ in range(10)]
-    before, after = chooser("hash", every[1:], generator, busy), chooser("hash", every[::-1], generator, busy)
+    before, after = (
+        create_call_balancer("hash", every[1:], generator, busy),
+        create_call_balancer("hash", every[::-1], generator, busy),
+    )
     moved = [new for key in map(str, range(2000)) if (new := after.pick(set(), key)) != before.pick(set(), key)]
     assert set(moved) == {every[0]}
     assert 130 < len(moved) < 270
-    least = chooser("least-busy", every, generator, busy)
+    least = create_call_balancer("least-busy", every, generator, busy)
     for _ in range(10_000):
         busy[least.pick().url] += 1
     assert max(busy.values()) <= 1005
@@ -58,37 +61,37 @@ def test_hashing_moves_only_the_new_devices_keys_and_busy_devices_get_fewer_call
 
 @pytest.mark.parametrize(("took_s", "failed"), [(0.01, True), (1.0, False)])
 def test_failing_or_slow_device_cools_down_and_is_probed_with_one_call(took_s, failed) -> None:
-    health = Health()
+    health = CircuitBreaker()
     for _ in range(20):
-        health.answered("good", 0, 0.01, failed=False)
+        health.record_result("good", 0, 0.01, failed=False)
     for _ in range(3):
-        assert not health.resting(0)
-        health.answered("bad", 0, took_s, failed=failed)
-    assert (health.resting(0.9), health.resting(1)) == ({"bad"}, set())
+        assert not health.list_cooling_down(0)
+        health.record_result("bad", 0, took_s, failed=failed)
+    assert (health.list_cooling_down(0.9), health.list_cooling_down(1)) == ({"bad"}, set())
     health.busy["bad"] = 1
-    assert health.resting(1) == {"bad"}
+    assert health.list_cooling_down(1) == {"bad"}
     health.busy.clear()
-    health.answered("bad", 1, took_s, failed=failed)
-    assert (health.resting(2.9), health.resting(3)) == ({"bad"}, set())
-    health.answered("bad", 3, 0.01, failed=False)
+    health.record_result("bad", 1, took_s, failed=failed)
+    assert (health.list_cooling_down(2.9), health.list_cooling_down(3)) == ({"bad"}, set())
+    health.record_result("bad", 3, 0.01, failed=False)
     health.busy["bad"] = 1
-    assert not health.resting(3)
+    assert not health.list_cooling_down(3)
 
 
 def test_dispatcher_rejects_duplicate_late_foreign_and_excess_calls() -> None:
     said, given = [], []
-    desk = Desk("pump", 1, lambda _, payload: said.append(call_messages.decode(payload)))
+    desk = CallDispatcher("pump", 1, lambda _, payload: said.append(call_messages.decode(payload)))
 
     def send(*messages):
         for message in messages:
-            assert desk.take("edgewater/call/pump", call_messages.encode(message))
-            desk.turn({"f": Served(1, 1, given.append)})
+            assert desk.enqueue_message("edgewater/call/pump", call_messages.encode(message))
+            desk.dispatch({"f": CallTarget(1, 1, given.append)})
 
     send("nonsense", call_messages.Probe("a/#", 0), call_messages.Probe("a", 0))
     (offer,) = said
     call = call_messages.Call("f", session=offer.session, deadline_s=offer.clock_s + 100)
     send(replace(call, id="a" * 48, session="0"), replace(call, id="b" * 48, deadline_s=offer.clock_s), call)
-    desk.replied(call_messages.json_reply(call.id, 1))
+    desk.on_reply(call_messages.json_reply(call.id, 1))
     send(call)
     assert given == [call]
     send(*(replace(call, id=f"{number + 1:048}") for number in range(WAITING_MAX + 2)))
@@ -96,33 +99,37 @@ def test_dispatcher_rejects_duplicate_late_foreign_and_excess_calls() -> None:
 
 
 def test_rules_select_by_caller_and_errors_name_the_line(tmp_path) -> None:
-    rule = Rule(("valve*",), ("service:shop",), ("north-*",))
-    assert rule_for([rule], "service:shop", "valve2", "north-1") == rule
-    assert rule_for([rule], LOCAL, "other", "") == Rule()
+    rule = CallRule(("valve*",), ("service:shop",), ("north-*",))
+    assert find_call_rule([rule], "service:shop", "valve2", "north-1") == rule
+    assert find_call_rule([rule], LOCAL, "other", "") == CallRule()
     for asked in (("service:shop", "valve", "south-1"), (LOCAL, "valve", ""), ("service:shop", "other", "")):
-        assert rule_for([rule], *asked) is None
+        assert find_call_rule([rule], *asked) is None
     (tmp_path / "r.toml").write_text('[[calls]]\nfunction = "a"\ncaller = "b"\n')
     with pytest.raises(SettingsError, match=r"r.toml:3.*did you mean callers"):
-        read_rules(tmp_path / "r.toml")
+        read_call_rules(tmp_path / "r.toml")
 
 
 def test_calls_are_denied_by_default_from_devices_and_through_open_brokers_or_gateways() -> None:
-    access = Access(rules(mapped=["#"]))
+    access = AccessControlList(build_rules(mapped=["#"]))
     for name in ("lamp", "", "service:bridge"):
-        assert access.refuses(name, "publish to", "edgewater/call/pump")
-        assert access.refuses(name, "read", "edgewater/call/pump")
-        assert access.refuses(name, "publish to", "edgewater/answer/a/pump")
-    assert not takes_calls(AgentSettings(mqtt="mqtt://localhost,mqtts://broker.example"))
-    assert not takes_calls(AgentSettings(calls="off"))
-    assert takes_calls(AgentSettings(mqtt="mqtt://broker.example", calls="on"))
+        assert access.denies(name, "publish to", "edgewater/call/pump")
+        assert access.denies(name, "read", "edgewater/call/pump")
+        assert access.denies(name, "publish to", "edgewater/answer/a/pump")
+    assert not accepts_gateway_calls(AgentSettings(mqtt="mqtt://localhost,mqtts://broker.example"))
+    assert not accepts_gateway_calls(AgentSettings(calls="off"))
+    assert accepts_gateway_calls(AgentSettings(mqtt="mqtt://broker.example", calls="on"))
     with pytest.raises(SettingsError, match="give it an identity"):
-        run(GatewaySettings(host="0.0.0.0"), None, print)
+        run_gateway(GatewaySettings(host="0.0.0.0"), None, print)
 
 
 def test_support_bundle_redacts_secrets_but_keeps_the_broker_address(monkeypatch) -> None:
     monkeypatch.setenv("PLC_PASSWORD", "hunter4")
     settings = AgentSettings(mqtt="mqtt://a:hunter1@one,mqtt://b:hunter2@two", join="hub:8883#hunter3")
-    body = Support(settings, lambda: {"last_error": "hunter4 is wrong"}).answer(call_messages.Call("@support")).body
+    body = (
+        DiagnosticsHandler(settings, lambda: {"last_error": "hunter4 is wrong"})
+        .build_reply(call_messages.Call("@support"))
+        .body
+    )
     assert b"hunter" not in body
     assert b"@two" in body
 
@@ -133,18 +140,18 @@ class Scripted:
     connected = True
 
     def __init__(self, *ends):
-        self.ends, self.heard, self.called = itertools.cycle(ends), {}, []
+        self.ends, self.offers, self.called = itertools.cycle(ends), {}, []
 
-    def ask_all(self, function):
+    def request_offers(self, function):
         for name in "abc":
-            self.heard[name] = Heard(Offer(time.monotonic(), "0", 0, 1, [function]), time.monotonic(), 0)
-            self.offered(name, self.heard[name].offer)
+            self.offers[name] = ReceivedOffer(Offer(time.monotonic(), "0", 0, 1, [function]), time.monotonic(), 0)
+            self.on_offer(name, self.offers[name].offer)
 
-    async def reached(self, device, _until_s):
-        return self.heard[device]
+    async def get_fresh_offer(self, device, _until_s):
+        return self.offers[device]
 
     @contextlib.contextmanager
-    def calling(self, device, _heard, call, _deadline_s):
+    def send_call(self, device, _heard, call, _deadline_s):
         self.called.append(device)
         reply = asyncio.Future()
         reply.set_result(call_messages.json_reply(call.id, None, *next(self.ends)))
@@ -152,8 +159,10 @@ class Scripted:
 
     def outcomes(self, count, **rule):
         async def all_of_them():
-            router = Router(self, lambda _: None)
-            return [await router.call(Wish(Call("f"), Rule(**rule), time.monotonic() + 60)) for _ in range(count)]
+            router = CallRouter(self, lambda _: None)
+            return [
+                await router.call(CallRequest(Call("f"), CallRule(**rule), time.monotonic() + 60)) for _ in range(count)
+            ]
 
         return [reply.outcome for reply in asyncio.run(all_of_them())]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.cli.import_files import _asked
+from edge_agent.cli.import_files import _prompt_for_answer
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.file_formats.ambiguity import Answer, Question
@@ -77,11 +77,11 @@ def test_prompt_repeats_until_it_gets_a_valid_answer_and_fails_at_end_of_input(m
     question = Question(subject="which zone?", answers=answers)
     for typed, given in (("0\n3\nx\n1\n", "UTC"), ("2\n\n Europe/Prague\n", "Europe/Prague")):
         monkeypatch.setattr("sys.stdin", io.StringIO(typed))
-        assert _asked(question) == ("zone", given)
+        assert _prompt_for_answer(question) == ("zone", given)
     for typed in ("3\n", "2\n\n"):
         monkeypatch.setattr("sys.stdin", io.StringIO(typed))
         with pytest.raises(StopError, match="nothing of this file was written"):
-            _asked(question)
+            _prompt_for_answer(question)
 
 
 def test_import_without_a_stack_suggests_up_and_creates_no_folder(

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from edge_agent.cli.replay import state_directory
-from edge_agent.file_import.progress_bar import UNREADABLE_SHOWN, Progress
-from edge_agent.file_import.replay_batcher import LETTERS_FULL, READINGS_FULL, READINGS_MAX, Gathering
-from edge_agent.file_import.replay_speed import Pace
+from edge_agent.file_import.progress_bar import UNREADABLE_ROWS_PRINTED, ProgressBar
+from edge_agent.file_import.replay_batcher import DEAD_LETTERS_FULL, READINGS_FULL, READINGS_MAX, ReplayBatcher
+from edge_agent.file_import.replay_speed import ReplayThrottle
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
 from tests.kit.replay_world import Site, readings_of
@@ -68,13 +68,13 @@ def test_state_directory_uses_xdg_state_home_only_if_absolute(monkeypatch: pytes
 
 def test_throttle_divides_time_differences_by_the_speed() -> None:
     clock = ManualClock()
-    pace = Pace(10.0, clock)
+    pace = ReplayThrottle(10.0, clock)
     now_s = clock.monotonic_s()
     assert [pace.due_s(us) - now_s for us in (5_000_000, 15_000_000, 4_000_000)] == [0.0, 1.0, -0.1]
     assert not pace.flush_due(0.2)
     clock.advance(0.2)
     assert (pace.flush_due(0.2), pace.flush_due(0.2)) == (True, False)
-    assert not Pace(math.inf, clock).limited
+    assert not ReplayThrottle(math.inf, clock).limited
 
 
 class Terminal(io.StringIO):
@@ -89,13 +89,13 @@ def test_progress_is_a_bar_on_a_terminal_and_periodic_lines_elsewhere(monkeypatc
     for kind, term, bar in ((Terminal, "xterm", True), (Terminal, "dumb", False), (io.StringIO, "xterm", False)):
         monkeypatch.setenv("TERM", term)
         stream = kind()
-        progress = Progress("data.csv", 1000, clock, stream)
+        progress = ProgressBar("data.csv", 1000, clock, stream)
         for number in range(8):
             clock.advance(1.0)
             progress.rows += 100
             progress.end += 100
             progress.tick(lambda number=number: (3, "no bridge answers" if number == 5 else ""))
-        progress.say("hello")
+        progress.print_line("hello")
         text = stream.getvalue()
         assert ("\x1b" in text) is bar
         assert text.count("\n") == (1 if bar else 3)
@@ -108,21 +108,21 @@ def test_progress_is_a_bar_on_a_terminal_and_periodic_lines_elsewhere(monkeypatc
 
 def test_only_the_first_unreadable_rows_are_printed_but_all_are_counted() -> None:
     stream = io.StringIO()
-    progress = Progress("data.csv", 1, ManualClock(), stream)
+    progress = ProgressBar("data.csv", 1, ManualClock(), stream)
     for number in range(100):
-        progress.put_aside(f"data.csv:{number}", "bad")
+        progress.report_unreadable_row(f"data.csv:{number}", "bad")
     assert progress.unreadable == 100
-    assert len(stream.getvalue().splitlines()) == UNREADABLE_SHOWN + 1
+    assert len(stream.getvalue().splitlines()) == UNREADABLE_ROWS_PRINTED + 1
 
 
 def test_row_with_more_readings_than_a_batch_holds_is_split(tmp_path: Path) -> None:
     names = [f"c{number}" for number in range(READINGS_MAX + 10)]
-    gathering = Gathering(names)
+    gathering = ReplayBatcher(names)
     assert not gathering
     assert gathering.add(1, [float(number) for number in range(len(names))]) == len(names)
     assert gathering.full
     assert gathering.add(2, [None] * (len(names) - 1) + [7.0]) == 1
-    batches = gathering.take()
+    batches = gathering.pop_batches()
     assert [batch.rows for batch in batches] == [READINGS_MAX, 11]
     assert not gathering
     spool = open_spool(tmp_path)
@@ -133,19 +133,19 @@ def test_row_with_more_readings_than_a_batch_holds_is_split(tmp_path: Path) -> N
 
 
 def test_batcher_is_full_at_the_limit_of_readings_or_dead_letters() -> None:
-    gathering = Gathering(["a"])
+    gathering = ReplayBatcher(["a"])
     for number in range(READINGS_FULL):
         assert not gathering.full
         gathering.add(number, [1.0])
     assert gathering.full
-    gathering.take()
-    for _ in range(LETTERS_FULL):
+    gathering.pop_batches()
+    for _ in range(DEAD_LETTERS_FULL):
         assert not gathering.full
-        gathering.put_aside(1, "x", "y", "z")
+        gathering.add_dead_letter(1, "x", "y", "z")
     assert gathering.full
-    gathering.take()
+    gathering.pop_batches()
     for _ in range(20):
-        gathering.put_aside(1, "x" * 4000, "y", "z")
+        gathering.add_dead_letter(1, "x" * 4000, "y", "z")
     assert gathering.full
 
 
@@ -219,4 +219,4 @@ def test_grown_file_keeps_its_original_columns(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("columns", [256, 257, 32_768, 32_769])
 def test_batcher_accepts_more_columns_than_fit_into_one_byte(columns: int) -> None:
-    assert not Gathering([f"c{number}" for number in range(columns)])
+    assert not ReplayBatcher([f"c{number}" for number in range(columns)])

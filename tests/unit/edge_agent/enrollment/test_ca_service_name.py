@@ -17,27 +17,27 @@ from edge_agent.enrollment import client
 from edge_agent.enrollment.client import enroll, join, renew
 from edgewater.errors import RejectError, RetryError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
-from edgewater.tls.enrollment_messages import Granted, encode
+from edgewater.tls.enrollment_messages import CertificateGrant, encode
 from edgewater.tls.identity_files import RENEWAL
-from edgewater.tls.join_token import Joining
-from edgewater_server.ca.https_server import Server
-from edgewater_server.ca.local_certificates import Folders
-from edgewater_server.ca.server_certificate import ServerIdentity
+from edgewater.tls.join_token import JoinToken
+from edgewater_server.ca.https_server import CaServer
+from edgewater_server.ca.local_certificates import CertificateFolders
+from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
-from edgewater_server.ca.x509 import new_key
+from edgewater_server.ca.x509 import generate_key
 from tests.kit.certificates import Authority
 from tests.kit.identities import TestedAuthority, request_for
 
 
 @pytest.fixture
 def ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
-    monkeypatch.setattr(client, "make_key", new_key)
+    monkeypatch.setattr(client, "make_key", generate_key)
     monkeypatch.setattr(client, "make_request", lambda key: request_for(key.read_text()))
     return TestedAuthority(tmp_path, int(time.time()))
 
 
 @contextlib.contextmanager
-def serving(server: http.server.HTTPServer | Server) -> Iterator[str]:
+def serving(server: http.server.HTTPServer | CaServer) -> Iterator[str]:
     with server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
@@ -50,7 +50,9 @@ def serving(server: http.server.HTTPServer | Server) -> Iterator[str]:
 
 def make_other_server(ca: TestedAuthority, folder: Path, name: str, posts: list[str]) -> http.server.HTTPServer:
     """Return a server with a valid certificate for `name`, which answers with an additional foreign CA."""
-    body = encode(Granted("", ca.authority.authorities + Authority("foreign").pem.decode(), ca.authority.revoked))
+    body = encode(
+        CertificateGrant("", ca.authority.authorities + Authority("foreign").pem.decode(), ca.authority.revoked)
+    )
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -94,7 +96,7 @@ def test_enrolment_and_joining_send_no_token_to_another_server(ca: TestedAuthori
         with pytest.raises(RetryError, match="is not the CA service"):
             enroll(token.text(), tmp_path / "enrolled")
         with pytest.raises(RetryError, match="is not the CA service"):
-            join(Joining(parse_mqtt_url("mqtts://127.0.0.1"), token), tmp_path / "joined", "pump-8")
+            join(JoinToken(parse_mqtt_url("mqtts://127.0.0.1"), token), tmp_path / "joined", "pump-8")
     assert posts == []
 
 
@@ -102,13 +104,15 @@ def test_joining_again_at_another_server_keeps_the_trusted_cas(ca: TestedAuthori
     device, posts = ca.identity(tmp_path / "device", "pump-7"), list[str]()
     (device / RENEWAL).write_text("https://127.0.0.1:1\ntoken earlier\n")
     with serving(make_other_server(ca, tmp_path / "server", "service:mqtt", posts)) as url:
-        join(Joining(parse_mqtt_url("mqtts://127.0.0.1"), replace(ca.token("*"), url=url)), device, "pump-7")
+        join(JoinToken(parse_mqtt_url("mqtts://127.0.0.1"), replace(ca.token("*"), url=url)), device, "pump-7")
     assert ((device / "authorities.pem").read_text(), posts) == (ca.authority.authorities, [])
 
 
 def test_device_enrols_and_renews_at_the_ca_service(ca: TestedAuthority, tmp_path: Path) -> None:
     device = tmp_path / "device"
-    with serving(Server(ca.authority, ServerIdentity(ca.authority, lambda: ["127.0.0.1"]), CaSettings(port=0))) as url:
+    with serving(
+        CaServer(ca.authority, CaServerCertificate(ca.authority, lambda: ["127.0.0.1"]), CaSettings(port=0))
+    ) as url:
         assert enroll(replace(ca.token("pump-7"), url=url).text(), device).name == "pump-7"
         ca.authority.rotate(ca.now_s)
         renew(device)
@@ -119,4 +123,4 @@ def test_ca_issues_its_own_name_to_nobody_else(ca: TestedAuthority, tmp_path: Pa
     with pytest.raises(RejectError, match="service:ca is reserved"):
         ca.token("service:ca", "127.0.0.1")
     with pytest.raises(RejectError, match="service:ca is reserved"):
-        Folders(ca.authority).issue("service:ca", ["127.0.0.1"], tmp_path / "out", "", ca.now_s)
+        CertificateFolders(ca.authority).issue("service:ca", ["127.0.0.1"], tmp_path / "out", "", ca.now_s)

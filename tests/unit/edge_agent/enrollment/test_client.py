@@ -14,8 +14,8 @@ from cryptography import x509
 from edge_agent.enrollment import client, openssl
 from edge_agent.enrollment.client import enroll, renew
 from edgewater.errors import StopError
-from edgewater.tls.enrollment_messages import Granted
-from edgewater.tls.identity import client_context, holder_of
+from edgewater.tls.enrollment_messages import CertificateGrant
+from edgewater.tls.identity import client_context, read_certificate_info
 from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly
 from tests.kit.required import requires
 
@@ -81,7 +81,7 @@ def test_power_failure_during_enrollment_leaves_the_old_or_new_identity_and_the_
 
     for _ in cuts(monkeypatch, identity, run):
         client_context(identity)
-        names.append(holder_of(identity).name)
+        names.append(read_certificate_info(identity).name)
         assert enroll(text, identity).name == "new"
         client_context(identity)
         assert not list(identity.glob("next/*"))
@@ -109,7 +109,7 @@ def test_power_failure_during_renewal_leaves_consistent_files(
         lists = (identity / "revoked.pem").read_bytes().split(b"-----BEGIN")[1:]
         listed = {x509.load_pem_x509_crl(b"-----BEGIN" + one).issuer for one in lists}
         assert shown[0].issuer in {one.subject for one in trusted} <= listed
-    assert holder_of(identity).until_s == place.now_s + LIFE_S
+    assert read_certificate_info(identity).until_s == place.now_s + LIFE_S
     assert (identity / "authorities.pem").read_text() == place.authority.authorities
     assert (identity / "key.pem").read_text() == key
     assert [path.name for path in identity.iterdir() if path.name.startswith(".")] == []
@@ -132,9 +132,9 @@ def test_server_with_another_fingerprint_never_receives_the_token(
     other = TestedAuthority(tmp_path / "other").authority.authorities
     asked = []
 
-    def ask(_context: object, _url: str, path: str, _body: object) -> Granted:
+    def ask(_context: object, _url: str, path: str, _body: object) -> CertificateGrant:
         asked.append(path)
-        return Granted("", other, "")
+        return CertificateGrant("", other, "")
 
     monkeypatch.setattr(client, "_ask", ask)
     with pytest.raises(StopError, match="is not the authority that made this token") as raised:
@@ -152,7 +152,7 @@ def test_openssl_creates_an_acceptable_request_or_is_reported_as_missing(
     key.write_text(openssl.make_key())
     place = TestedAuthority(tmp_path)
     request = openssl.make_request(key)
-    assert place.authority.enrol(place.token("pump-7").secret, request, place.now_s).certificate
+    assert place.authority.enroll(place.token("pump-7").secret, request, place.now_s).certificate
     key.write_text("damaged")
     with pytest.raises(StopError, match="openssl req failed"):
         openssl.make_request(key)

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.enrollment.renewal import IdentityUpkeep
+from edge_agent.enrollment.renewal import CertificateRenewer
 from edgewater.errors import EdgewaterError, RetryError, StopError
 from edgewater.system.clock import ManualClock
-from edgewater.tls.certificate import Holder
-from edgewater.tls.identity import holder_of
+from edgewater.tls.certificate import CertificateInfo
+from edgewater.tls.identity import read_certificate_info
 from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority
 from tests.kit.wait import until
 
@@ -25,16 +25,16 @@ class Bench:
         self.directory = self.place.identity(directory / "identity", "pump-7")
         self.answer: EdgewaterError | None = None
         self.asked_s: list[float] = []
-        self.upkeep = IdentityUpkeep(self.directory, self.clock, random.Random(seed), self.renew)
+        self.upkeep = CertificateRenewer(self.directory, self.clock, random.Random(seed), self.renew)
 
-    def renew(self, directory: Path) -> Holder:
+    def renew(self, directory: Path) -> CertificateInfo:
         self.asked_s.append(self.clock.monotonic_s())
         if self.answer is not None:
             raise self.answer
         certificate = self.place.renew((directory / "certificate.pem").read_text()).certificate
         if certificate:
             (directory / "certificate.pem").write_text(certificate)
-        return holder_of(directory)
+        return read_certificate_info(directory)
 
     def run(self, seconds: float, step_s: float = 3600, *, connected: bool = True) -> int:
         """Advance the clock, and return how often the certificate changed."""

@@ -14,18 +14,18 @@ import pyarrow.csv
 import pyarrow.parquet
 import pytest
 
-from edge_agent.cli.import_files import expired_lines
+from edge_agent.cli.import_files import format_retention_warnings
 from edge_agent.file_import import import_run
-from edge_agent.file_import.fingerprint import marks_of
-from edge_agent.file_import.import_history import Wanted, found_or_planned
-from edge_agent.file_import.import_run import Importing, Tally
-from edge_agent.file_import.import_store import Imported, Store
-from edge_agent.file_import.progress_bar import Progress
+from edge_agent.file_import.fingerprint import compute_fingerprints
+from edge_agent.file_import.import_history import ImportRequest, find_or_plan_import
+from edge_agent.file_import.import_run import ImportCounts, Importer
+from edge_agent.file_import.import_store import ImportRecord, ImportStore
+from edge_agent.file_import.progress_bar import ProgressBar
 from edge_agent.settings import AgentSettings
-from edge_agent.spool.inspection import spool_folders
+from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import read_ledger
 from edgewater.errors import StopError
-from edgewater.file_formats import Options
+from edgewater.file_formats import FileOptions
 from edgewater.system.clock import ManualClock
 from tests.kit.replay_world import Died, DirectLanes, Reading, columns_of, readings_of
 
@@ -40,19 +40,25 @@ class Site:
         self.clock = ManualClock()
         self.expires_us: dict[str, int] = {}
 
-    def run(self, path: Path, *, die_at: int = 0, die_after: bool = False, **wanted: Any) -> tuple[Imported, Tally]:
+    def run(
+        self, path: Path, *, die_at: int = 0, die_after: bool = False, **wanted: Any
+    ) -> tuple[ImportRecord, ImportCounts]:
         """Run one import. It crashes when a spool accepts chunk number `die_at`."""
         lanes = DirectLanes(self.state / "devices", AgentSettings(ledger=True), 30.0, self.clock)
         lanes.die_at, lanes.die_after = die_at, die_after
         self.clock.advance(1.0)
-        importing = Importing(self.state, AgentSettings(ledger=True), 30.0, self.clock, lanes)
+        importing = Importer(self.state, AgentSettings(ledger=True), 30.0, self.clock, lanes)
         try:
             given = {"device": path.stem, **wanted}
-            given["again"] = wanted.get("again", False) and not importing.waited
-            found = found_or_planned(importing.store, Wanted(path=path, named="device" in wanted, **given))
+            given["again"] = wanted.get("again", False) and not importing.had_backlog
+            found = find_or_plan_import(importing.store, ImportRequest(path=path, named="device" in wanted, **given))
             assert isinstance(found, tuple), found
             number, file = found
-            tally = Tally() if file.finished else importing.read(number, file, path, path.name, self.expires_us)
+            tally = (
+                ImportCounts()
+                if file.finished
+                else importing.import_file(number, file, path, path.name, self.expires_us)
+            )
             importing.finish()
         finally:
             importing.close()
@@ -71,7 +77,7 @@ class Site:
         return found
 
     def _messages(self) -> list[bytes]:
-        return [message for folder in spool_folders(self.state / "devices") for message in read_ledger(folder)]
+        return [message for folder in find_spool_folders(self.state / "devices") for message in read_ledger(folder)]
 
 
 @pytest.fixture
@@ -97,7 +103,7 @@ def of(at: int, device: str) -> list[Reading]:
 def test_reimport_sends_nothing_for_the_same_file_and_only_new_rows_for_a_grown_one(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(20))))
-    assert site.run(path, options=Options(columns=("temp", "level")))[1].rows == 20
+    assert site.run(path, options=FileOptions(columns=("temp", "level")))[1].rows == 20
     file, _ = site.run(path)
     assert (file.finished, file.rows) == (True, 20)
     with path.open("a") as more:
@@ -144,8 +150,8 @@ def test_spreadsheet_or_parquet_file_imported_after_another_again_and_grown_send
 @pytest.mark.parametrize("suffix", [".csv", ".xlsx", ".parquet"])
 def test_prefix_fingerprints_equal_the_fingerprints_of_shorter_versions(tmp_path: Path, suffix: str) -> None:
     path = tmp_path / f"house{suffix}"
-    final = [marks_of(write_table(path, range(count)), [])[-1] for count in (1, 2, 7)]
-    start, *marks = marks_of(path, [0, *(mark.extent for mark in final), 10**9])
+    final = [compute_fingerprints(write_table(path, range(count)), [])[-1] for count in (1, 2, 7)]
+    start, *marks = compute_fingerprints(path, [0, *(mark.extent for mark in final), 10**9])
     assert (start.extent, marks) == (0, final)
 
 
@@ -170,7 +176,7 @@ def test_readings_older_than_the_retention_are_counted_per_table(site: Site, tmp
     site.expires_us = {"readings": ts_us(4)}
     _, tally = site.run(path)
     assert (tally.readings, tally.expired) == (18, {"readings": 4})
-    (told,) = expired_lines(tally.expired, {"readings": 30 * 86_400})
+    (told,) = format_retention_warnings(tally.expired, {"readings": 30 * 86_400})
     assert "4 of them are older than 30 days and will be deleted from the table readings" in told
 
 
@@ -189,25 +195,25 @@ def test_options_start_a_new_import_only_if_they_change_how_the_file_is_read(sit
     path = tmp_path / "house.csv"
     path.write_text(HEADER + "".join(map(line, range(9))))
     site.run(path)
-    assert site.run(path, options=Options(timezone="UTC", delimiter=","))[0].finished, "the same, said explicitly"
-    assert site.run(path, options=Options(timezone="Europe/Berlin"))[1].rows == 9
+    assert site.run(path, options=FileOptions(timezone="UTC", delimiter=","))[0].finished, "the same, said explicitly"
+    assert site.run(path, options=FileOptions(timezone="Europe/Berlin"))[1].rows == 9
 
 
 def test_names_that_map_to_the_same_device_get_distinct_devices(tmp_path: Path) -> None:
-    store = Store(tmp_path)
+    store = ImportStore(tmp_path)
     names = ["Living Room", "Living-Room", "living room", "x" * 200, "x" * 201]
-    devices = [store.device_of(name) for name in names]
+    devices = [store.resolve_device(name) for name in names]
     assert devices[0] == "Living-Room"
     assert len(set(devices)) == len(names)
     assert all(len(device) <= 128 for device in devices)
-    assert [store.device_of(name) for name in names] == devices, "for good"
+    assert [store.resolve_device(name) for name in names] == devices, "for good"
     store.close()
 
 
 def test_second_concurrent_import_is_rejected(tmp_path: Path) -> None:
-    store = Store(tmp_path)
+    store = ImportStore(tmp_path)
     with pytest.raises(StopError, match="another import is running"):
-        Store(tmp_path)
+        ImportStore(tmp_path)
     store.close()
 
 
@@ -227,8 +233,8 @@ def test_each_row_arrives_once_despite_crashes_around_every_commit(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, rooms: int
 ) -> None:
     """The file also grows between the crashes, and it has more devices than there are connections."""
-    monkeypatch.setattr("edge_agent.file_import.import_run.UNIT_ROWS", 7)
-    monkeypatch.setattr("edge_agent.file_import.import_run.LANES_MAX", 2)
+    monkeypatch.setattr("edge_agent.file_import.import_run.BATCH_READINGS", 7)
+    monkeypatch.setattr("edge_agent.file_import.import_run.OPEN_SENDERS_MAX", 2)
     generator = random.Random(seed)
     passes = [0]
 
@@ -240,7 +246,7 @@ def test_each_row_arrives_once_despite_crashes_around_every_commit(
     monkeypatch.setattr(import_run, "crash_point", die_here)
     path = tmp_path / "house.csv"
     path.write_text(HEADER)
-    options = Options(device_column="room") if rooms > 1 else Options(columns=("temp", "level"))
+    options = FileOptions(device_column="room") if rooms > 1 else FileOptions(columns=("temp", "level"))
     written = deaths = 0
     for _ in range(25):
         with path.open("a") as more:
@@ -263,11 +269,11 @@ def test_progress_bar_is_erased_before_further_output(site: Site, monkeypatch: p
     monkeypatch.setenv("TERM", "xterm")
     stream = io.StringIO()
     monkeypatch.setattr(stream, "isatty", lambda: True)
-    importing = Importing(site.state, AgentSettings(), 30.0, site.clock)
-    importing.clear()
-    importing.progress = Progress("a.csv", 10, site.clock, stream)
+    importing = Importer(site.state, AgentSettings(), 30.0, site.clock)
+    importing.clear_progress()
+    importing.progress = ProgressBar("a.csv", 10, site.clock, stream)
     importing.progress.tick(lambda: (0, ""))
-    importing.clear()
+    importing.clear_progress()
     assert stream.getvalue().endswith("\r\x1b[K")
     importing.close()
 

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.file_import.import_store import Store
+from edge_agent.file_import.import_store import ImportStore
 
 
-def _interrupted(store: Store) -> None:
+def _interrupted(store: ImportStore) -> None:
     with store._transaction() as database:
         database.execute("INSERT INTO about VALUES ('lost', 1)")
         raise KeyboardInterrupt
 
 
 def test_interrupted_transaction_is_rolled_back_and_the_next_one_commits(tmp_path: Path) -> None:
-    with closing(Store(tmp_path)) as store:
+    with closing(ImportStore(tmp_path)) as store:
         with pytest.raises(KeyboardInterrupt):
             _interrupted(store)
         with store._transaction() as database:

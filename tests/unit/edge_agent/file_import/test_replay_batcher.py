@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.file_import.replay_batcher import shown
+from edge_agent.file_import.replay_batcher import to_storable_text
 from edgewater.errors import StopError
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX
 from tests.kit.replay_files import opened, reasons, values
@@ -85,11 +85,11 @@ def test_duplicate_column_names_get_a_number(tmp_path: Path) -> None:
 def test_row_with_an_invalid_device_name_is_rejected(tmp_path: Path) -> None:
     names = ("17", "", "a/b", "..", "x" * 200)
     file, _ = opened(tmp_path, "t,d,a\n" + "".join(f"1,{name},2\n" for name in names), device_column="d")
-    assert [row.device for part in file.parts(9) for row in part.rows] == ["17"]
+    assert [row.device for part in file.read_blocks(9) for row in part.rows] == ["17"]
     assert len(reasons(file)) == 4
     assert all("device name" in reason for reason in reasons(file).values())
 
 
 def test_dead_letter_text_is_escaped_and_truncated() -> None:
-    assert shown("1,\udcff") == "'1,\\udcff'"
-    assert len(shown("x" * 10_000)) == DEAD_LETTER_CHARACTERS_MAX
+    assert to_storable_text("1,\udcff") == "'1,\\udcff'"
+    assert len(to_storable_text("x" * 10_000)) == DEAD_LETTER_CHARACTERS_MAX

@@ -10,7 +10,7 @@ import pytest
 
 from edge_agent.file_import.replay_file import ReplayFile
 from edgewater.errors import EdgewaterError, StopError
-from edgewater.file_formats import Options, row_readers
+from edgewater.file_formats import FileOptions, row_readers
 from tests.kit.replay_files import opened, reasons, values, written
 
 
@@ -65,7 +65,7 @@ def test_oversized_line_is_rejected_and_later_positions_stay_correct(
     file, _ = opened(tmp_path, content)
     assert 3 in reasons(file)
     assert values(file) == [(2, 0, [1]), (4, 2, [3])]
-    assert file.position_of(4) == (len(content), hashlib.sha256(content).hexdigest())
+    assert file.position_after(4) == (len(content), hashlib.sha256(content).hexdigest())
 
 
 @pytest.mark.parametrize(
@@ -79,17 +79,17 @@ def test_positions_are_line_ends_with_the_digest_of_the_preceding_bytes(tmp_path
         content = '{"t":1,"a":2}\n\n{"t":3,"a":4}\nbad\n{"t":6,"a":7}\n'
     data = content.replace("\n", end).encode()
     file, _ = opened(tmp_path, data, name, columns=("a",))
-    parts = list(file.parts(1))
+    parts = list(file.read_blocks(1))
     assert sum(len(part.rows) for part in parts) == 3
-    ends = [file.position_of(part.line) for part in parts]
+    ends = [file.position_after(part.line) for part in parts]
     assert ends[-1] == (len(data), hashlib.sha256(data).hexdigest())
     expected = {offset: hashlib.sha256(data[:offset]).hexdigest() for offset, _ in ends}
     assert dict(ends) == expected
     again = ReplayFile(str(tmp_path / name))
     assert again.digests([*expected, 10_000]) == expected
     for part, (offset, _) in zip(parts, ends, strict=True):
-        assert again.line_of(offset) == part.line
-        assert not again.goes_on(offset)
+        assert again.line_at(offset) == part.line
+        assert not again.has_line_grown(offset)
         assert all(row.line <= part.line for row in part.rows)
 
 
@@ -97,8 +97,8 @@ def test_extended_last_line_is_detected_but_an_added_newline_is_not(tmp_path: Pa
     file = ReplayFile(str(written(tmp_path, "t,a\n1,2\n3,45\n6,7\n")))
     inside, whole = len("t,a\n1,2\n3,4"), len("t,a\n1,2")
     file.digests([inside, whole])
-    assert (file.line_of(inside), file.goes_on(inside)) == (3, True)
-    assert (file.line_of(whole), file.goes_on(whole)) == (2, False)
+    assert (file.line_at(inside), file.has_line_grown(inside)) == (3, True)
+    assert (file.line_at(whole), file.has_line_grown(whole)) == (2, False)
 
 
 def test_data_appended_during_a_replay_is_left_for_the_next_run(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ def test_data_appended_during_a_replay_is_left_for_the_next_run(tmp_path: Path) 
     with (tmp_path / "data.csv").open("a") as more:
         more.write("5,6\n")
     assert values(file) == [(2, 1, [2]), (3, 3, [4])]
-    assert file.position_of(9)[0] == len("t,a\n1,2\n3,4\n")
+    assert file.position_after(9)[0] == len("t,a\n1,2\n3,4\n")
 
 
 def test_json_lines_treat_missing_keys_as_empty_and_true_as_one(tmp_path: Path) -> None:
@@ -131,13 +131,13 @@ def test_parquet_positions_are_row_counts(tmp_path: Path) -> None:
     )
     pq.write_table(table, tmp_path / "data.parquet", row_group_size=300)
     file = ReplayFile(str(tmp_path / "data.parquet"))
-    file.plan(Options(time=("t",)))
+    file.plan(FileOptions(time=("t",)))
     assert [line for line, _, _ in values(file)] == list(range(1, 1001))
     assert values(file)[1] == (2, 1_706_702_400, [1, 1.5])
     digest = hashlib.sha256((tmp_path / "data.parquet").read_bytes()).hexdigest()
     assert file.digests([0, 1000]) == {0: digest, 1000: digest}
-    assert file.position_of(1000) == (1000, digest)
-    assert file.line_of(450) == 450
+    assert file.position_after(1000) == (1000, digest)
+    assert file.line_at(450) == 450
 
 
 @pytest.mark.parametrize(

@@ -8,14 +8,14 @@ import msgspec
 import pytest
 
 from edge_agent.file_import.replay_position import (
-    EARLIER_MAX,
+    EARLIER_ENDS_MAX,
+    FILES_MAX,
     PREFIX,
-    REMEMBERED_MAX,
-    Position,
-    Remembered,
-    decoded,
-    longest,
-    offsets,
+    ReplayPosition,
+    ReplayRecord,
+    collect_offsets,
+    decode_records,
+    find_longest_match,
     options_prefix,
 )
 from edgewater.errors import StopError
@@ -31,15 +31,20 @@ class World:
         self._ids = itertools.count()
         self._used_us = itertools.count(1)
 
-    def open(self, text: str, round: int = 1) -> Position:
+    def open(self, text: str, round: int = 1) -> ReplayPosition:
         """Return the position in a file with this text."""
-        known = decoded(self.properties, "here")
-        digests = {offset: text[:offset] for offset in offsets(known.values()) if offset <= len(text)}
-        return Position(
-            KEY, known, longest(known, digests), columns=("a",), round=round, new_id=lambda: f"{next(self._ids):016x}"
+        known = decode_records(self.properties, "here")
+        digests = {offset: text[:offset] for offset in collect_offsets(known.values()) if offset <= len(text)}
+        return ReplayPosition(
+            KEY,
+            known,
+            find_longest_match(known, digests),
+            columns=("a",),
+            round=round,
+            new_id=lambda: f"{next(self._ids):016x}",
         )
 
-    def send(self, text: str, up_to: int, position: Position | None = None, round: int = 1) -> Position:
+    def send(self, text: str, up_to: int, position: ReplayPosition | None = None, round: int = 1) -> ReplayPosition:
         """Send the file up to an offset."""
         position = position or self.open(text, round)
         self.write(position.properties(up_to, text[:up_to], next(self._used_us)))
@@ -90,16 +95,16 @@ def test_position_from_an_earlier_round_counts_as_zero() -> None:
 
 def test_least_recently_used_file_is_evicted_and_earlier_ends_are_limited() -> None:
     world = World()
-    for number in range(REMEMBERED_MAX + 5):
+    for number in range(FILES_MAX + 5):
         world.send(f"{number:03d}", 3)
-    assert len(world.properties) == REMEMBERED_MAX
+    assert len(world.properties) == FILES_MAX
     assert world.open("004").sent == 0
     assert world.open("005").sent == 3
     text = "x" * 100
     for up_to in range(1, 60):
         world.send(text, up_to)
-    (grown,) = [each for each in decoded(world.properties, "").values() if each.offset == 59]
-    assert len(grown.earlier) == EARLIER_MAX
+    (grown,) = [each for each in decode_records(world.properties, "").values() if each.offset == 59]
+    assert len(grown.earlier) == EARLIER_ENDS_MAX
 
 
 def test_options_that_affect_rows_give_different_prefixes() -> None:
@@ -115,7 +120,7 @@ def test_options_that_affect_rows_give_different_prefixes() -> None:
 def test_invalid_or_newer_record_is_an_error() -> None:
     """Ignoring the record would send its rows twice."""
     with pytest.raises(StopError, match="another --dir"):
-        decoded({"replay:a:b": "{}"}, "here")
-    newer = Remembered(version=2, offset=1, digest="", sent=1, columns=(), used_us=0)
+        decode_records({"replay:a:b": "{}"}, "here")
+    newer = ReplayRecord(version=2, offset=1, digest="", sent=1, columns=(), used_us=0)
     with pytest.raises(StopError, match="version 2"):
-        decoded({"replay:a:b": msgspec.json.encode(newer).decode()}, "here")
+        decode_records({"replay:a:b": msgspec.json.encode(newer).decode()}, "here")

@@ -14,7 +14,7 @@ from tests.kit.replay_world import Site
 def test_extra_devices_are_sent_in_later_passes_up_to_the_device_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("edge_agent.file_import.replay_run.LANES_MAX", 2)
+    monkeypatch.setattr("edge_agent.file_import.replay_run.OPEN_SENDERS_MAX", 2)
     monkeypatch.setattr(replay_run, "DEVICES_MAX", 3)
     for devices in (4, 5):
         site = Site(tmp_path / str(devices), device_column="d", columns=("a",))

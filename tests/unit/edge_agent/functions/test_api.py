@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 
 import edge_agent
-from edge_agent.functions.api import declaration_of, every, readings
-from edge_agent.functions.ipc_messages import Batch
+from edge_agent.functions.api import every, get_declaration, readings
+from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.functions.loader import load_builtin, load_file
 from edge_agent.functions.readings_collector import BULK_ROWS_MAX, ReadingsCollector
 from edgewater.errors import RejectError
 from edgewater.protocol import wire
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.columns import Column
 from lake.stores.paths import check_table_name
 from tests.kit.wait import DEADLINE_S
@@ -27,13 +27,13 @@ TS = 1_700_000_000_000_000
 Row = tuple[int, str, float]
 
 
-def columns(batch: Batch) -> dict[str, Column]:
+def columns(batch: FunctionBatch) -> dict[str, Column]:
     """Decode the columns of a batch."""
     message = wire.encode_batch(batch.body, device="d", epoch=1, seq=1, rows=batch.rows, stream=batch.stream)
     return {column.name: column for column in wire.decode_columns(*wire.decode_header(message))}
 
 
-def rows(batch: Batch) -> list[Row]:
+def rows(batch: FunctionBatch) -> list[Row]:
     """Decode the rows of a batch as a table would show them."""
     found = columns(batch)
     codes = found["name"].buffers[0]
@@ -58,7 +58,7 @@ class TestEvery:
         def siren() -> dict[str, int]:
             return {"on": 1}
 
-        found = declaration_of(siren)
+        found = get_declaration(siren)
         assert found is not None
         assert (found.interval_s, found.stream) == (0.5, "alarms")
         assert siren() == {"on": 1}
@@ -120,14 +120,14 @@ class TestReturned:
         numbers, texts = collector.flush()
         early_us = 365 * 86_400_000_000
         assert rows(numbers) == [(early_us, "serial", float(1 << 53)), (TS, "level", 2.0)]
-        assert (texts.stream, rows_of_body(texts.body, texts.rows)) == (
+        assert (texts.stream, decode_rows(texts.body, texts.rows)) == (
             "readings_text",
             [
                 {"ts": TS, "name": "mode", "value": "idle"},
                 {"ts": early_us, "name": "serial", "value": "9007199254740993"},
             ],
         )
-        assert not collector.notes.take()
+        assert not collector.notes.pop_pending()
 
     @pytest.mark.parametrize(
         "bad", [("bad", [1]), ("bad", 1j), ("bad", b"on"), ("", 1), (3, 1), ("\ud800", 1), ("now", "bad", 1)]
@@ -138,9 +138,9 @@ class TestReturned:
             list(collector.add([("before", 1), bad, ("after", 2)], TS))
         (batch,) = collector.flush()
         assert rows(batch) == [(TS, "before", 1.0), (TS, "after", 2.0)] * 3
-        (told,) = collector.notes.take()
+        (told,) = collector.notes.pop_pending()
         assert told.endswith("it is left out")
-        assert collector.notes.left_out == 3
+        assert collector.notes.dropped_count == 3
 
     @pytest.mark.parametrize(
         ("ts", "unit"),
@@ -154,7 +154,7 @@ class TestReturned:
             bulk = readings(ts=array("q", [ts]), names=["a"], codes=array("B", [0]), values=array("d", [1]))
             found += collector.add(bulk, TS)
         assert {row[0] for batch in found for row in rows(batch)} == {TS}
-        (told,) = collector.notes.take()
+        (told,) = collector.notes.pop_pending()
         assert f"timestamps are interpreted as {unit} since 1970" in told
         assert "2023-11-14 22:13:20 UTC" in told
 
@@ -259,9 +259,9 @@ class TestLoader:
 
     def test_unknown_function_name_is_rejected_with_the_available_names(self, tmp_path: Path) -> None:
         program = self.load(tmp_path, "from edge_agent import every\n@every(1)\ndef f(): pass\n")
-        assert program.function("")[0] == "f"
+        assert program.get_function("")[0] == "f"
         with pytest.raises(RejectError, match="declares f"):
-            program.function("g")
+            program.get_function("g")
 
     def test_built_in_host_loads_with_a_version(self) -> None:
         program = load_builtin("host")

@@ -13,12 +13,12 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from edge_agent.functions.readings_collector import ReadingsCollector, collector
+from edge_agent.functions.readings_collector import ReadingsCollector, create_collector
 from edge_agent.functions.table_collector import BATCH_BYTES, ROW_BYTES_MAX, TableCollector
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol import wire
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 
 TS = 1_700_000_000_000_000
 Row = dict[str, Any]
@@ -26,11 +26,11 @@ Row = dict[str, Any]
 
 def batches(*results: Any, batch_rows: int = 1000) -> list[list[Row]]:
     """Return the decoded batches that the results of some calls produce on the stream `events`."""
-    found = collector("door", "events", batch_rows)
+    found = create_collector("door", "events", batch_rows)
     made = [batch for result in results for batch in found.add(result, TS)]
     made += found.flush()
-    assert not found.notes.take()
-    return [rows_of_body(batch.body, batch.rows) for batch in made]
+    assert not found.notes.pop_pending()
+    return [decode_rows(batch.body, batch.rows) for batch in made]
 
 
 def rows(*results: Any) -> list[Row]:
@@ -50,7 +50,7 @@ def types(result: Any) -> dict[str, str]:
 
 def refused(*results: Any) -> str:
     """Return the error that the last result causes. The rows of earlier results must stay buffered."""
-    found = collector("door", "events", 1000)
+    found = create_collector("door", "events", 1000)
     for result in results[:-1]:
         list(found.add(result, TS))
     before = found.rows
@@ -62,13 +62,13 @@ def refused(*results: Any) -> str:
 
 def left_out(*results: Any) -> str:
     """Return the warning about the single value that was dropped from the last result."""
-    found = collector("door", "events", 1000)
+    found = create_collector("door", "events", 1000)
     for result in results[:-1]:
         list(found.add(result, TS))
-    assert not found.notes.take()
+    assert not found.notes.pop_pending()
     list(found.add(results[-1], TS))
-    assert found.notes.left_out == 1
-    (text,) = found.notes.take()
+    assert found.notes.dropped_count == 1
+    (text,) = found.notes.pop_pending()
     return text
 
 
@@ -283,9 +283,9 @@ class TestBounds:
 class TestReadings:
     def readings(self, result: Any) -> list[tuple[str, float]]:
         """Return the (name, value) rows that a function `tank` writes to the default stream."""
-        made = collector("tank", "readings", 1000)
+        made = create_collector("tank", "readings", 1000)
         found = [*made.add(result, TS), *made.flush()]
-        return [(row["name"], row["value"]) for batch in found for row in rows_of_body(batch.body, batch.rows)]
+        return [(row["name"], row["value"]) for batch in found for row in decode_rows(batch.body, batch.rows)]
 
     @pytest.mark.parametrize("number", [5, 5.0, np.int32(5), np.float32(5), Decimal(5), Fraction(5)])
     def test_single_number_is_named_after_its_function(self, number: Any) -> None:
@@ -305,10 +305,10 @@ class TestReadings:
         assert self.readings(Room(21.5, 3)) == [("temperature", 21.5), ("people", 3.0)]
 
     def test_aware_datetime_is_accepted_as_a_timestamp(self) -> None:
-        made = collector("tank", "readings", 1000)
+        made = create_collector("tank", "readings", 1000)
         list(made.add([(datetime(1970, 1, 1, 0, 0, 2, tzinfo=UTC), "a", 1)], TS))
         (batch,) = made.flush()
-        assert rows_of_body(batch.body, batch.rows)[0]["ts"] == 2_000_000
+        assert decode_rows(batch.body, batch.rows)[0]["ts"] == 2_000_000
 
     @pytest.mark.parametrize("wrong", [[{"a": 1}], b"raw", [1]])
     def test_non_reading_result_is_rejected_with_a_suggested_stream(self, wrong: Any) -> None:

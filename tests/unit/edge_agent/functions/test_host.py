@@ -42,54 +42,64 @@ wlan0:5550000    7300    0    0    0     0          0         0  812345    4300 
 
 class TestParsers:
     def test_cpu_percent_needs_two_samples_and_counts_iowait_as_idle(self) -> None:
-        before, now = host.cpu_times(STAT), host.cpu_times(STAT_LATER)
+        before, now = host.parse_cpu_times(STAT), host.parse_cpu_times(STAT_LATER)
         assert set(before) == {"cpu", "cpu0", "cpu1"}
-        assert host.cpu_percent({}, before) == {}
-        assert host.cpu_percent(before, now) == {"cpu_percent": 50.0, "cpu0_percent": 50.0, "cpu1_percent": 50.0}
+        assert host.compute_cpu_percent({}, before) == {}
+        assert host.compute_cpu_percent(before, now) == {
+            "cpu_percent": 50.0,
+            "cpu0_percent": 50.0,
+            "cpu1_percent": 50.0,
+        }
 
     def test_cpu_times_accept_the_four_fields_of_old_kernels(self) -> None:
-        assert host.cpu_times("cpu 1 2 3 4\n") == {"cpu": (6.0, 10.0)}
+        assert host.parse_cpu_times("cpu 1 2 3 4\n") == {"cpu": (6.0, 10.0)}
 
     def test_loadavg_gives_three_averages_and_the_thread_count(self) -> None:
-        assert host.loads("0.31 0.25 0.20 2/345 6789\n") == {
+        assert host.parse_loadavg("0.31 0.25 0.20 2/345 6789\n") == {
             "load_1m": 0.31, "load_5m": 0.25, "load_15m": 0.20, "threads": 345.0,
         }  # fmt: skip
 
     def test_meminfo_is_converted_to_available_and_used_bytes(self) -> None:
-        assert host.memory(MEMINFO_PI) == {
+        assert host.parse_meminfo(MEMINFO_PI) == {
             "memory_available_bytes": 700_000 * 1024.0,
             "memory_used_bytes": 248_312 * 1024.0,
             "swap_used_bytes": 256 * 1024.0,
         }
 
     def test_meminfo_without_swap_gives_no_swap_reading(self) -> None:
-        assert "swap_used_bytes" not in host.memory("MemTotal: 10 kB\nMemAvailable: 5 kB\nSwapTotal: 0 kB\n")
+        assert "swap_used_bytes" not in host.parse_meminfo("MemTotal: 10 kB\nMemAvailable: 5 kB\nSwapTotal: 0 kB\n")
 
     def test_diskstats_count_whole_disks_in_512_byte_sectors(self) -> None:
-        assert host.disk_bytes(DISKSTATS_PI, {"mmcblk0"}) == {
+        assert host.parse_diskstats(DISKSTATS_PI, {"mmcblk0"}) == {
             "disk_mmcblk0_read_bytes_per_s": 1_022_402 * 512.0,
             "disk_mmcblk0_written_bytes_per_s": 141_960 * 512.0,
         }
 
     def test_net_dev_counts_every_interface_except_loopback(self) -> None:
-        assert host.network_bytes(NET_DEV) == {
+        assert host.parse_net_dev(NET_DEV) == {
             "network_wlan0_received_bytes_per_s": 5_550_000.0,
             "network_wlan0_sent_bytes_per_s": 812_345.0,
         }
 
     def test_rates_omit_new_or_reset_counters_and_zero_intervals(self) -> None:
-        assert host.rates({"a": 10.0, "b": 10.0}, {"a": 30.0, "b": 5.0, "c": 1.0}, 2.0) == {"a": 10.0}
-        assert host.rates({"a": 10.0}, {"a": 30.0}, 0.0) == {}
+        assert host.compute_rates({"a": 10.0, "b": 10.0}, {"a": 30.0, "b": 5.0, "c": 1.0}, 2.0) == {"a": 10.0}
+        assert host.compute_rates({"a": 10.0}, {"a": 30.0}, 0.0) == {}
 
     @pytest.mark.parametrize(("text", "degrees"), [("48312\n", 48.312), ("-5000", -5.0), ("", None), ("x", None)])
     def test_temperature_converts_millidegrees_and_ignores_faulty_sensors(
         self, text: str, degrees: float | None
     ) -> None:
-        assert host.temperature(text) == degrees
+        assert host.parse_temperature(text) == degrees
 
     @pytest.mark.parametrize(
         "parse",
-        [host.cpu_times, host.loads, host.memory, host.network_bytes, lambda text: host.disk_bytes(text, {"a"})],
+        [
+            host.parse_cpu_times,
+            host.parse_loadavg,
+            host.parse_meminfo,
+            host.parse_net_dev,
+            lambda text: host.parse_diskstats(text, {"a"}),
+        ],
     )
     @pytest.mark.parametrize("text", ["", "\n", "nonsense", "cpu\nMem:\n a\nb:"])
     def test_parsers_return_nothing_for_empty_or_malformed_files(self, parse: object, text: str) -> None:
@@ -113,23 +123,23 @@ class TestHost:
 
     def test_raspberry_pi_gives_gauges_first_and_rates_from_the_second_sample(self, tmp_path: Path) -> None:
         times = iter([10.0, 12.0])
-        found = host.Host(self.pi(tmp_path), lambda: next(times))
-        first = found.values()
+        found = host.HostSampler(self.pi(tmp_path), lambda: next(times))
+        first = found.sample()
         assert first["temperature_0_cpu-thermal_celsius"] == 48.312
         assert (first["processes"], first["uptime_s"], first["load_15m"]) == (2, 3600.25, 0.3)
         assert first["disk_used_bytes"] > 0
         assert "cpu_percent" not in first
         (tmp_path / "proc/stat").write_text(STAT_LATER)
         (tmp_path / "proc/net/dev").write_text(NET_DEV.replace("5550000", "5552000"))
-        second = found.values()
+        second = found.sample()
         assert second["cpu_percent"] == 50.0
         assert second["network_wlan0_received_bytes_per_s"] == 1000.0
         assert second["disk_mmcblk0_read_bytes_per_s"] == 0.0
         assert not any("loop0" in name for name in second)
 
     def test_machine_without_proc_and_sys_reports_only_disk_usage(self, tmp_path: Path) -> None:
-        found = host.Host(tmp_path, lambda: 0.0)
-        assert set(found.values()) == {"disk_free_bytes", "disk_used_bytes", "disk_used_percent"}
+        found = host.HostSampler(tmp_path, lambda: 0.0)
+        assert set(found.sample()) == {"disk_free_bytes", "disk_used_bytes", "disk_used_percent"}
 
     def test_host_returns_plausible_values_on_this_machine(self) -> None:
         values = host.host()

@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 import pytest
 from flask import Flask, abort
 
-from edge_agent.functions.http_errors import Counts, JsonErrors
+from edge_agent.functions.http_errors import JsonErrorMiddleware, RequestCounters
 
 HTML = [("Content-Type", "text/html; charset=utf-8")]
 
@@ -20,9 +20,9 @@ class Caller:
     """Calls an app through the middleware, as a WSGI server would."""
 
     def __init__(self, app: Any) -> None:
-        self.counts = Counts()
+        self.counts = RequestCounters()
         self.told: list[tuple[str, str]] = []
-        self.app = JsonErrors(
+        self.app = JsonErrorMiddleware(
             app, own=lambda file: file == __file__, counts=self.counts, tell=lambda *one: self.told.append(one)
         )
         self.closed = False

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from edge_agent.functions.http_ports import HttpPorts, HttpSettings, listening_socket, may_have_app, url_of
+from edge_agent.functions.http_ports import HttpPorts, HttpSettings, get_socket_url, may_have_app, open_listening_socket
 from edgewater.errors import SettingsError, StopError
-from edgewater_server.status.data_directory import any_free_ports
+from edgewater_server.status.data_directory import find_free_ports
 
 
 class TestListening:
@@ -19,18 +19,18 @@ class TestListening:
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
             with pytest.raises(StopError, match=f"127.0.0.1 port {port}.*http_port"):
-                listening_socket("127.0.0.1", port)
+                open_listening_socket("127.0.0.1", port)
 
     @pytest.mark.parametrize("host", ["no.such.host.invalid", "192.0.2.1"])
     def test_host_that_is_not_local_is_rejected_by_name(self, host: str) -> None:
         with pytest.raises(StopError, match=host):
-            listening_socket(host, 0)
+            open_listening_socket(host, 0)
 
     def test_socket_url_has_host_and_port_with_brackets_for_ipv6(self) -> None:
         in_brackets = SimpleNamespace(getsockname=lambda: ("::1", 8080, 0, 0))  # not every machine has IPv6
-        assert url_of(in_brackets) == "http://[::1]:8080"  # type: ignore[arg-type]  # all that it asks for
-        with listening_socket("127.0.0.1", 0) as listening:
-            assert url_of(listening) == f"http://127.0.0.1:{listening.getsockname()[1]}"
+        assert get_socket_url(in_brackets) == "http://[::1]:8080"  # type: ignore[arg-type]  # all that it asks for
+        with open_listening_socket("127.0.0.1", 0) as listening:
+            assert get_socket_url(listening) == f"http://127.0.0.1:{listening.getsockname()[1]}"
 
 
 class TestPorts:
@@ -38,7 +38,7 @@ class TestPorts:
         for name, text in (("one", "app = Flask(__name__)"), ("two", "x = 1"), ("three", "application = make()")):
             (tmp_path / f"{name}.py").write_text(text)
         paths = [str(tmp_path / f"{name}.py") for name in ("one", "two", "three")]
-        port = any_free_ports("127.0.0.1", 3)
+        port = find_free_ports("127.0.0.1", 3)
         ports = HttpPorts(HttpSettings(port=port), paths)
         try:
             third = ports.open("three", paths[2])
@@ -56,7 +56,7 @@ class TestPorts:
 
     def test_port_above_65535_is_rejected(self) -> None:
         ports = HttpPorts(HttpSettings(port=65_535), [])
-        ports._expected.append("first.py")
+        ports._app_paths.append("first.py")
         with pytest.raises(SettingsError, match="65535"):
             ports.open("second", "second.py")
 

@@ -12,7 +12,7 @@ import pytest
 
 from edge_agent.functions import http_server
 from edge_agent.functions import ipc_messages as frames
-from edge_agent.functions.http_ports import listening_socket
+from edge_agent.functions.http_ports import open_listening_socket
 from edge_agent.functions.http_runner import HttpRunner
 from edgewater.errors import RejectError
 from tests.kit.http import HttpCaller, call
@@ -33,12 +33,12 @@ class Running:
     def __init__(self, application: Any) -> None:
         self.ours, self.theirs = socket.socketpair()
         self.ours.settimeout(DEADLINE_S)
-        self.listening = listening_socket("127.0.0.1", 0)
+        self.listening = open_listening_socket("127.0.0.1", 0)
         self.port = self.listening.getsockname()[1]
         self.status: object = None
         self._reader = frames.FrameReader()
         self._messages: list[frames.FromFunction] = []
-        self._runner = HttpRunner(frames.Channel(self.theirs), __file__, application)
+        self._runner = HttpRunner(frames.AgentChannel(self.theirs), __file__, application)
         self.thread = threading.Thread(target=self._run)
         self.thread.start()
         socket.send_fds(self.ours, [frames.encode(frames.Listen(1000))], [self.listening.fileno()])
@@ -60,10 +60,10 @@ class Running:
                     return found
             self._messages = [frames.decode_from_function(one) for one in self._reader.feed(self.ours.recv(65_536))]
 
-    def report(self, calls: int) -> frames.Report:
+    def report(self, calls: int) -> frames.CounterReport:
         """Wait for the report with the given number of requests."""
         while True:
-            found: frames.Report = self.message(frames.Report)
+            found: frames.CounterReport = self.message(frames.CounterReport)
             if found.calls == calls:
                 return found
 
@@ -93,14 +93,14 @@ def test_runner_serves_requests_reports_errors_and_exits_on_stop() -> None:
         assert call(found.port, "GET", "/").body == b"fine"
         assert call(found.port, "GET", "/bug").status == 500
         assert call(found.port, "POST", "/", body=bytes(1001)).status == 413
-        failed = found.message(frames.Failed)
+        failed = found.message(frames.FunctionFailure)
         assert "GET /bug: RuntimeError: broken" in failed.text
         assert failed.place.startswith(__file__)
-        assert found.report(3) == frames.Report(3, 1, 0, True, 1)
+        assert found.report(3) == frames.CounterReport(3, 1, 0, True, 1)
         assert call(found.port, "GET", "/").body == b"fine"
         found.ours.sendall(frames.encode(frames.Stop()))
         found.thread.join(DEADLINE_S)
-        assert found.report(4) == frames.Report(4, 1, 0, False, 1)
+        assert found.report(4) == frames.CounterReport(4, 1, 0, False, 1)
         assert found.status is None
 
 
@@ -117,7 +117,7 @@ def test_runner_reports_and_exits_when_all_threads_hang(monkeypatch: pytest.Monk
     with running(hanging) as found, contextlib.ExitStack() as stack:
         for _ in range(http_server.THREADS):
             stack.enter_context(HttpCaller(found.port)).send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-        assert "take longer than 0.1 s" in found.message(frames.Failed).text
+        assert "take longer than 0.1 s" in found.message(frames.FunctionFailure).text
         found.thread.join(DEADLINE_S)
         assert found.status == 1
         go_on.set()
@@ -135,4 +135,4 @@ def test_runner_exits_when_the_agents_channel_closes() -> None:
 def test_runner_rejects_a_non_wsgi_object_at_construction() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs, pytest.raises(RejectError, match="WSGI"):
-        HttpRunner(frames.Channel(theirs), "x.py", 3)
+        HttpRunner(frames.AgentChannel(theirs), "x.py", 3)

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from edge_agent.functions import http_server
-from edge_agent.functions.http_ports import listening_socket
-from edge_agent.functions.http_server import Service, check_app, own_files
+from edge_agent.functions.http_ports import open_listening_socket
+from edge_agent.functions.http_server import WsgiService, check_app, make_app_file_predicate
 from edgewater.errors import RejectError
 from tests.kit.http import HttpCaller, call
 from tests.kit.processes import ROOT
@@ -25,10 +25,10 @@ BODY_BYTES_MAX = 4096
 
 
 @contextlib.contextmanager
-def served(app: Any, path: str = __file__, connections_max: int = 100) -> Iterator[tuple[Service, int]]:
+def served(app: Any, path: str = __file__, connections_max: int = 100) -> Iterator[tuple[WsgiService, int]]:
     """Serve the app on a free port."""
-    listening = listening_socket("127.0.0.1", 0)
-    service = Service(
+    listening = open_listening_socket("127.0.0.1", 0)
+    service = WsgiService(
         app, listening, path=path, body_bytes_max=BODY_BYTES_MAX, connections_max=connections_max,
         tell=lambda _text, _place: None,
     )  # fmt: skip
@@ -196,7 +196,7 @@ class TestLimits:
 
     @pytest.mark.slow
     def test_client_that_trickles_its_request_is_disconnected(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("edge_agent.functions.http_server.REQUEST_S", 0.5)
+        monkeypatch.setattr("edge_agent.functions.http_server.REQUEST_TIMEOUT_S", 0.5)
         with served(echo) as (_, port), HttpCaller(port) as caller:
             caller.send(b"GET / HTTP/1.1\r\n")
             with contextlib.suppress(OSError):
@@ -205,7 +205,7 @@ class TestLimits:
 
     @pytest.mark.slow
     def test_idle_connection_is_closed(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("edge_agent.functions.http_server.IDLE_S", 0.2)
+        monkeypatch.setattr("edge_agent.functions.http_server.IDLE_TIMEOUT_S", 0.2)
         with served(echo) as (_, port), HttpCaller(port) as caller:
             assert caller.request("GET", "/").status == 200
             assert caller.closed()
@@ -214,7 +214,7 @@ class TestLimits:
     def test_client_that_never_reads_frees_its_thread_after_the_idle_timeout(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("edge_agent.functions.http_server.IDLE_S", 0.3)
+        monkeypatch.setattr("edge_agent.functions.http_server.IDLE_TIMEOUT_S", 0.3)
         monkeypatch.setattr(http_server, "THREADS", 1)
 
         def endless(environ: Any, start_response: Any) -> Iterator[bytes]:
@@ -246,14 +246,14 @@ class TestLimits:
         with served(hanging) as (service, port):
             callers = [HttpCaller(port) for _ in range(http_server.THREADS)]
             for caller in callers:
-                assert service.failure() == ""
+                assert service.get_failure() == ""
                 caller.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-            until(lambda: "take longer" in service.failure())
+            until(lambda: "take longer" in service.get_failure())
             go_on.set()
             assert [caller.answer().status for caller in callers] == [200] * http_server.THREADS
             for caller in callers:
                 caller.__exit__(None, None, None)
-            assert service.failure() == ""
+            assert service.get_failure() == ""
 
     def test_stop_lets_a_request_in_flight_finish(self) -> None:
         entered, go_on = threading.Event(), threading.Event()
@@ -300,7 +300,7 @@ class TestWhatIsAnApp:
             check_app(Asgi(), "x.py")
 
     def test_app_files_include_its_folder_but_not_site_packages(self, tmp_path: Path) -> None:
-        own: Callable[[str], bool] = own_files(str(tmp_path / "app.py"))
+        own: Callable[[str], bool] = make_app_file_predicate(str(tmp_path / "app.py"))
         assert own(str(tmp_path / "app.py"))
         assert own(str(tmp_path / "parts" / "view.py"))
         assert not own(str(tmp_path / ".venv/lib/python3.11/site-packages/flask/app.py"))
@@ -308,5 +308,7 @@ class TestWhatIsAnApp:
 
     def test_missing_waitress_error_names_the_extra_to_install(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setitem(sys.modules, "waitress.server", None)
-        with listening_socket("127.0.0.1", 0) as listening, pytest.raises(RejectError, match=r"edgewater\[http\]"):
-            Service(echo, listening, path="x.py", body_bytes_max=1, connections_max=1, tell=lambda _text, _place: None)
+        with open_listening_socket("127.0.0.1", 0) as listening, pytest.raises(RejectError, match=r"edgewater\[http\]"):
+            WsgiService(
+                echo, listening, path="x.py", body_bytes_max=1, connections_max=1, tell=lambda _text, _place: None
+            )

@@ -52,7 +52,7 @@ def test_gateway_calls_on_all_threads_are_not_cut_before_their_timeout(monkeypat
             process.ours.sendall(frames.encode(Call("web", deadline_s=device_clock_s() + 300)))
         entered.wait()
         assert process._runner._service is not None
-        failure = process._runner._service.failure()
+        failure = process._runner._service.get_failure()
         resume.set()
         assert failure == ""
         assert [process.message(Reply).body for _ in range(http_server.THREADS)] == [b"done"] * http_server.THREADS

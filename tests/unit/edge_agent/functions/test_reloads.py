@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from edge_agent.functions.fork_server_client import WarmParent
+from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.http_ports import HttpSettings
-from edge_agent.functions.ipc_messages import Batch
+from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.functions.mailbox import MESSAGES_MAX
-from edge_agent.functions.supervisor import Source, Supervisor, Token
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edge_agent.functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.call_messages import Call, Reply, device_clock_s
 from edgewater.system.clock import ManualClock
 from tests.kit.http import HttpCaller
@@ -61,39 +61,39 @@ def listener(name: str = "echo", topic: str = "in") -> str:
 class Device:
     """A supervisor with a fake spool. Its clock stands still, so a deadline passes only when a test says so."""
 
-    def __init__(self, folder: Path, warm: WarmParent) -> None:
+    def __init__(self, folder: Path, warm: ForkServerClient) -> None:
         self.folder = folder
         self.clock = ManualClock()
         self.values: list[float] = []
-        self.unanswered: list[Token] = []
+        self.unanswered: list[BatchToken] = []
         self.spool_is_full = False
         self.filters: list[tuple[str, ...]] = []
         self._warm = warm
 
     def start(self, *texts: str, flush_interval_s: float = 3600.0) -> None:
         sources = [self.save(text, file) for file, text in enumerate(texts)]
-        self.supervisor = Supervisor(
+        self.supervisor = FunctionSupervisor(
             sources, self._submit, self.clock, batch_rows=1000, flush_interval_s=flush_interval_s,
             want=self.filters.append, http=HttpSettings(port=0), start=self._warm.start,
         )  # fmt: skip
         self.wait_until_running()
 
-    def save(self, text: str, file: int = 0) -> Source:
+    def save(self, text: str, file: int = 0) -> FunctionSource:
         path = self.folder / f"file_{file}.py"
         path.write_text(HEADER + text)
-        return Source(str(path))
+        return FunctionSource(str(path))
 
     def reload(self, text: str, file: int = 0) -> None:
-        self.supervisor.renew(self.save(text, file))
+        self.supervisor.reload_source(self.save(text, file))
         self.poll()
 
-    def _submit(self, token: Token, _name: str, _version: bytes, batch: Batch) -> None:
-        self.values += [row["value"] for row in rows_of_body(batch.body, batch.rows)]
+    def _submit(self, token: BatchToken, _name: str, _version: bytes, batch: FunctionBatch) -> None:
+        self.values += [row["value"] for row in decode_rows(batch.body, batch.rows)]
         self.unanswered.append(token)
 
     def poll(self) -> None:
         while self.unanswered and not self.spool_is_full:
-            self.supervisor.answer(self.unanswered.pop(0), "")
+            self.supervisor.acknowledge_batch(self.unanswered.pop(0), "")
         self.supervisor.poll(0.005)
 
     def wait(self, condition: Callable[[], object]) -> None:
@@ -118,21 +118,21 @@ class Device:
 
     def publish(self, *numbers: int, topic: str = "in") -> None:
         for number in numbers:
-            self.supervisor.message(topic, str(number).encode())
+            self.supervisor.on_message(topic, str(number).encode())
 
     def state(self, name: str) -> dict[str, Any]:
-        return next((state for state in self.supervisor.states() if state["name"] == name), {})
+        return next((state for state in self.supervisor.describe_functions() if state["name"] == name), {})
 
 
 @pytest.fixture(scope="module")
-def warm() -> Iterator[WarmParent]:
-    parent = WarmParent()
+def warm() -> Iterator[ForkServerClient]:
+    parent = ForkServerClient()
     yield parent
     parent.close()
 
 
 @pytest.fixture
-def device(tmp_path: Path, warm: WarmParent) -> Iterator[Device]:
+def device(tmp_path: Path, warm: ForkServerClient) -> Iterator[Device]:
     device = Device(tmp_path, warm)
     yield device
     device.supervisor.close()
@@ -179,8 +179,8 @@ class TestRows:
         device.supervisor.stop()
         device.wait(lambda: device.values == [0, 1, 2])
         device.clock.advance(3)
-        device.wait(lambda: device.supervisor.ended)
-        assert [state["name"] for state in device.supervisor.states()] == ["tank"]
+        device.wait(lambda: device.supervisor.has_stopped)
+        assert [state["name"] for state in device.supervisor.describe_functions()] == ["tank"]
 
     def test_flush_interval_holds_during_a_long_call(self, device: Device) -> None:
         device.start(SLOW_FOURTH_CALL.format("return"), flush_interval_s=0.2)
@@ -193,9 +193,9 @@ class TestRows:
         device.supervisor.stop()
         device.open("call")
         device.wait(lambda: device.state("tank")["state"] == "stopped")
-        assert not device.supervisor.ended
+        assert not device.supervisor.has_stopped
         device.spool_is_full = False
-        device.wait(lambda: device.supervisor.ended)
+        device.wait(lambda: device.supervisor.has_stopped)
         assert (device.values, device.state("tank")["last_error"]) == ([1], "")
 
     def test_reload_is_postponed_while_the_spool_is_full(self, device: Device) -> None:
@@ -232,7 +232,7 @@ class TestRows:
         device.reload(IDLE)
         device.open("call")
         device.wait_for("idle")
-        device.supervisor.tell_lost()
+        device.supervisor.record_shutdown_losses()
         assert device.supervisor.losses.rows == 4
 
     def test_last_batch_that_the_spool_rejects_is_counted(self, device: Device) -> None:
@@ -242,7 +242,7 @@ class TestRows:
         device.reload(IDLE)
         device.open("call")
         device.wait_for("idle")
-        device.supervisor.answer(device.unanswered.pop(), "too large")
+        device.supervisor.acknowledge_batch(device.unanswered.pop(), "too large")
         device.wait(lambda: device.supervisor.losses.rows == 1)
 
     def test_buffered_rows_of_a_killed_process_are_counted(self, device: Device) -> None:
@@ -262,7 +262,7 @@ class TestRows:
         device.open("call")
         device.wait_for("idle")
         device.wait(lambda: device.state("add")["state"] == "running" and not device.state("add")["waiting"])
-        device.wait(lambda: not any(function.in_hand for function in device.supervisor.functions))
+        device.wait(lambda: not any(function.inputs_in_flight_count for function in device.supervisor.functions))
         device.reload("@every(60)\ndef last(): pass\n")
         device.wait_for("last")
         assert sorted(device.values) == [0, 1, 2, 3, 10, 11, 12, 13]
@@ -319,7 +319,7 @@ class TestMessages:
         device.open("load")
         device.wait(lambda: "status 3" in device.supervisor.problem)
         device.publish(3)
-        assert [state["waiting"] for state in device.supervisor.states()] == [3]
+        assert [state["waiting"] for state in device.supervisor.describe_functions()] == [3]
         device.reload(listener())
         device.wait(lambda: device.values == [1, 2, 3])
 
@@ -328,7 +328,7 @@ class TestMessages:
         device.reload(BLOCK_LOADING + listener())
         device.wait_at("load")
         device.publish(*range(1, MESSAGES_MAX + 6))
-        assert [state["missed"] for state in device.supervisor.states()] == [5]
+        assert [state["missed"] for state in device.supervisor.describe_functions()] == [5]
         device.open("load")
         device.wait_for("echo")
         assert device.state("echo")["missed"] == 5
@@ -369,8 +369,8 @@ class TestMessages:
 
     def test_new_version_receives_retained_messages_again(self, device: Device) -> None:
         device.start(listener(), flush_interval_s=0.01)
-        device.supervisor.resubscribe = lambda topic: device.supervisor.message(topic, b"7", True)
-        device.supervisor.message("in", b"7", True)
+        device.supervisor.resubscribe = lambda topic: device.supervisor.on_message(topic, b"7", True)
+        device.supervisor.on_message("in", b"7", True)
         device.wait(lambda: device.values == [7])
         device.reload(listener() + IDLE)
         device.wait(lambda: device.values == [7, 7])
@@ -381,8 +381,8 @@ class TestMessages:
         device.wait_at("call")
         device.supervisor.stop()
         device.open("call")
-        device.wait(lambda: device.supervisor.ended)
-        device.supervisor.tell_lost()
+        device.wait(lambda: device.supervisor.has_stopped)
+        device.supervisor.record_shutdown_losses()
         assert len(device.values) + device.supervisor.losses.messages == 30
 
     def test_random_reloads_deliver_every_message_once_in_order(self, device: Device, seed: int) -> None:
@@ -402,8 +402,8 @@ class TestCalls:
     def test_gateway_call_in_flight_may_use_its_whole_timeout(self, device: Device) -> None:
         replies: list[Reply] = []
         device.start(APP.format("old"))
-        device.supervisor.replied = replies.append
-        device.supervisor.functions[0].give_call(Call("file_0", path="/slow", deadline_s=device_clock_s() + 280))
+        device.supervisor.on_reply = replies.append
+        device.supervisor.functions[0].send_call(Call("file_0", path="/slow", deadline_s=device_clock_s() + 280))
         device.wait_at("call")
         device.reload(IDLE)
         device.clock.advance(100)
@@ -415,10 +415,10 @@ class TestCalls:
     def test_gateway_call_queued_behind_a_message_is_answered(self, device: Device) -> None:
         replies: list[Reply] = []
         device.start(listener())
-        device.supervisor.replied = replies.append
+        device.supervisor.on_reply = replies.append
         device.publish(0, 1)
         device.wait_at("call")
-        device.supervisor.functions[0].give_call(Call("echo", body=b"5", deadline_s=device_clock_s() + 280))
+        device.supervisor.functions[0].send_call(Call("echo", body=b"5", deadline_s=device_clock_s() + 280))
         device.reload(IDLE)
         device.open("call")
         device.wait_for("idle")

@@ -13,15 +13,15 @@ from typing import Any
 import pytest
 
 from edge_agent.functions import ipc_messages as frames
-from edge_agent.functions.api import declaration_of, every
-from edge_agent.functions.child_main import IN_HAND_MAX, Runner, place_of
-from edge_agent.functions.loader import Declared, Program
-from edge_agent.functions.process_handle import RESTART_MAX_S, FunctionProcess, Source
+from edge_agent.functions.api import every, get_declaration
+from edge_agent.functions.child_main import INPUTS_IN_FLIGHT_MAX, FunctionRunner, locate_error
+from edge_agent.functions.loader import DeclaredFunction, FunctionModule
+from edge_agent.functions.process_handle import RESTART_MAX_S, FunctionProcess, FunctionSource
 from edge_agent.functions.readings_collector import ReadingsCollector
-from edge_agent.functions.supervisor import FUNCTIONS_MAX, Supervisor, Token
+from edge_agent.functions.supervisor import FUNCTIONS_MAX, BatchToken, FunctionSupervisor
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
-from edgewater.protocol.batch_to_rows import rows_of_body
+from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock, SystemClock
 from tests.kit.wait import DEADLINE_S, until
 
@@ -40,12 +40,14 @@ class EndedProcess:
 
 class TestFrames:
     def test_reader_reassembles_frames_from_arbitrary_chunks(self) -> None:
-        data = frames.encode(frames.Batch("readings", 2, b"body")) + frames.encode(frames.Report(1, 2, 3))
+        data = frames.encode(frames.FunctionBatch("readings", 2, b"body")) + frames.encode(
+            frames.CounterReport(1, 2, 3)
+        )
         for size in (1, 3, 7, len(data)):
             reader = frames.FrameReader()
             found = [frame for at in range(0, len(data), size) for frame in reader.feed(data[at : at + size])]
             assert [frames.decode_from_function(frame) for frame in found] == [
-                frames.Batch("readings", 2, b"body"), frames.Report(1, 2, 3),
+                frames.FunctionBatch("readings", 2, b"body"), frames.CounterReport(1, 2, 3),
             ]  # fmt: skip
 
     def test_oversized_length_prefix_is_rejected_before_buffering(self) -> None:
@@ -54,7 +56,7 @@ class TestFrames:
 
     def test_encode_rejects_an_oversized_frame(self) -> None:
         with pytest.raises(LimitError):
-            frames.encode(frames.Batch("readings", 1, bytes(limits.FUNCTION_FRAME_BYTES_MAX)))
+            frames.encode(frames.FunctionBatch("readings", 1, bytes(limits.FUNCTION_FRAME_BYTES_MAX)))
 
     @pytest.mark.parametrize(
         "data", [b"", b"\x00", b"\xc1", b"\x91\xa4load", b"\x94\xa5batch\x01\x01\x01", b"\xff" * 9]
@@ -99,16 +101,16 @@ def runner(
     interval_s: float = 1.0,
     batch_rows: int = 1000,
     flush_interval_s: float = 0.2,
-) -> tuple[Runner, PlayedChannel]:
+) -> tuple[FunctionRunner, PlayedChannel]:
     """Return a runner for `call` and its fake channel."""
     every(interval_s)(call)
-    declaration = declaration_of(call)
+    declaration = get_declaration(call)
     assert declaration is not None
     clock = ManualClock()
     channel = PlayedChannel(clock, script)
     load = frames.Load(False, "tank.py", "", batch_rows, flush_interval_s)
-    program = Program({"tank": Declared(call, declaration)}, bytes(8))
-    return Runner(channel, load, program, clock), channel  # type: ignore[arg-type]
+    program = FunctionModule({"tank": DeclaredFunction(call, declaration)}, bytes(8))
+    return FunctionRunner(channel, load, program, clock), channel  # type: ignore[arg-type]
 
 
 def answering(stop_at_s: float, answers: bool = True) -> Script:
@@ -116,9 +118,9 @@ def answering(stop_at_s: float, answers: bool = True) -> Script:
     state = {"answered": 0, "stopped": False}
 
     def script(channel: PlayedChannel, timeout_s: float) -> frames.FromAgent | None:
-        if answers and state["answered"] < len(channel.of(frames.Batch)):
+        if answers and state["answered"] < len(channel.of(frames.FunctionBatch)):
             state["answered"] += 1
-            return frames.Answer()
+            return frames.BatchAck()
         wait_s = stop_at_s - channel.clock.monotonic_s()
         if wait_s <= timeout_s and not state["stopped"]:
             state["stopped"] = True
@@ -140,20 +142,20 @@ class TestRunner:
         found, channel = runner(tank, answering(4.5))
         found.run()
         assert calls == pytest.approx([0.0, 1.0, 2.0, 3.0, 4.0])
-        assert [message.rows for message in channel.of(frames.Batch)] == [1] * 5
-        assert channel.of(frames.Report)[-1] == frames.Report(5, 0, 0)
+        assert [message.rows for message in channel.of(frames.FunctionBatch)] == [1] * 5
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(5, 0, 0)
 
     def test_calls_within_the_flush_interval_share_a_batch(self) -> None:
         found, channel = runner(lambda: {"level": 1.0}, answering(1.0), interval_s=0.01)
         found.run()
-        sizes = [message.rows for message in channel.of(frames.Batch)]
-        assert sum(sizes) == channel.of(frames.Report)[-1].calls
+        sizes = [message.rows for message in channel.of(frames.FunctionBatch)]
+        assert sum(sizes) == channel.of(frames.CounterReport)[-1].calls
         assert len(sizes) == 5
 
     def test_stop_flushes_buffered_rows_without_another_call(self) -> None:
         found, channel = runner(lambda: {"level": 1.0}, answering(0.05), flush_interval_s=60)
         found.run()
-        assert [message.rows for message in channel.of(frames.Batch)] == [1]
+        assert [message.rows for message in channel.of(frames.FunctionBatch)] == [1]
 
     def test_slow_call_skips_the_overdue_calls_and_counts_them(self) -> None:
 
@@ -162,7 +164,7 @@ class TestRunner:
 
         found, channel = runner(slow, answering(7.9))
         found.run()
-        assert channel.of(frames.Report)[-1] == frames.Report(2, 0, 6)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 0, 6)
 
     def test_eight_unacknowledged_batches_block_further_calls(self) -> None:
         calls = []
@@ -173,10 +175,10 @@ class TestRunner:
 
         found, channel = runner(tank, answering(0.0, answers=False), interval_s=0.01, batch_rows=1)
         with pytest.raises(AssertionError, match="never comes"):
-            [found.call() for _ in range(20)]
-        assert len(channel.of(frames.Batch)) == 8
+            [found.call_on_timer() for _ in range(20)]
+        assert len(channel.of(frames.FunctionBatch)) == 8
         assert len(calls) == 9
-        last = channel.of(frames.Report)[-1]
+        last = channel.of(frames.CounterReport)[-1]
         assert (last.held, last.missed > 1000) == (1, True)
 
     def test_exception_is_reported_with_its_location_and_calls_continue(self) -> None:
@@ -188,12 +190,12 @@ class TestRunner:
 
         found, channel = runner(broken, answering(1.5))
         found.run()
-        (failed,) = channel.of(frames.Failed)
+        (failed,) = channel.of(frames.FunctionFailure)
         assert failed.text == "ValueError: no sensor"
         assert Path(__file__).name in failed.place
         assert not failed.loading
-        assert channel.of(frames.Report)[-1] == frames.Report(2, 1, 0)
-        assert len(channel.of(frames.Batch)) == 1
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 1, 0)
+        assert len(channel.of(frames.FunctionBatch)) == 1
 
     @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()])
     def test_system_exit_in_a_function_counts_as_a_failed_call(self, error: BaseException) -> None:
@@ -203,8 +205,8 @@ class TestRunner:
 
         found, channel = runner(leaving, answering(1.5))
         found.run()
-        assert channel.of(frames.Failed)[0].text.startswith(type(error).__name__)
-        assert channel.of(frames.Report)[-1] == frames.Report(2, 2, 0, failing=True)
+        assert channel.of(frames.FunctionFailure)[0].text.startswith(type(error).__name__)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 2, 0, failing=True)
 
     def test_exception_with_a_broken_str_is_reported_by_its_class_name(self) -> None:
 
@@ -217,7 +219,7 @@ class TestRunner:
 
         found, channel = runner(failing, answering(0.5))
         found.run()
-        assert "BrokenError (its message cannot" in channel.of(frames.Failed)[0].text
+        assert "BrokenError (its message cannot" in channel.of(frames.FunctionFailure)[0].text
 
     def test_frequent_exceptions_are_reported_once_a_second_and_all_counted(self) -> None:
 
@@ -226,62 +228,64 @@ class TestRunner:
 
         found, channel = runner(broken, answering(3.05), interval_s=0.01)
         found.run()
-        assert len(channel.of(frames.Failed)) == 4
-        assert channel.of(frames.Report)[-1].failed > 200
+        assert len(channel.of(frames.FunctionFailure)) == 4
+        assert channel.of(frames.CounterReport)[-1].failed > 200
 
     def test_invalid_value_is_warned_about_once_and_counted_in_reports(self) -> None:
         values: list[Any] = [[1], [2], 3]
         found, channel = runner(lambda: {"level": values.pop(0), "mode": "idle"}, answering(2.5))
         found.run()
-        (noted,) = channel.of(frames.Noted)
+        (noted,) = channel.of(frames.ValueWarning)
         assert "reading 'level' of function tank: [1] is list" in noted.text
-        assert channel.of(frames.Failed) == []
-        trouble = [(report.left_out, report.trouble[:28]) for report in channel.of(frames.Report)]
+        assert channel.of(frames.FunctionFailure) == []
+        trouble = [(report.left_out, report.trouble[:28]) for report in channel.of(frames.CounterReport)]
         assert (2, "2 values left out; the last:") in trouble
         assert trouble[-1] == (2, "")
-        assert [batch.stream for batch in channel.of(frames.Batch)] == ["readings_text"] * 2 + [
+        assert [batch.stream for batch in channel.of(frames.FunctionBatch)] == ["readings_text"] * 2 + [
             "readings",
             "readings_text",
         ]
 
     def test_rejected_batch_counts_as_a_failure_and_frees_its_slot(self) -> None:
-        found, channel = runner(lambda: {"level": 1}, lambda channel, timeout_s: frames.Answer("too long"))
-        found.call()
+        found, channel = runner(lambda: {"level": 1}, lambda channel, timeout_s: frames.BatchAck("too long"))
+        found.call_on_timer()
         found.flush()
         found._receive(0)
-        assert not found._unanswered
-        assert channel.of(frames.Failed)[0].text == "too long"
+        assert not found._unacked_streams
+        assert channel.of(frames.FunctionFailure)[0].text == "too long"
 
     def test_error_inside_a_library_is_located_at_the_users_line(self) -> None:
         with pytest.raises(TypeError) as raised:
             int.from_bytes("x", "big")  # type: ignore[arg-type]
-        assert place_of(raised.value, __file__).startswith(f"{__file__}:")
+        assert locate_error(raised.value, __file__).startswith(f"{__file__}:")
 
 
-def supervisor(sources: list[Source], submit: Callable[[Token, frames.Batch], None]) -> Supervisor:
+def supervisor(
+    sources: list[FunctionSource], submit: Callable[[BatchToken, frames.FunctionBatch], None]
+) -> FunctionSupervisor:
     """Create a supervisor of real processes."""
-    return Supervisor(
+    return FunctionSupervisor(
         sources, lambda token, name, version, batch: submit(token, batch), SystemClock(), batch_rows=10,
         flush_interval_s=0.01,
     )  # fmt: skip
 
 
 @pytest.fixture
-def supervised(tmp_path: Path) -> Iterator[Callable[..., tuple[Supervisor, list[frames.Batch]]]]:
+def supervised(tmp_path: Path) -> Iterator[Callable[..., tuple[FunctionSupervisor, list[frames.FunctionBatch]]]]:
     """Run function files and acknowledge every batch. All processes are stopped afterwards."""
-    made: list[Supervisor] = []
+    made: list[FunctionSupervisor] = []
 
-    def run(*texts: str) -> tuple[Supervisor, list[frames.Batch]]:
+    def run(*texts: str) -> tuple[FunctionSupervisor, list[frames.FunctionBatch]]:
         sources = []
         for number, text in enumerate(texts):
             path = tmp_path / f"functions_{number}.py"
             path.write_text("from edge_agent import every\nimport os\n" + text)
-            sources.append(Source(str(path)))
-        taken: list[frames.Batch] = []
+            sources.append(FunctionSource(str(path)))
+        taken: list[frames.FunctionBatch] = []
 
-        def submit(token: Token, batch: frames.Batch) -> None:
+        def submit(token: BatchToken, batch: frames.FunctionBatch) -> None:
             taken.append(batch)
-            found.answer(token, "")
+            found.acknowledge_batch(token, "")
 
         found = supervisor(sources, submit)
         made.append(found)
@@ -292,7 +296,7 @@ def supervised(tmp_path: Path) -> Iterator[Callable[..., tuple[Supervisor, list[
         found.close()
 
 
-def readings_of(result: Any) -> frames.Batch:
+def readings_of(result: Any) -> frames.FunctionBatch:
     """Return a batch of readings."""
     made = ReadingsCollector(1000, "tank")
     list(made.add(result, 1))
@@ -300,7 +304,7 @@ def readings_of(result: Any) -> frames.Batch:
     return batch
 
 
-def polled(found: Supervisor, condition: Callable[[], object], timeout_s: float = DEADLINE_S) -> None:
+def polled(found: FunctionSupervisor, condition: Callable[[], object], timeout_s: float = DEADLINE_S) -> None:
     """Poll until the condition holds."""
 
     def once() -> bool:
@@ -319,7 +323,7 @@ class TestSupervisor:
         polled(
             found, lambda: len(found.functions) == 3 and all(f.state == "running" for f in found.functions) and taken
         )
-        names = {state["name"]: state for state in found.states()}
+        names = {state["name"]: state for state in found.describe_functions()}
         assert set(names) == {"tank", "pump", "fan"}
         assert names["tank"]["version"] == names["pump"]["version"] != names["fan"]["version"]
         assert len({state["pid"] for state in names.values()}) == 3
@@ -353,7 +357,7 @@ class TestSupervisor:
         def later(function: FunctionProcess) -> list[Any]:
             messages = receive(function)
             if any(isinstance(each, frames.Loaded) for each in messages):
-                while not any(isinstance(each, frames.Batch) for each in messages):
+                while not any(isinstance(each, frames.FunctionBatch) for each in messages):
                     messages += receive(function)
             return messages
 
@@ -379,7 +383,7 @@ class TestSupervisor:
         found.functions[0].flush_interval_s = 60.0
         polled(found, lambda: found.functions[0].calls)
         found.stop()
-        polled(found, lambda: found.ended)
+        polled(found, lambda: found.has_stopped)
         assert [batch.rows for batch in taken] == [1]
         assert found.functions[0].state == "stopped"
 
@@ -388,7 +392,7 @@ class TestSupervisor:
         found, _ = supervised("@every(1)\ndef stuck():\n    while True: pass\n")
         polled(found, lambda: found.functions[0].state == "running")
         found.stop()
-        polled(found, lambda: found.ended)
+        polled(found, lambda: found.has_stopped)
 
     def test_subprocess_of_a_function_does_not_outlive_it(self, supervised: Any, tmp_path: Path) -> None:
         text = (
@@ -406,14 +410,14 @@ class TestSupervisor:
     def test_function_blocks_at_eight_unacknowledged_batches_and_resumes_in_order(self, tmp_path: Path) -> None:
         path = tmp_path / "flood.py"
         path.write_text("from edge_agent import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 100\n")
-        waiting: list[Token] = []
-        found = supervisor([Source(str(path))], lambda token, batch: waiting.append(token))
+        waiting: list[BatchToken] = []
+        found = supervisor([FunctionSource(str(path))], lambda token, batch: waiting.append(token))
         try:
             polled(found, lambda: len(waiting) == 8)
             for _ in range(20):
                 found.poll(0.01)
             assert len(waiting) == 8
-            found.answer(waiting.pop(0), "")
+            found.acknowledge_batch(waiting.pop(0), "")
             polled(found, lambda: len(waiting) == 8)
         finally:
             found.close()
@@ -424,17 +428,17 @@ class TestSupervisor:
     ) -> None:
         path = tmp_path / "flood.py"
         path.write_text("from edge_agent import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 10\n")
-        waiting: list[Token] = []
-        found = supervisor([Source(str(path))], lambda token, batch: waiting.append(token))
+        waiting: list[BatchToken] = []
+        found = supervisor([FunctionSource(str(path))], lambda token, batch: waiting.append(token))
         try:
-            polled(found, lambda: found.states()[0]["state"] == "waiting for the spool")
-            polled(found, lambda: found.states()[0]["missed"] > 10)
-            found.answer(waiting[0], "")
+            polled(found, lambda: found.describe_functions()[0]["state"] == "waiting for the spool")
+            polled(found, lambda: found.describe_functions()[0]["missed"] > 10)
+            found.acknowledge_batch(waiting[0], "")
             found.stop()
-            polled(found, lambda: found.ended)
+            polled(found, lambda: found.has_stopped)
         finally:
             found.close()
-        found.tell_lost()
+        found.record_shutdown_losses()
         assert "rows of function flood that the spool had not accepted" in caplog.text
         assert found.functions[0].submitted_rows == 80
 
@@ -449,12 +453,12 @@ class TestMessages:
         polled(found, lambda: found.functions[0].state == "running")
         for number in range(30):
             found.message("big", bytes(600_000) + f"{number:03}".encode())
-        missed = found.states()[0]["missed"]
+        missed = found.describe_functions()[0]["missed"]
         polled(found, lambda: sum(batch.rows for batch in taken) + missed == 30)
-        rows = [row for batch in taken for row in rows_of_body(batch.body, batch.rows)]
+        rows = [row for batch in taken for row in decode_rows(batch.body, batch.rows)]
         assert {row["size"] for row in rows} == {600_003}
         assert [row["end"] for row in rows] == [f"{number:03}" for number in range(missed, 30)]
-        assert found.states()[0]["waiting"] == 0
+        assert found.describe_functions()[0]["waiting"] == 0
 
     @pytest.mark.slow
     def test_messages_beyond_the_in_flight_limit_stay_in_the_mailbox(self, supervised: Any, tmp_path: Path) -> None:
@@ -463,13 +467,16 @@ class TestMessages:
             f"    while not pathlib.Path({str(tmp_path / 'go')!r}).exists(): time.sleep(0.01)\n"
         )
         polled(found, lambda: found.functions[0].state == "running")
-        for _ in range(IN_HAND_MAX + 5):
+        for _ in range(INPUTS_IN_FLIGHT_MAX + 5):
             found.message("a", b"")
-        polled(found, lambda: found.functions[0].in_hand == IN_HAND_MAX)
-        assert found.states()[0]["waiting"] == 5
+        polled(found, lambda: found.functions[0].inputs_in_flight_count == INPUTS_IN_FLIGHT_MAX)
+        assert found.describe_functions()[0]["waiting"] == 5
         (tmp_path / "go").touch()
-        polled(found, lambda: found.functions[0].in_hand == 0 and not found.states()[0]["waiting"])
-        polled(found, lambda: found.states()[0]["calls"] == IN_HAND_MAX + 5)
+        polled(
+            found,
+            lambda: found.functions[0].inputs_in_flight_count == 0 and not found.describe_functions()[0]["waiting"],
+        )
+        polled(found, lambda: found.describe_functions()[0]["calls"] == INPUTS_IN_FLIGHT_MAX + 5)
 
     def test_on_stream_function_gets_only_batches_that_the_spool_accepted(self, supervised: Any) -> None:
         found, taken = supervised(
@@ -478,20 +485,20 @@ class TestMessages:
         )
         polled(found, lambda: found.functions[0].state == "running")
         batch = readings_of({"a": 1.5})
-        found.answer(Token(found.functions[0], 99, 1, batch), "refused")
-        found.answer(Token(found.functions[0], 99, 1, batch), "")
+        found.acknowledge_batch(BatchToken(found.functions[0], 99, 1, batch), "refused")
+        found.acknowledge_batch(BatchToken(found.functions[0], 99, 1, batch), "")
         polled(found, lambda: taken)
-        assert [rows_of_body(each.body, each.rows)[0]["v"] for each in taken] == [1.5]
+        assert [decode_rows(each.body, each.rows)[0]["v"] for each in taken] == [1.5]
 
     def test_denied_subscription_is_reported_only_for_its_function(self, supervised: Any) -> None:
         found, _ = supervised("from edge_agent import on_topic\n@on_topic('a')\ndef hear(m): pass\n", TANK)
         polled(found, lambda: all(function.state == "running" for function in found.functions))
-        found.subscribed("a", "Not authorized")
+        found.on_subscription_result("a", "Not authorized")
         polled(found, lambda: "Not authorized" in found.problem)
-        errors = {state["name"]: state["last_error"] for state in found.states()}
+        errors = {state["name"]: state["last_error"] for state in found.describe_functions()}
         assert "refuses the subscription to a" in errors["hear"]
         assert errors["tank"] == ""
-        found.subscribed("a", "")
+        found.on_subscription_result("a", "")
         polled(found, lambda: found.problem == "")
 
     def test_all_topic_filters_are_requested_whenever_a_function_loads(self, tmp_path: Path) -> None:
@@ -500,8 +507,13 @@ class TestMessages:
         path.write_text(
             "from edge_agent import on_topic\n@on_topic('a')\ndef f(m): pass\n@on_topic('b/#')\ndef g(m): pass\n"
         )
-        found = Supervisor(
-            [Source(str(path))], lambda *_: None, SystemClock(), batch_rows=1, flush_interval_s=0.01, want=wanted.append
+        found = FunctionSupervisor(
+            [FunctionSource(str(path))],
+            lambda *_: None,
+            SystemClock(),
+            batch_rows=1,
+            flush_interval_s=0.01,
+            want=wanted.append,
         )
         try:
             polled(found, lambda: len(wanted) == 2)
@@ -515,19 +527,19 @@ class TestUnloadable:
         """Otherwise an internal error would hide the message about the broken file."""
         found = supervisor([], lambda *_: None)
         found.close()
-        found.subscribed("a", "")
+        found.on_subscription_result("a", "")
         assert found.wake_descriptor == -1
 
     def test_load_errors_of_all_sources_are_reported_when_none_loads(self, supervised: Any) -> None:
         found, _ = supervised("1 / 0\n", "import os\nos._exit(7)\n")
-        polled(found, lambda: found.unloadable)
-        assert "functions_0.py:3: ZeroDivisionError" in found.unloadable
-        assert "ended with status 7" in found.unloadable
+        polled(found, lambda: found.fatal_load_error)
+        assert "functions_0.py:3: ZeroDivisionError" in found.fatal_load_error
+        assert "ended with status 7" in found.fatal_load_error
 
     def test_load_errors_are_not_fatal_when_one_source_loads(self, supervised: Any) -> None:
         found, _ = supervised("1 / 0\n", TANK)
         polled(found, lambda: found.functions[0].starts > 1 and found.functions[1].state == "running")
-        assert found.unloadable == ""
+        assert found.fatal_load_error == ""
 
 
 class TestProtocolBreach:
@@ -535,21 +547,25 @@ class TestProtocolBreach:
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         with ours, theirs:
-            function = FunctionProcess(Source("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
+            function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
             function.start(0.0)
-            theirs.sendall(frames.encode(frames.Taken()))
+            theirs.sendall(frames.encode(frames.InputAck()))
             with pytest.raises(DecodeError, match="never sent"):
                 function.receive()
 
     @pytest.mark.parametrize(
         "data",
-        [struct.pack("<I", 1 << 31), b"\x01\x00\x00\x00\xc1", frames.encode(frames.Batch("readings", 1, b"")) * 9],
+        [
+            struct.pack("<I", 1 << 31),
+            b"\x01\x00\x00\x00\xc1",
+            frames.encode(frames.FunctionBatch("readings", 1, b"")) * 9,
+        ],
     )
     def test_oversized_invalid_or_excess_frames_are_protocol_errors(self, data: bytes) -> None:
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         with theirs:
-            function = FunctionProcess(Source("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
+            function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
             function.start(0.0)
             theirs.sendall(data)
             with pytest.raises(DecodeError):
@@ -559,21 +575,21 @@ class TestProtocolBreach:
     def test_acknowledgement_for_an_earlier_process_is_ignored(self) -> None:
         ours, theirs = socket.socketpair()
         with ours, theirs:
-            function = FunctionProcess(Source("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
+            function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
             function.start(0.0)
-            function.unanswered.append("readings")
-            function.answer(function.run_number - 1, "")
-            assert len(function.unanswered) == 1
+            function.unacked_streams.append("readings")
+            function.acknowledge_batch(function.run_number - 1, "")
+            assert len(function.unacked_streams) == 1
 
     def test_restart_backoff_doubles_up_to_the_maximum(self) -> None:
         ours, theirs = socket.socketpair()
         ours.close()
         theirs.close()
-        function = FunctionProcess(Source("x"), "x", 1, 1, start_process=lambda: (EndedProcess(), ours))
+        function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (EndedProcess(), ours))
         pauses = []
         for _ in range(12):
             function.start(0.0)
-            function.ended(0.0)
+            function.reap(0.0)
             pauses.append(function.start_at_s)
         assert pauses[:4] == [0.2, 0.4, 0.8, 1.6]
         assert pauses[-1] == RESTART_MAX_S

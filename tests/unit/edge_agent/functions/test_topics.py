@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from edge_agent.functions.api import Declaration, Message, declaration_of, every, on_stream, on_topic
-from edge_agent.functions.cycle_check import cycle_text
-from edge_agent.functions.ipc_messages import Deliver, Rows
+from edge_agent.functions.api import FunctionDeclaration, Message, every, get_declaration, on_stream, on_topic
+from edge_agent.functions.cycle_check import describe_cycle
+from edge_agent.functions.ipc_messages import StreamInput, TopicInput
 from edge_agent.functions.mailbox import (
     MESSAGE_BYTES_MAX,
     MESSAGES_MAX,
-    TOPICS_KNOWN_MAX,
-    WAITING_BYTES_MAX,
+    QUEUED_BYTES_MAX,
+    TRACKED_TOPICS_MAX,
     Mailbox,
-    Mailboxes,
+    MailboxRegistry,
 )
 from edge_agent.functions.topic_filter import check_filter, check_topic, matches
 from edgewater.errors import RejectError
@@ -73,9 +73,9 @@ class TestDecorators:
         def mean(rows: list[dict[str, Any]]) -> None:
             """Nothing."""
 
-        assert declaration_of(door) == Declaration("events", topic="a/+")
-        assert declaration_of(mean) == Declaration("derived", reads="readings")
-        assert [declaration_of(each).trigger for each in (door, mean)] == ['on_topic("a/+")', 'on_stream("readings")']  # type: ignore[union-attr]
+        assert get_declaration(door) == FunctionDeclaration("events", topic="a/+")
+        assert get_declaration(mean) == FunctionDeclaration("derived", reads="readings")
+        assert [get_declaration(each).trigger for each in (door, mean)] == ['on_topic("a/+")', 'on_stream("readings")']  # type: ignore[union-attr]
 
     @pytest.mark.parametrize(
         ("decorate", "function", "says"),
@@ -96,7 +96,7 @@ class TestDecorators:
 
     @pytest.mark.parametrize("function", [lambda *a: None, lambda a=1: None, lambda: None])
     def test_decorator_accepts_default_arguments_and_varargs(self, function: Any) -> None:
-        assert declaration_of(every(1)(function)) == Declaration("readings", interval_s=1)
+        assert get_declaration(every(1)(function)) == FunctionDeclaration("readings", interval_s=1)
 
     def test_on_stream_rejects_reading_its_own_output_stream(self) -> None:
         with pytest.raises(RejectError, match='stream="derived"'):
@@ -125,22 +125,25 @@ class TestMessage:
 
 class TestChains:
     def test_chains_and_fan_in_are_not_cycles(self) -> None:
-        chain = {f"f{i}": Declaration(f"s{i + 1}", reads=f"s{i}") for i in range(20)}
-        wide = {f"w{i}{j}": Declaration(f"w{i + 1}", reads=f"w{i}") for i in range(16) for j in range(4)}
+        chain = {f"f{i}": FunctionDeclaration(f"s{i + 1}", reads=f"s{i}") for i in range(20)}
+        wide = {f"w{i}{j}": FunctionDeclaration(f"w{i + 1}", reads=f"w{i}") for i in range(16) for j in range(4)}
         assert (
-            cycle_text({**chain, **wide, "g": Declaration("s5", reads="s1"), "t": Declaration("s0", topic="a")}) == ""
+            describe_cycle(
+                {**chain, **wide, "g": FunctionDeclaration("s5", reads="s1"), "t": FunctionDeclaration("s0", topic="a")}
+            )
+            == ""
         )
 
     @pytest.mark.parametrize("length", [1, 2, 3, 10])
     def test_cycle_error_lists_exactly_the_functions_in_the_cycle(self, length: int) -> None:
-        circle = {f"f{i}": Declaration(f"s{(i + 1) % length}", reads=f"s{i}") for i in range(length)}
-        text = cycle_text({"bystander": Declaration("s0", reads="x"), **circle})
+        circle = {f"f{i}": FunctionDeclaration(f"s{(i + 1) % length}", reads=f"s{i}") for i in range(length)}
+        text = describe_cycle({"bystander": FunctionDeclaration("s0", reads="x"), **circle})
         assert all(f"{name} (" in text for name in circle)
         assert "bystander" not in text
 
 
-def message(topic: str = "a", payload: bytes = b"") -> Deliver:
-    return Deliver(topic, payload, 1)
+def message(topic: str = "a", payload: bytes = b"") -> TopicInput:
+    return TopicInput(topic, payload, 1)
 
 
 class TestMailboxes:
@@ -149,93 +152,93 @@ class TestMailboxes:
         for number in range(MESSAGES_MAX + 3):
             box.put(message(payload=str(number).encode()))
         assert (len(box), box.missed) == (MESSAGES_MAX, 3)
-        first = box.take()
-        assert isinstance(first, Deliver)
+        first = box.pop()
+        assert isinstance(first, TopicInput)
         assert first.payload == b"3"
 
     def test_mailbox_drops_the_oldest_messages_at_its_byte_limit(self) -> None:
         box = Mailbox()
         for _ in range(10):
-            box.put(Rows("s", 1, bytes(WAITING_BYTES_MAX // 4)))
+            box.put(StreamInput("s", 1, bytes(QUEUED_BYTES_MAX // 4)))
         assert (len(box), box.missed) == (4, 6)
-        while box.take() is not None:
+        while box.pop() is not None:
             pass
         assert box._bytes == 0
 
     def test_inputs_are_routed_by_topic_or_stream(self) -> None:
-        boxes = Mailboxes()
+        boxes = MailboxRegistry()
         one, two = boxes.open("one", topic="a/+"), boxes.open("two", topic="a/b")
         reader = boxes.open("reader", reads="events")
         assert boxes.filters == ("a/+", "a/b")
-        assert boxes.message(message("a/b"))
-        assert boxes.message(message("a/c"))
-        assert not boxes.message(message("b"))
-        boxes.rows(Rows("events", 1, b""))
-        boxes.rows(Rows("others", 1, b""))
+        assert boxes.route_message(message("a/b"))
+        assert boxes.route_message(message("a/c"))
+        assert not boxes.route_message(message("b"))
+        boxes.route_rows(StreamInput("events", 1, b""))
+        boxes.route_rows(StreamInput("others", 1, b""))
         assert [len(one), len(two), len(reader)] == [2, 1, 1]
-        assert (boxes.reads("events"), boxes.reads("others")) == (True, False)
+        assert (boxes.has_reader("events"), boxes.has_reader("others")) == (True, False)
 
     def test_oversized_message_is_dropped_and_counted(self) -> None:
-        boxes = Mailboxes()
+        boxes = MailboxRegistry()
         box = boxes.open("one", topic="a")
-        boxes.message(message("a", bytes(MESSAGE_BYTES_MAX + 1)))
+        boxes.route_message(message("a", bytes(MESSAGE_BYTES_MAX + 1)))
         assert (len(box), box.missed) == (0, 1)
 
     def test_changed_trigger_keeps_the_mailbox_and_ignores_the_old_topic(self) -> None:
-        boxes = Mailboxes()
+        boxes = MailboxRegistry()
         box = boxes.open("one", topic="a")
-        boxes.message(message("a"))
+        boxes.route_message(message("a"))
         assert boxes.open("one", reads="s") is box
-        assert not boxes.message(message("a"))
+        assert not boxes.route_message(message("a"))
         assert (len(box), boxes.filters) == (1, ())
 
     def test_repeated_retained_message_is_queued_only_if_it_changed(self) -> None:
-        boxes = Mailboxes()
+        boxes = MailboxRegistry()
         box = boxes.open("one", topic="door/+")
         for payload, retained in ((b"shut", True), (b"shut", True), (b"open", False), (b"open", True), (b"shut", True)):
-            boxes.message(Deliver("door/1", payload, 1, retained))
-        assert [each.payload for each in iter(box.take, None)] == [b"shut", b"open", b"shut"]  # type: ignore[union-attr]
+            boxes.route_message(TopicInput("door/1", payload, 1, retained))
+        assert [each.payload for each in iter(box.pop, None)] == [b"shut", b"open", b"shut"]  # type: ignore[union-attr]
         for _ in range(2):
-            boxes.message(message("door/1", b"shut"))
+            boxes.route_message(message("door/1", b"shut"))
         assert len(box) == 2, "a sensor may say the same twice"
 
     def test_function_added_later_receives_a_retained_message_that_others_have_seen(self) -> None:
-        boxes = Mailboxes()
+        boxes = MailboxRegistry()
         one = boxes.open("one", topic="door/+")
-        boxes.message(Deliver("door/1", b"shut", 1, True))
+        boxes.route_message(TopicInput("door/1", b"shut", 1, True))
         two = boxes.open("two", topic="door/1")
-        boxes.message(Deliver("door/1", b"shut", 1, True))
+        boxes.route_message(TopicInput("door/1", b"shut", 1, True))
         assert (len(one), len(two)) == (1, 1)
 
     def test_topic_tracking_evicts_the_least_recently_used_topic(self) -> None:
         box = Mailbox()
-        for number in (*range(TOPICS_KNOWN_MAX), 0, TOPICS_KNOWN_MAX):
-            box.message(message(f"t/{number}"))
-        assert len(box._latest) == TOPICS_KNOWN_MAX
-        assert {"t/0", "t/1"} & box._latest.keys() == {"t/0"}
+        for number in (*range(TRACKED_TOPICS_MAX), 0, TRACKED_TOPICS_MAX):
+            box.put_message(message(f"t/{number}"))
+        assert len(box._latest_payload_hashes) == TRACKED_TOPICS_MAX
+        assert {"t/0", "t/1"} & box._latest_payload_hashes.keys() == {"t/0"}
 
     def test_message_with_subscription_filters_goes_only_to_those_subscriptions(self) -> None:
-        boxes = Mailboxes()
+        boxes = MailboxRegistry()
         wide, narrow = boxes.open("wide", topic="hall/#"), boxes.open("narrow", topic="hall/+/energy")
-        boxes.message(message("hall/7/energy"), ("hall/#",))
+        boxes.route_message(message("hall/7/energy"), ("hall/#",))
         assert (len(wide), len(narrow)) == (1, 0)
-        boxes.message(message("hall/7/energy"), ("hall/+/energy",))
+        boxes.route_message(message("hall/7/energy"), ("hall/+/energy",))
         assert (len(wide), len(narrow)) == (1, 1)
 
     def test_concurrent_put_and_pop_account_for_every_message_once(self) -> None:
-        boxes = Mailboxes()
+        boxes = MailboxRegistry()
         box = boxes.open("one", topic="a")
         count, taken = 5000, []
 
         def put() -> None:
             for number in range(count):
-                boxes.message(message("a", str(number).encode()))
+                boxes.route_message(message("a", str(number).encode()))
 
         thread = threading.Thread(target=put)
         thread.start()
         while thread.is_alive():
-            taken.append(boxes.take(box))
+            taken.append(boxes.pop(box))
         thread.join()
-        numbers = [int(each.payload) for each in taken if isinstance(each, Deliver)]
+        numbers = [int(each.payload) for each in taken if isinstance(each, TopicInput)]
         assert numbers == sorted(set(numbers))
         assert len(numbers) + len(box) + box.missed == count

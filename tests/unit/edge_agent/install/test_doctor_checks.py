@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from edge_agent.install.doctor_checks import BrokerEvidence, Evidence, judge
+from edge_agent.install.doctor_checks import BrokerEvidence, DeviceEvidence, evaluate_device
 
 BROKER = BrokerEvidence(
     name="broker:8883", host="broker", port=8883, addresses=("10.0.0.5",), resolving="", connecting="", tls=True,
     handshake="", tls_version="TLSv1.3", tls_days=90.0, session="",
 )  # fmt: skip
-WELL = Evidence(
+WELL = DeviceEvidence(
     device="pump-7", systemctl="systemctl", unit="edgewater-agent.service", settings="/etc/edgewater/agent.toml",
     spool="/spool", time_s=1.8e9, program_time_s=1.7e9, synchronized=True, disk_free_bytes=10**10, owner="edgewater",
     identity="/identity", identity_days=300.0, brokers=(BROKER,), running=True, running_answered=True,
@@ -21,13 +21,13 @@ WELL = Evidence(
 )  # fmt: skip
 
 
-def statuses(evidence: Evidence) -> dict[str, str]:
+def statuses(evidence: DeviceEvidence) -> dict[str, str]:
     """Return the status of each check that is not ok."""
-    return {finding.check: finding.status for finding in judge(evidence) if finding.status != "ok"}
+    return {finding.check: finding.status for finding in evaluate_device(evidence) if finding.status != "ok"}
 
 
 def test_healthy_device_passes_all_checks_without_fixes() -> None:
-    findings = list(judge(WELL))
+    findings = list(evaluate_device(WELL))
     assert [finding.status for finding in findings] == ["ok"] * len(findings)
     assert {finding.check for finding in findings} == {
         "clock", "disk", "rights", "name", "network", "TLS", "broker", "identity", "agent", "bridge", "spool",
@@ -63,7 +63,7 @@ def test_each_problem_affects_only_its_own_check_and_has_a_fix(
 ) -> None:
     evidence = replace(WELL, **changed)
     assert statuses(evidence) == expected
-    assert all(finding.fix for finding in judge(evidence) if finding.status != "ok")
+    assert all(finding.fix for finding in evaluate_device(evidence) if finding.status != "ok")
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_broker_checks_stop_at_the_first_failed_stage(changed: dict[str, Any], l
     (name,) = changed
     while name := behind[name]:
         changed = changed | {name: None}
-    findings = list(judge(replace(WELL, brokers=(replace(BROKER, **changed),))))
+    findings = list(evaluate_device(replace(WELL, brokers=(replace(BROKER, **changed),))))
     assert [finding.check for finding in findings if finding.status == "fail"] == [last]
     shown = [finding.check for finding in findings if finding.check in ("name", "network", "TLS", "broker")]
     assert shown[-1] == last

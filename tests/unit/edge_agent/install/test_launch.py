@@ -10,7 +10,15 @@ from typing import Any
 import pytest
 
 from edge_agent.install import launch
-from edge_agent.install.launch import TRIES_MAX, decide, prepare, read_json, switch, trial_of, write_json
+from edge_agent.install.launch import (
+    TRIES_MAX,
+    choose_version,
+    prepare,
+    read_json,
+    read_trial,
+    switch_version,
+    write_json,
+)
 
 TRIAL = {"id": "t", "old": "1", "new": "2", "tries": 0, "state": "trial", "trial_s": 60.0, "reason": ""}
 HAPPENS = ("cut before the try is kept", "cut before the link is switched", "ends", "passes", "times out")
@@ -26,7 +34,7 @@ def test_trial_keeps_only_a_passed_version_for_every_sequence_of_events() -> Non
         verdict: dict[str, Any] = {"id": "another", "passed": True}
         link, tried = "1", 0
         for event in story:
-            version, after = decide(disk, verdict)
+            version, after = choose_version(disk, verdict)
             if event == HAPPENS[0]:
                 continue
             disk = after
@@ -43,7 +51,7 @@ def test_trial_keeps_only_a_passed_version_for_every_sequence_of_events() -> Non
             elif event == "times out" and disk["state"] == "trial":
                 verdict = {"id": "t", "passed": False, "reason": "no answer"}
         for _ in range(TRIES_MAX + 1):
-            link, disk = decide(disk, verdict)
+            link, disk = choose_version(disk, verdict)
         assert link == ("2" if verdict == {"id": "t", "passed": True} else "1"), story
 
 
@@ -54,7 +62,7 @@ def installed(tmp_path: Path) -> tuple[Path, Path]:
     state.mkdir()
     for version in "12":
         (program / version / "bin").mkdir(parents=True)
-    switch(program, "1")
+    switch_version(program, "1")
     return program, state
 
 
@@ -87,7 +95,7 @@ def test_power_cut_at_any_write_of_prepare_leaves_a_complete_version_and_counts_
                 prepare(program, state)
         else:
             prepare(program, state)
-        assert (trial_of(program)["tries"], used(program)) == (kept, version)
+        assert (read_trial(program)["tries"], used(program)) == (kept, version)
 
 
 def test_version_without_a_verdict_is_rolled_back_after_three_starts(installed: tuple[Path, Path]) -> None:
@@ -98,7 +106,7 @@ def test_version_without_a_verdict_is_rolled_back_after_three_starts(installed: 
         prepare(program, state)
         found.append(used(program))
     assert found == ["2"] * TRIES_MAX + ["1", "1"]
-    assert trial_of(program)["reason"] == "it ended 3 times before a bridge answered it"
+    assert read_trial(program)["reason"] == "it ended 3 times before a bridge answered it"
 
 
 def test_invalid_verdict_or_trial_file_does_not_block_a_start(installed: tuple[Path, Path]) -> None:
@@ -108,7 +116,7 @@ def test_invalid_verdict_or_trial_file_does_not_block_a_start(installed: tuple[P
     prepare(program, state)
     (state / launch.VERDICT).write_text('{"id": "x", "passed": true}')
     prepare(program, state)
-    assert trial_of(program)["tries"] == 2
+    assert read_trial(program)["tries"] == 2
     (program / launch.TRIAL).write_text("{")
     prepare(program, state)
     assert used(program) == "2"
@@ -117,7 +125,7 @@ def test_invalid_verdict_or_trial_file_does_not_block_a_start(installed: tuple[P
 def test_switching_to_a_missing_or_outside_version_is_rejected(installed: tuple[Path, Path]) -> None:
     for version in ("3", "../1"):
         with pytest.raises(FileNotFoundError):
-            switch(installed[0], version)
+            switch_version(installed[0], version)
     assert used(installed[0]) == "1"
 
 
@@ -130,8 +138,8 @@ def test_prepare_restores_a_version_whose_replacement_was_interrupted(installed:
 
 def test_watcher_ignores_the_status_of_another_process(tmp_path: Path) -> None:
     (tmp_path / "agent-a.json").write_text('{"pid": 7, "bridge_answered": true}')
-    assert launch.answered(tmp_path, 7)
-    assert not launch.answered(tmp_path, 8)
+    assert launch.has_bridge_answered(tmp_path, 7)
+    assert not launch.has_bridge_answered(tmp_path, 8)
 
 
 def test_read_json_returns_empty_for_a_missing_file_and_rejects_a_list(tmp_path: Path) -> None:

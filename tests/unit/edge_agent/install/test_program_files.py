@@ -28,14 +28,14 @@ def test_version_is_complete_synced_and_readable_before_it_is_renamed_into_place
 
     monkeypatch.setattr(os, "sync", sync)
     monkeypatch.setattr(program_files, "python_version", lambda _: program_files.THIS_PYTHON)
-    monkeypatch.setattr("edge_agent.install.program_files._compile", lambda *_: None)
+    monkeypatch.setattr("edge_agent.install.program_files._compile_bytecode", lambda *_: None)
     for _ in range(2):
-        final = program_files.place(cast("Any", given), folder, Path(sys.executable))
+        final = program_files.install_version(cast("Any", given), folder, Path(sys.executable))
         assert final == folder / "9"
         assert sorted(path.name for path in folder.iterdir()) == ["9"]
         files = sorted(final.rglob("x.py"))
         assert [(path.parent.name, path.read_text()) for path in files] == [
-            (part, "x = 1") for part in program_files.PARTS
+            (part, "x = 1") for part in program_files.DISTRIBUTIONS
         ]
         assert {path.stat().st_mode & 0o777 for path in files} == {0o644}
-    assert synced == [[*program_files.PARTS], sorted([*program_files.PARTS] * 2)]
+    assert synced == [[*program_files.DISTRIBUTIONS], sorted([*program_files.DISTRIBUTIONS] * 2)]

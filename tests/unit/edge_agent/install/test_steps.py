@@ -15,33 +15,40 @@ import pytest
 
 from edge_agent.install import bundle as bundle_module
 from edge_agent.install import install, open_bundle
-from edge_agent.install.bundle import make_bundle
-from edge_agent.install.install import Wanted, check, settings_text
-from edge_agent.install.paths import Layout, user_layout
-from edge_agent.install.program_files import THIS_PYTHON, Program, place, running_program, unpacked_program, write_wheel
+from edge_agent.install.bundle import build_bundle
+from edge_agent.install.install import InstallOptions, render_settings, validate_install_options
+from edge_agent.install.paths import InstallLayout, user_layout
+from edge_agent.install.program_files import (
+    THIS_PYTHON,
+    ProgramFiles,
+    install_version,
+    running_program,
+    unpacked_program,
+    write_wheel,
+)
 from edge_agent.install.steps import write_file
-from edge_agent.install.uninstall import ask, removal_steps, stop, unsent
-from edge_agent.install.upgrade import program_to
+from edge_agent.install.uninstall import confirm_discard, count_unsent, removal_steps, stop_agent
+from edge_agent.install.upgrade import open_upgrade_source
 from edge_agent.settings import AgentSettings
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
 from edgewater.errors import StopError
-from edgewater.settings.loading import load
+from edgewater.settings.loading import load_settings
 from tests.kit.spooled import accepted, batch, open_spool
 
-PLATFORM = {"armv7l": "armv7"}.get(open_bundle.machine(), open_bundle.machine())
+PLATFORM = {"armv7l": "armv7"}.get(open_bundle.machine_architecture(), open_bundle.machine_architecture())
 
 
 @pytest.fixture
-def layout(tmp_path: Path) -> Layout:
+def layout(tmp_path: Path) -> InstallLayout:
     """Return the per-user layout in an empty home folder."""
     return user_layout({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path / "run")}, os.getuid())
 
 
 @pytest.fixture
-def wanted(layout: Layout) -> Wanted:
+def wanted(layout: InstallLayout) -> InstallOptions:
     """Return the minimal installation options."""
-    return Wanted(device="pump-7", mqtt="mqtt://10.0.0.5", spool=layout.spool, python=Path("/usr/bin/python3"))
+    return InstallOptions(device="pump-7", mqtt="mqtt://10.0.0.5", spool=layout.spool, python=Path("/usr/bin/python3"))
 
 
 def test_dry_run_prints_the_steps_and_changes_nothing(
@@ -70,38 +77,38 @@ def test_dry_run_prints_the_steps_and_changes_nothing(
     ],
 )
 def test_invalid_options_are_rejected_before_the_first_step(
-    wanted: Wanted, layout: Layout, changed: dict[str, object], says: str
+    wanted: InstallOptions, layout: InstallLayout, changed: dict[str, object], says: str
 ) -> None:
-    check(wanted, layout)
+    validate_install_options(wanted, layout)
     with pytest.raises(StopError, match=says):
-        check(replace(wanted, **changed), layout)  # type: ignore[arg-type]  # one wrong field at a time
+        validate_install_options(replace(wanted, **changed), layout)  # type: ignore[arg-type]  # one wrong field at a time
 
 
 def test_generated_settings_load_with_flash_intervals_and_special_characters_in_the_url(
-    wanted: Wanted, layout: Layout, tmp_path: Path
+    wanted: InstallOptions, layout: InstallLayout, tmp_path: Path
 ) -> None:
     odd = replace(wanted, mqtt='mqtt://user:p"\\ä@10.0.0.5')
-    (tmp_path / "agent.toml").write_text(settings_text(odd, layout))
-    found = load(AgentSettings, "agent", file=tmp_path / "agent.toml", environment={})
+    (tmp_path / "agent.toml").write_text(render_settings(odd, layout))
+    found = load_settings(AgentSettings, "agent", file=tmp_path / "agent.toml", environment={})
     assert (found.device, found.mqtt, found.dir) == ("pump-7", odd.mqtt, layout.spool)
     assert found.flush_interval_s == found.spool_commit_interval_s == 10
 
 
 def test_generated_settings_name_the_defaults_that_apply_once_the_overrides_are_removed(
-    wanted: Wanted, layout: Layout, tmp_path: Path
+    wanted: InstallOptions, layout: InstallLayout, tmp_path: Path
 ) -> None:
-    text = settings_text(wanted, layout)
+    text = render_settings(wanted, layout)
     comments = "\n".join(line for line in text.splitlines() if line.startswith("#"))
     named_defaults = {name: float(value) for name, value in re.findall(r"(\w+) = (\d+(?:\.\d+)?)", comments)}
     assert named_defaults.keys() == {"flush_interval_s", "spool_commit_interval_s"}
 
     file = tmp_path / "agent.toml"
     file.write_text(text)
-    installed = load(AgentSettings, "agent", file=file, environment={})
+    installed = load_settings(AgentSettings, "agent", file=file, environment={})
     assert f"the last {installed.flush_interval_s + installed.spool_commit_interval_s:g} s of rows" in comments
 
     file.write_text("\n".join(line for line in text.splitlines() if not line.startswith(tuple(named_defaults))))
-    without_overrides = load(AgentSettings, "agent", file=file, environment={})
+    without_overrides = load_settings(AgentSettings, "agent", file=file, environment={})
     assert {name: getattr(without_overrides, name) for name in named_defaults} == named_defaults
 
 
@@ -110,7 +117,9 @@ def test_upgrade_accepts_no_rollback_and_its_former_name(flags: list[str], expec
     assert command_parser("agent").parse_args(["upgrade", *flags]).no_rollback is expected
 
 
-def test_reinstall_keeps_matching_settings_and_backs_up_different_ones(wanted: Wanted, layout: Layout) -> None:
+def test_reinstall_keeps_matching_settings_and_backs_up_different_ones(
+    wanted: InstallOptions, layout: InstallLayout
+) -> None:
     install._write_settings(wanted, layout, None)
     edited = layout.settings.read_text() + "batch_rows = 7\n"
     layout.settings.write_text(edited)
@@ -122,13 +131,13 @@ def test_reinstall_keeps_matching_settings_and_backs_up_different_ones(wanted: W
 
 
 def test_installation_interrupted_after_any_step_is_completed_by_the_next_run(
-    wanted: Wanted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    wanted: InstallOptions, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 
-    def placed(program: Program, folder: Path, _python: Path) -> None:
+    def placed(program: ProgramFiles, folder: Path, _python: Path) -> None:
         (folder / program.version / "bin").mkdir(parents=True, exist_ok=True)
 
-    monkeypatch.setattr(install, place.__name__, placed)
+    monkeypatch.setattr(install, install_version.__name__, placed)
     found = []
     for cut in range(6):
         home = tmp_path / f"home-{cut}"
@@ -153,20 +162,20 @@ def test_uninstall_needs_a_stopped_agent_and_confirmation_to_delete_unsent_rows(
     spool = open_spool(tmp_path)
     accepted(spool, batch(rows=3), batch(rows=4))
     with pytest.raises(StopError, match="still runs"):
-        stop(user_layout({"HOME": str(tmp_path)}, 0), tmp_path)
+        stop_agent(user_layout({"HOME": str(tmp_path)}, 0), tmp_path)
     spool.close()
-    assert unsent(tmp_path) == (2, 7)
+    assert count_unsent(tmp_path) == (2, 7)
     with pytest.raises(StopError, match="7 rows in 2 batches"):
-        ask(2, 7, terminal=False)
+        confirm_discard(2, 7, terminal=False)
     with pytest.raises(StopError, match="nothing was removed"):
-        ask(2, 7, terminal=True, answer=lambda _question: "y")
-    ask(2, 7, terminal=True, answer=lambda _question: "yes")
+        confirm_discard(2, 7, terminal=True, answer=lambda _question: "y")
+    confirm_discard(2, 7, terminal=True, answer=lambda _question: "yes")
 
 
 @pytest.fixture(scope="module")
 def bundle(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Build a bundle for this platform and Python version."""
-    return make_bundle(running_program(), PLATFORM, (THIS_PYTHON,), tmp_path_factory.mktemp("bundle"))
+    return build_bundle(running_program(), PLATFORM, (THIS_PYTHON,), tmp_path_factory.mktemp("bundle"))
 
 
 class TestProgram:
@@ -174,7 +183,7 @@ class TestProgram:
     def test_unpacked_bundle_has_the_files_of_the_running_program(self, bundle: Path, tmp_path: Path) -> None:
         unpacked = tmp_path / "unpacked"
         unpacked.mkdir()
-        open_bundle.unpack(bundle, unpacked, THIS_PYTHON)
+        open_bundle.unpack_bundle(bundle, unpacked, THIS_PYTHON)
         for part in ("edgewater", "msgspec", "paho-mqtt"):
             ours = {name: path.read_bytes() for name, path in running_program().files(part) if "RECORD" not in name}
             theirs = {name: path.read_bytes() for name, path in unpacked_program(unpacked).files(part)}
@@ -193,11 +202,11 @@ class TestProgram:
             with zipfile.ZipFile(folder / name, "w") as paho:
                 paho.writestr("paho/__init__.py", "other = True")
 
-        monkeypatch.setattr("edge_agent.install.bundle._download", download)
-        made = make_bundle(running_program(), PLATFORM, (THIS_PYTHON, "3.99"), tmp_path)
+        monkeypatch.setattr("edge_agent.install.bundle._download_wheels", download)
+        made = build_bundle(running_program(), PLATFORM, (THIS_PYTHON, "3.99"), tmp_path)
         for python, other in ((THIS_PYTHON, False), ("3.99", True)):
             (tmp_path / python).mkdir()
-            open_bundle.unpack(made, tmp_path / python, python)
+            open_bundle.unpack_bundle(made, tmp_path / python, python)
             assert ("other" in (tmp_path / python / "paho" / "__init__.py").read_text()) == other
 
     @pytest.mark.parametrize(("platform", "named"), [("armv7", True), ("aarch64", False)])
@@ -207,31 +216,31 @@ class TestProgram:
         said = subprocess.CompletedProcess((), 1, "", "ERROR: No matching distribution found for msgspec")
         monkeypatch.setattr(bundle_module.subprocess, "run", lambda *_, **__: said)
         with pytest.raises(StopError, match="PIP_EXTRA_INDEX_URL") as caught:
-            make_bundle(running_program(), platform, ("3.99",), tmp_path)
+            build_bundle(running_program(), platform, ("3.99",), tmp_path)
         assert ("piwheels.org" in str(caught.value)) is named
 
     def test_damaged_bundle_or_one_for_another_python_is_rejected(self, bundle: Path, tmp_path: Path) -> None:
         with pytest.raises(open_bundle.BundleError, match=r"for Python 3\.\d+, and this is 2\.7"):
-            open_bundle.unpack(bundle, tmp_path, "2.7")
+            open_bundle.unpack_bundle(bundle, tmp_path, "2.7")
         data = bytearray(bundle.read_bytes())
         data[len(data) // 2] ^= 0xFF
         bundle = tmp_path / "damaged.pyz"
         bundle.write_bytes(data)
         with pytest.raises(open_bundle.BundleError, match="copy it again"):
-            open_bundle.unpack(bundle, tmp_path, THIS_PYTHON)
-        with pytest.raises(StopError, match="copy it again"), program_to(str(bundle), tmp_path):
+            open_bundle.unpack_bundle(bundle, tmp_path, THIS_PYTHON)
+        with pytest.raises(StopError, match="copy it again"), open_upgrade_source(str(bundle), tmp_path):
             pass
 
     def test_program_without_its_dependencies_is_rejected(self, tmp_path: Path) -> None:
         with pytest.raises(StopError, match="msgspec, paho-mqtt missing"):
-            Program([part for part in running_program()._parts.values() if part.name == "edgewater"])
+            ProgramFiles([part for part in running_program()._distributions.values() if part.name == "edgewater"])
 
     def test_installing_for_another_python_version_is_rejected(self, tmp_path: Path) -> None:
         python = tmp_path / "python3"
         python.write_text("#!/bin/sh\necho 3.99\n")
         python.chmod(0o755)
         with pytest.raises(StopError, match=r"is Python 3\.99"):
-            place(running_program(), tmp_path / "opt", python)
+            install_version(running_program(), tmp_path / "opt", python)
 
 
 def test_doctor_without_an_installation_suggests_install(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
@@ -256,7 +265,7 @@ def test_program_is_synced_before_it_is_renamed_into_place(tmp_path: Path, monke
     rename = Path.rename
     monkeypatch.setattr(os, "sync", lambda: order.append("sync"))
     monkeypatch.setattr(Path, "rename", lambda path, to: (order.append("rename"), rename(path, to))[1])
-    place(running_program(), tmp_path / "opt", Path(sys.executable))
+    install_version(running_program(), tmp_path / "opt", Path(sys.executable))
     assert order[-2:] == ["sync", "rename"]
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.install.paths import UNIT, Layout, system_layout, user_layout
-from edge_agent.install.systemd_unit import unit_text
+from edge_agent.install.paths import UNIT, InstallLayout, system_layout, user_layout
+from edge_agent.install.systemd_unit import render_unit
 from tests.kit.required import requires
 
 EXPOSURE_MAX = 2.0
@@ -23,11 +23,11 @@ USER = user_layout({"HOME": "/srv/a home", "XDG_STATE_HOME": "relative"}, 1000)
 @pytest.mark.slow
 @pytest.mark.parametrize("layout", [SYSTEM, USER], ids=["system", "user"])
 @pytest.mark.parametrize("version", [252, 257])
-def test_unit_passes_systemd_analyze_verify(layout: Layout, version: int, tmp_path: Path) -> None:
+def test_unit_passes_systemd_analyze_verify(layout: InstallLayout, version: int, tmp_path: Path) -> None:
     """Warnings about the restart backoff options are ignored, because an older systemd does not know them."""
     requires("systemd-analyze")
     unit = tmp_path / UNIT
-    unit.write_text(unit_text(layout, Path("/bin/sh"), Path("/mnt/usb stick/100%"), version))
+    unit.write_text(render_unit(layout, Path("/bin/sh"), Path("/mnt/usb stick/100%"), version))
     scope = [] if layout.system else ["--user"]
     environment = {**os.environ, "XDG_RUNTIME_DIR": str(tmp_path), "SYSTEMD_LOG_LEVEL": "warning"}
     done = subprocess.run(
@@ -46,7 +46,7 @@ def test_unit_passes_systemd_analyze_verify(layout: Layout, version: int, tmp_pa
 def test_system_unit_has_a_low_exposure_score(tmp_path: Path) -> None:
     requires("systemd-analyze")
     unit = tmp_path / UNIT
-    unit.write_text(unit_text(SYSTEM, Path("/bin/sh"), SYSTEM.spool, 252))
+    unit.write_text(render_unit(SYSTEM, Path("/bin/sh"), SYSTEM.spool, 252))
     done = subprocess.run(
         ["systemd-analyze", "security", "--offline=true", "--no-pager", unit],
         capture_output=True,
@@ -60,7 +60,7 @@ def test_system_unit_has_a_low_exposure_score(tmp_path: Path) -> None:
 
 
 def test_spaces_and_percent_signs_in_paths_are_escaped() -> None:
-    text = unit_text(USER, Path("/bin/python3"), Path("/mnt/100%"), 252)
+    text = render_unit(USER, Path("/bin/python3"), Path("/mnt/100%"), 252)
     line = next(line for line in text.splitlines() if line.startswith("ExecStart="))
     words = shlex.split(line.removeprefix("ExecStart="))
     assert words[:4] == ["/bin/python3", "-I", "/srv/a home/.local/share/edgewater/launch.py", "run"]
@@ -68,7 +68,7 @@ def test_spaces_and_percent_signs_in_paths_are_escaped() -> None:
 
 
 def test_external_spool_is_a_required_mount_and_writable() -> None:
-    text = unit_text(SYSTEM, Path("/usr/bin/python3"), Path("/mnt/ssd/spool"), 254)
+    text = render_unit(SYSTEM, Path("/usr/bin/python3"), Path("/mnt/ssd/spool"), 254)
     assert "RequiresMountsFor=/mnt/ssd/spool" in text
     assert "ReadWritePaths=/mnt/ssd/spool" in text
     assert "RestartMaxDelaySec=60" in text

@@ -39,5 +39,5 @@ def test_device_code_uses_no_recent_sqlite_syntax() -> None:
 def test_ca_rejects_an_old_sqlite_before_creating_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database.sqlite3, "sqlite_version_info", (3, 31, 1))
     with pytest.raises(StopError, match=r"needs SQLite 3\.35"):
-        database.Store(tmp_path, create=True)
+        database.CaDatabase(tmp_path, create=True)
     assert list(tmp_path.iterdir()) == []

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.cli.spool import _size, _span
-from edge_agent.spool.inspection import StreamView, read_properties, read_spool, spool_folders
+from edge_agent.cli.spool import _format_age, _format_size
+from edge_agent.spool.inspection import StreamBacklog, find_spool_folders, read_properties, read_spool
 from edge_agent.spool.spool import SpoolSettings
 from edge_agent.spool_file import FILE_NAME
 from edgewater.cli.main import main
@@ -28,7 +28,7 @@ def test_open_spool_shows_its_backlog_and_is_not_modified(tmp_path: Path) -> Non
     before = contents(tmp_path)
     view = read_spool(tmp_path)
     assert contents(tmp_path) == before
-    assert (view.device, view.waits) == (DEVICE, True)
+    assert (view.device, view.has_pending) == (DEVICE, True)
     (readings,) = [epoch for epoch in view.epochs if epoch.priority == 1]
     assert (readings.epoch, readings.acknowledged, readings.last_seq) == (first.epoch, 0, 8)
     assert sum(epoch.batches for epoch in view.epochs) == spool.batches
@@ -38,7 +38,7 @@ def test_open_spool_shows_its_backlog_and_is_not_modified(tmp_path: Path) -> Non
     assert readings.rows + skip.rows == sum(range(1, 9))
     assert readings.oldest_row_us == 1_700_000_000_000_000
     (alarms,) = [epoch for epoch in view.epochs if epoch.priority == 0]
-    assert alarms.streams == (StreamView("alarms", 1, 1, alarms.bytes),)
+    assert alarms.streams == (StreamBacklog("alarms", 1, 1, alarms.bytes),)
     accepted(spool, batch(2.0))
     spool.close()
 
@@ -49,7 +49,7 @@ def test_closed_spool_is_read_without_creating_or_changing_files(tmp_path: Path)
     spool.trim(place.epoch, place.seq)
     spool.close()
     before = contents(tmp_path)
-    assert not read_spool(tmp_path).waits
+    assert not read_spool(tmp_path).has_pending
     assert read_properties(tmp_path, "device") == {"device": DEVICE}
     assert contents(tmp_path) == before
 
@@ -62,18 +62,18 @@ def test_closed_spool_is_read_without_creating_or_changing_files(tmp_path: Path)
     ],
 )  # fmt: skip
 def test_duration_uses_the_largest_unit_that_fits_twice(seconds: int, text: str) -> None:
-    assert _span(seconds) == text
+    assert _format_age(seconds) == text
 
 
 def test_size_is_shown_in_bytes_below_10000_and_in_kib_above() -> None:
-    assert [_size(count) for count in (9_999, 10_000)] == ["9,999 bytes", "9.8 KiB"]
+    assert [_format_size(count) for count in (9_999, 10_000)] == ["9,999 bytes", "9.8 KiB"]
 
 
 def test_spools_are_found_in_subfolders_up_to_the_given_depth(tmp_path: Path) -> None:
     for name in ("a", "b/c"):
         open_spool(tmp_path / name).close()
-    assert spool_folders(tmp_path, 1) == [tmp_path / "a"]
-    assert spool_folders(tmp_path, 2) == [tmp_path / "a", tmp_path / "b" / "c"]
+    assert find_spool_folders(tmp_path, 1) == [tmp_path / "a"]
+    assert find_spool_folders(tmp_path, 2) == [tmp_path / "a", tmp_path / "b" / "c"]
 
 
 def test_missing_or_foreign_file_is_reported_as_an_error(tmp_path: Path) -> None:

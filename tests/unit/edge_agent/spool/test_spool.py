@@ -15,7 +15,7 @@ from edgewater import limits
 from edgewater.errors import EdgewaterError, RejectError, RetryError, StopError
 from edgewater.protocol import wire
 from edgewater.protocol.names import epoch_created_s
-from edgewater.protocol.wire import Kind, Reason, Skipped
+from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
 from edgewater.system.clock import ManualClock
 from tests.kit.spooled import DEVICE, accepted, batch, body, open_spool, value_of
 
@@ -32,11 +32,11 @@ def values(spool: Spool, epoch: int) -> dict[int, float]:
     return {
         first: value_of(message)
         for first, _, message in messages(spool, epoch)
-        if wire.message_header(message).kind is Kind.BATCH
+        if wire.parse_message_header(message).kind is Kind.BATCH
     }
 
 
-def skips(spool: Spool, epoch: int) -> list[tuple[Reason, list[Skipped]]]:
+def skips(spool: Spool, epoch: int) -> list[tuple[GapReason, list[SkippedBatch]]]:
     """Return the reason and the listed batches of each gap record of `epoch`."""
     found = []
     for _, _, message in messages(spool, epoch):
@@ -67,7 +67,7 @@ class TestAppend:
         new = NewBatch("alarms", 2, body([1.0, 2.0]), "siren", b"12345678", 0)
         (place,) = accepted(spool, new)
         ((_, _, message),) = messages(spool, place.epoch)
-        header = wire.message_header(message)
+        header = wire.parse_message_header(message)
         assert (header.device, header.epoch, header.seq_first) == (DEVICE, place.epoch, 1)
         assert (header.stream, header.rows, header.function) == ("alarms", 2, "siren")
         assert header.function_version == b"12345678"
@@ -75,11 +75,11 @@ class TestAppend:
 
     def test_each_priority_gets_its_own_session_on_first_use(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        assert spool.epochs() == []
+        assert spool.list_sessions() == []
         low, high = accepted(spool, batch(1.0, priority=3), batch(2.0, priority=0))
         assert low.epoch != high.epoch
         assert (low.seq, high.seq) == (1, 1)
-        assert [(found.epoch, found.priority) for found in spool.epochs()] == [(low.epoch, 3), (high.epoch, 0)]
+        assert [(found.epoch, found.priority) for found in spool.list_sessions()] == [(low.epoch, 3), (high.epoch, 0)]
         assert epoch_created_s(high.epoch) > epoch_created_s(low.epoch)
         spool.close()
 
@@ -98,18 +98,18 @@ class TestAppend:
         (refused,) = spool.append([batch(pad=limits.BATCH_BYTES_MAX)])
         assert isinstance(refused, RejectError)
         assert str(limits.BATCH_BYTES_MAX) in str(refused)
-        assert spool.epochs() == []
+        assert spool.list_sessions() == []
         spool.close()
 
     def test_full_disk_rejects_the_whole_append_and_consumes_no_seqs(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         accepted(spool, batch(1.0))
-        (pages,) = spool._run("PRAGMA page_count").fetchone()
-        spool._run(f"PRAGMA max_page_count = {pages + 4}")
+        (pages,) = spool._execute("PRAGMA page_count").fetchone()
+        spool._execute(f"PRAGMA max_page_count = {pages + 4}")
         with pytest.raises(RetryError, match="free space"):
             spool.append([batch(2.0, pad=100_000), batch(3.0)])
         assert spool.counts.accepted_batches == 1
-        spool._run("PRAGMA max_page_count = 1000000")
+        spool._execute("PRAGMA max_page_count = 1000000")
         (place,) = accepted(spool, batch(4.0))
         assert place.seq == 2
         assert values(spool, place.epoch) == {1: 1.0, 2: 4.0}
@@ -118,8 +118,8 @@ class TestAppend:
     def test_trim_works_on_a_full_disk_and_frees_space(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
         (place,) = accepted(spool, batch(1.0, pad=100_000))
-        (pages,) = spool._run("PRAGMA page_count").fetchone()
-        spool._run(f"PRAGMA max_page_count = {pages}")
+        (pages,) = spool._execute("PRAGMA page_count").fetchone()
+        spool._execute(f"PRAGMA max_page_count = {pages}")
         with pytest.raises(RetryError):
             spool.append([batch(2.0, pad=50_000)])
         spool.trim(place.epoch, 1)
@@ -135,7 +135,7 @@ class TestReopen:
         spool = open_spool(tmp_path, first_random=1)
         (new,) = accepted(spool, batch(2.0))
         assert (new.seq, new.epoch > old.epoch) == (1, True)
-        assert [(found.epoch, found.own) for found in spool.epochs()] == [(old.epoch, False), (new.epoch, True)]
+        assert [(found.epoch, found.own) for found in spool.list_sessions()] == [(old.epoch, False), (new.epoch, True)]
         assert values(spool, old.epoch) == {1: 1.0}
         spool.close()
 
@@ -157,7 +157,7 @@ class TestReopen:
         spool.close()
         clock.jump(-1000)
         spool = open_spool(tmp_path, clock=clock)
-        spool.forget(first.epoch)
+        spool.delete_session(first.epoch)
         assert epoch_created_s(accepted(spool, batch())[0].epoch) > epoch_created_s(first.epoch)
         spool.close()
 
@@ -177,7 +177,7 @@ class TestReopen:
         spool.trim(place.epoch, 2)
         spool.close()
         spool = open_spool(tmp_path)
-        (epoch,) = spool.epochs()
+        (epoch,) = spool.list_sessions()
         assert (epoch.acknowledged, epoch.last_seq, epoch.own) == (2, 3, False)
         assert values(spool, place.epoch) == {3: 3.0}
         assert (spool.batches, spool.drained) == (1, False)
@@ -187,17 +187,17 @@ class TestReopen:
         spool = open_spool(tmp_path)
         (place,) = accepted(spool, batch())
         with pytest.raises(RejectError, match="not to be forgotten"):
-            spool.forget(place.epoch)
+            spool.delete_session(place.epoch)
         spool.trim(place.epoch, 1)
         with pytest.raises(RejectError, match="this opening"):
-            spool.forget(place.epoch)
+            spool.delete_session(place.epoch)
         spool.close()
         spool = open_spool(tmp_path)
-        assert [(found.acknowledged, found.last_seq) for found in spool.epochs()] == [(1, 1)]
-        spool.forget(place.epoch)
-        assert spool.epochs() == []
+        assert [(found.acknowledged, found.last_seq) for found in spool.list_sessions()] == [(1, 1)]
+        spool.delete_session(place.epoch)
+        assert spool.list_sessions() == []
         spool.close()
-        assert open_spool(tmp_path).epochs() == []
+        assert open_spool(tmp_path).list_sessions() == []
 
 
 class TestNewEpochs:
@@ -207,20 +207,20 @@ class TestNewEpochs:
         spool = open_spool(tmp_path, clock=clock, settings=settings)
         old = accepted(spool, *(batch(float(seq), pad=1000) for seq in range(1, 7)))[0].epoch
         assert skips(spool, old)
-        spool._run("UPDATE messages SET crc32 = 1 WHERE seq_first = 4")
+        spool._execute("UPDATE messages SET crc32 = 1 WHERE seq_first = 4")
         before = spool.bytes
         clock.jump(1e7)
-        spool.unsent.renew([old], {"clock:x": "1"})
-        (new,) = spool.epochs()
+        spool.rewriter.renumber_sessions([old], {"clock:x": "1"})
+        (new,) = spool.list_sessions()
         assert (new.own, new.last_seq, spool.bytes) == (True, 6, before)
         assert epoch_created_s(new.epoch) == clock.time_us() // 1_000_000
         assert accepted(spool, batch(7.0))[0].seq == 7
         spool.close()
         spool = open_spool(tmp_path, clock=clock, settings=settings)
-        assert [epoch.epoch for epoch in spool.epochs()] == [new.epoch]
+        assert [epoch.epoch for epoch in spool.list_sessions()] == [new.epoch]
         assert values(spool, new.epoch) == {3: 3.0, 5: 5.0, 6: 6.0, 7: 7.0}
-        assert [reason for reason, _ in skips(spool, new.epoch)] == [Reason.DROPPED, Reason.DAMAGED]
-        assert [wire.message_header(message).epoch for message in read_ledger(tmp_path)] == [new.epoch] * 7
+        assert [reason for reason, _ in skips(spool, new.epoch)] == [GapReason.DROPPED, GapReason.DAMAGED]
+        assert [wire.parse_message_header(message).epoch for message in read_ledger(tmp_path)] == [new.epoch] * 7
         assert spool.properties("clock:") == {"clock:x": "1"}
         spool.close()
 
@@ -228,23 +228,23 @@ class TestNewEpochs:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """Rewriting a large spool on an SD card would block the agent for minutes."""
-        monkeypatch.setattr("edge_agent.spool.batch_rewriting.RENEWED_BYTES_MAX", 100)
+        monkeypatch.setattr("edge_agent.spool.batch_rewriting.RENUMBER_BYTES_MAX", 100)
         spool = open_spool(tmp_path)
         (place,) = accepted(spool, batch(1.0))
         with pytest.raises(RetryError, match="at most 100 at once"):
-            spool.unsent.renew([place.epoch], {"clock:x": "1"})
+            spool.rewriter.renumber_sessions([place.epoch], {"clock:x": "1"})
         assert (values(spool, place.epoch), spool.properties("clock:")) == ({1: 1.0}, {})
         spool.close()
 
     def test_ended_session_gets_no_more_batches_and_can_be_deleted_once_drained(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
         (first,) = accepted(spool, batch(1.0))
-        spool.end(first.epoch)
+        spool.end_session(first.epoch)
         (second,) = accepted(spool, batch(2.0))
         assert (second.epoch > first.epoch, second.seq) == (True, 1)
         spool.trim(first.epoch, 1)
-        spool.forget(first.epoch)
-        assert [epoch.epoch for epoch in spool.epochs()] == [second.epoch]
+        spool.delete_session(first.epoch)
+        assert [epoch.epoch for epoch in spool.list_sessions()] == [second.epoch]
         spool.close()
 
 
@@ -263,9 +263,9 @@ class TestTrim:
         (place, *_) = accepted(spool, batch(1.0), batch(2.0), batch(3.0))
         spool.trim(place.epoch, 2)
         spool.trim(place.epoch, 1)
-        assert spool.epochs()[0].acknowledged == 2
+        assert spool.list_sessions()[0].acknowledged == 2
         spool.trim(place.epoch, 1000)
-        assert (spool.epochs()[0].acknowledged, spool.drained, spool.bytes) == (3, True, 0)
+        assert (spool.list_sessions()[0].acknowledged, spool.drained, spool.bytes) == (3, True, 0)
         assert accepted(spool, batch(4.0))[0].seq == 4
         spool.close()
 
@@ -275,7 +275,7 @@ class TestTrim:
         for _ in range(10):
             (place, *_) = accepted(spool, *(batch(pad=10_000) for _ in range(20)))
             spool.trim(place.epoch, 1 << 40)
-            spool._run("PRAGMA wal_checkpoint")
+            spool._execute("PRAGMA wal_checkpoint")
             sizes.append((tmp_path / FILE_NAME).stat().st_size)
         assert sizes[-1] <= sizes[1] * 1.1
         spool.close()
@@ -294,7 +294,7 @@ class TestOverflow:
         refused = [answer for answer in answers if isinstance(answer, RetryError)]
         assert len(refused) == 5
         assert "13500" in str(refused[0])
-        epoch = spool.epochs()[0].epoch
+        epoch = spool.list_sessions()[0].epoch
         assert len(values(spool, epoch)) == 10
         spool.trim(epoch, 1)
         assert accepted(spool, batch(99.0, pad=1000))[0].seq == 11
@@ -316,8 +316,8 @@ class TestOverflow:
         held = values(spool, epoch)
         assert set(held) == set(range(16 - len(held), 16))
         ((reason, listed),) = skips(spool, epoch)
-        assert reason is Reason.DROPPED
-        assert listed == [Skipped(seq, "readings", 1) for seq in range(1, 16 - len(held))]
+        assert reason is GapReason.DROPPED
+        assert listed == [SkippedBatch(seq, "readings", 1) for seq in range(1, 16 - len(held))]
         assert (spool.counts.dropped_batches, spool.counts.dropped_rows) == (len(listed), len(listed))
         assert spool.bytes <= 13_500
         spool.close()
@@ -325,7 +325,7 @@ class TestOverflow:
     def test_batches_in_flight_are_not_dropped(self, tmp_path: Path) -> None:
         spool = self.small(tmp_path, "drop-oldest")
         (place, *_) = accepted(spool, *(batch(float(i), pad=1000) for i in range(10)))
-        spool.protect({place.epoch: 4})
+        spool.protect_in_flight({place.epoch: 4})
         accepted(spool, batch(10.0, pad=1000), batch(11.0, pad=1000))
         assert {1, 2, 3, 4} < set(values(spool, place.epoch))
         assert [item.seq for item in skips(spool, place.epoch)[0][1]] == [5, 6]
@@ -364,7 +364,7 @@ class TestOverflow:
         streams = [f"s{number}" for number in range(300)]
         for number in range(1200):
             accepted(spool, batch(stream=streams[number % 300], pad=300))
-        epoch = spool.epochs()[0].epoch
+        epoch = spool.list_sessions()[0].epoch
         assert spool.bytes <= 9000
         covered = [seq for first, last, _ in messages(spool, epoch) for seq in range(first, last + 1)]
         assert covered == list(range(1, 1201))
@@ -380,11 +380,11 @@ class TestDamage:
         damage(tmp_path, "UPDATE messages SET message = zeroblob(40) WHERE seq_first = 2")
         spool = open_spool(tmp_path)
         assert values(spool, place.epoch) == {1: 1.0, 3: 3.0}
-        assert skips(spool, place.epoch) == [(Reason.DAMAGED, [Skipped(2, "readings", 7)])]
+        assert skips(spool, place.epoch) == [(GapReason.DAMAGED, [SkippedBatch(2, "readings", 7)])]
         assert (spool.counts.damaged_batches, spool.counts.damaged_rows) == (1, 7)
         spool.close()
         spool = open_spool(tmp_path)
-        assert skips(spool, place.epoch) == [(Reason.DAMAGED, [Skipped(2, "readings", 7)])]
+        assert skips(spool, place.epoch) == [(GapReason.DAMAGED, [SkippedBatch(2, "readings", 7)])]
         assert spool.counts.damaged_batches == 0
         spool.close()
 
@@ -398,7 +398,7 @@ class TestDamage:
         found = messages(spool, place.epoch)
         assert gap in [(first, last) for first, last, _ in found]
         assert [seq for first, last, _ in found for seq in range(first, last + 1)] == [1, 2, 3, 4, 5]
-        assert skips(spool, place.epoch) == [(Reason.DAMAGED, [])]
+        assert skips(spool, place.epoch) == [(GapReason.DAMAGED, [])]
         spool.close()
 
     def test_row_with_a_corrupt_epoch_becomes_a_gap_in_its_session(self, tmp_path: Path) -> None:
@@ -407,7 +407,7 @@ class TestDamage:
         spool.close()
         damage(tmp_path, "UPDATE messages SET epoch = 'x' WHERE seq_first = 2")
         spool = open_spool(tmp_path, first_random=9)
-        assert [each.epoch for each in spool.epochs()] == [epoch]
+        assert [each.epoch for each in spool.list_sessions()] == [epoch]
         assert [held.rows for held in spool.read(epoch, 1, 1 << 20, 10)] == [7, 0, 7]
         assert spool.counts.damaged_batches == 1
         spool.close()
@@ -429,7 +429,7 @@ class TestDamage:
         spool = open_spool(tmp_path)
         first, last, _ = messages(spool, place.epoch)[0]
         assert (first, last) == (1, len(listed))
-        assert skips(spool, place.epoch) == [(Reason.DAMAGED, [])]
+        assert skips(spool, place.epoch) == [(GapReason.DAMAGED, [])]
         spool.close()
 
     def test_corrupt_database_raises_stop_error_with_recovery_advice(self, tmp_path: Path) -> None:
@@ -509,8 +509,8 @@ class TestFile:
 
     def test_spool_uses_wal_with_full_sync(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path)
-        assert spool._run("PRAGMA journal_mode").fetchone() == ("wal",)
-        assert spool._run("PRAGMA synchronous").fetchone() == (2,)
+        assert spool._execute("PRAGMA journal_mode").fetchone() == ("wal",)
+        assert spool._execute("PRAGMA synchronous").fetchone() == (2,)
         spool.close()
 
 

@@ -16,11 +16,11 @@ from edge_agent.functions.mailbox import MESSAGE_BYTES_MAX
 from edge_agent.uplink.mqtt_connection import (
     PACKET_BYTES_MAX,
     Connected,
-    Connection,
+    ConnectionEvent,
     Disconnected,
-    Event,
-    Received,
-    SubscriptionAnswered,
+    MessageReceived,
+    SubscriptionResult,
+    UplinkConnection,
 )
 from edgewater.errors import DecodeError
 from edgewater.protocol.acknowledgements import decode_acknowledgement
@@ -94,15 +94,15 @@ class Bench:
 
     def __init__(self, refused: set[str]) -> None:
         self.broker = FewLines(refused)
-        self.events: queue.Queue[Event] = queue.Queue()
+        self.events: queue.Queue[ConnectionEvent] = queue.Queue()
         self.taken: queue.Queue[tuple[str, bytes, bool, tuple[str, ...]]] = queue.Queue()
-        self.connection = Connection(
+        self.connection = UplinkConnection(
             f"mqtt://127.0.0.1:{self.broker.port}", client_id="c", topic="edgewater/ack/d", queued_bytes_max=1000,
             deliver=self.events.put, take=lambda *message: self.taken.put(message),
         )  # fmt: skip
         self.connection.start()
 
-    def event(self) -> Event:
+    def event(self) -> ConnectionEvent:
         """Wait for the next event and return it."""
         return self.events.get(timeout=DEADLINE_S)
 
@@ -123,14 +123,14 @@ def test_denied_function_topic_is_reported_and_the_connection_stays_open(bench: 
     bench.connection.listen(("secret/#", "open/+"))
     bench.connection.listen(("secret/#", "open/+"))
     answers = [bench.event(), bench.event()]
-    assert all(isinstance(each, SubscriptionAnswered) for each in answers)
+    assert all(isinstance(each, SubscriptionResult) for each in answers)
     told = {each.connection.settled(each)[0]: each.refused for each in answers}  # type: ignore[arg-type, union-attr]
     assert told["open/+"] == ""
     assert "Unspecified error" in told["secret/#"] or "failure" in told["secret/#"].lower()
     assert bench.broker.asked == ["edgewater/ack/d", "secret/#", "open/+"]
     bench.broker.publish("edgewater/ack/d", b"still here")
     event = bench.event()
-    assert isinstance(event, Received)
+    assert isinstance(event, MessageReceived)
     assert event.payload == b"still here"
 
 
@@ -149,7 +149,7 @@ def test_huge_message_is_truncated_and_the_connection_stays_open(bench: Bench) -
     assert MESSAGE_BYTES_MAX < len(taken) <= PACKET_BYTES_MAX + (128 << 10)
     bench.broker.publish("edgewater/ack/d", bytes(100_000))
     event = bench.event()
-    assert isinstance(event, Received)
+    assert isinstance(event, MessageReceived)
     with pytest.raises(DecodeError, match="at most 8192"):
         decode_acknowledgement(event.payload)
     bench.broker.publish("open/a", b"1")
@@ -164,13 +164,15 @@ def test_denied_acknowledgement_topic_ends_the_connection(bench: Bench) -> None:
 
 
 @contextlib.contextmanager
-def connected_by_mqtt_5() -> Iterator[tuple[Connection, socket.socket]]:
+def connected_by_mqtt_5() -> Iterator[tuple[UplinkConnection, socket.socket]]:
     """Provide an MQTT 5 connection and the broker's end of its socket."""
-    events: queue.Queue[Event] = queue.Queue()
+    events: queue.Queue[ConnectionEvent] = queue.Queue()
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(DEADLINE_S)
         url = f"mqtt://127.0.0.1:{server.getsockname()[1]}"
-        connection = Connection(url, client_id="c", topic="t", deliver=events.put, queued_bytes_max=10_000, version="5")
+        connection = UplinkConnection(
+            url, client_id="c", topic="t", deliver=events.put, queued_bytes_max=10_000, version="5"
+        )
         connection.start()
         client, _ = server.accept()
         with client:

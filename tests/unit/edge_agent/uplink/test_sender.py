@@ -13,24 +13,36 @@ from typing import Any
 
 import pytest
 
-from edge_agent.agent import Agent, Connector, sources_of
-from edge_agent.functions.process_handle import Source
-from edge_agent.settings import AgentSettings, checked, default_device, device_of, parse_priorities
+from edge_agent.agent import Agent, AgentConnectionFactory, resolve_sources
+from edge_agent.functions.process_handle import FunctionSource
+from edge_agent.settings import (
+    AgentSettings,
+    default_device_name,
+    parse_priorities,
+    resolve_device_name,
+    validate_agent_settings,
+)
 from edge_agent.spool.spool import SpoolSettings
-from edge_agent.uplink.broker_failover import SILENT_S
-from edge_agent.uplink.mqtt_connection import Connected, Disconnected, Received, RoomAgain, SubscriptionAnswered
-from edge_agent.uplink.reconnect import RETURN_S, Reconnect
-from edge_agent.uplink.send_window import Uplink, UplinkSettings
+from edge_agent.uplink.broker_failover import BRIDGE_RESPONSE_TIMEOUT_S
+from edge_agent.uplink.mqtt_connection import (
+    Connected,
+    Disconnected,
+    MessageReceived,
+    SendQueueReady,
+    SubscriptionResult,
+)
+from edge_agent.uplink.reconnect import FAILBACK_S, ReconnectPolicy
+from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.sender import INBOX_MAX, Sender
-from edge_agent.uplink.spool_writer import Submitted
+from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import SettingsError, StopError
 from edgewater.limits import EPOCH_IDLE_S
 from edgewater.protocol import acknowledgements
-from edgewater.protocol.health_reports import Report, decode_report
+from edgewater.protocol.health_reports import HealthReport, decode_report
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.names import epoch_created_s
-from edgewater.protocol.wire import Kind, message_header
-from edgewater.settings.loading import load
+from edgewater.protocol.wire import Kind, parse_message_header
+from edgewater.settings.loading import load_settings
 from edgewater.system.clock import ManualClock
 from tests.kit.identities import TestedAuthority
 from tests.kit.played_connection import PlayedConnection
@@ -54,15 +66,15 @@ class Bench:
         self.clock = ManualClock()
         self.answers: list[tuple[object, str]] = []
         self.published: list[tuple[str, bytes]] = []
-        self.reports: list[Report] = []
+        self.reports: list[HealthReport] = []
         self.subscriptions: list[tuple[str, str]] = []
         self.connections: list[PlayedConnection] = []
         self.takes: int | None = None
         self.spool = open_spool(directory, settings=settings, clock=self.clock)
         self.sender = Sender(
             self.spool,
-            Uplink(UplinkSettings(), random.Random(1), lambda: b"noncenon"),
-            Reconnect(parse_endpoints(urls), "random", random.Random(1)),
+            SendWindow(SendWindowSettings(), random.Random(1), lambda: b"noncenon"),
+            ReconnectPolicy(parse_endpoints(urls), "random", random.Random(1)),
             connect=self.connect,
             clock=self.clock,
             answer=lambda token, refused: self.answers.append((token, refused)),
@@ -86,23 +98,23 @@ class Bench:
 
     def connected(self) -> PlayedConnection:
         """Open a connection, and let a bridge respond to its hello."""
-        self.sender.turn([])
+        self.sender.run_once([])
         connection = self.connections[-1]
-        self.sender.turn([Connected(connection)])
+        self.sender.run_once([Connected(connection)])
         answer = acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", (), 0))
-        self.sender.turn([Received(connection, answer)])
+        self.sender.run_once([MessageReceived(connection, answer)])
         return connection
 
     def told(self, connection: PlayedConnection, *marks: tuple[int, int]) -> None:
         """Deliver a bridge's acknowledgements, and advance the clock until they are trimmed."""
         answer = acknowledgements.make_acknowledgement(b"noncenon", marks, 0)
-        self.sender.turn([Received(connection, acknowledgements.encode(answer))])
+        self.sender.run_once([MessageReceived(connection, acknowledgements.encode(answer))])
         self.clock.advance(1)
-        self.sender.turn([])
+        self.sender.run_once([])
 
     def closes(self) -> list[int]:
         """Return the epochs for which a close record was published."""
-        headers = [message_header(payload) for topic, payload in self.published if "/batch/" in topic]
+        headers = [parse_message_header(payload) for topic, payload in self.published if "/batch/" in topic]
         return [header.epoch for header in headers if header.kind is Kind.CLOSE]
 
     def batches(self) -> int:
@@ -120,128 +132,132 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 
 class TestSender:
     def test_batch_is_acknowledged_only_after_its_commit(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted("a", batch()), Submitted("b", batch())])
+        bench.sender.run_once([SubmittedBatch("a", batch()), SubmittedBatch("b", batch())])
         assert bench.answers == [("a", ""), ("b", "")]
         with sqlite3.connect(bench.spool._file.path) as reader:
             assert reader.execute("SELECT count(*) FROM messages").fetchone() == (2,)
         reader.close()
 
     def test_invalid_batch_is_rejected_with_its_reason_and_does_not_block_others(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted("bad", batch(priority=9)), Submitted("good", batch())])
+        bench.sender.run_once([SubmittedBatch("bad", batch(priority=9)), SubmittedBatch("good", batch())])
         answers = dict(bench.answers)
         assert "priority 9" in answers["bad"]
         assert answers["good"] == ""
 
     def test_batches_wait_on_a_full_disk_and_are_then_accepted_in_order(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted(0, batch())])
-        (pages,) = bench.spool._run("PRAGMA page_count").fetchone()
-        bench.spool._run(f"PRAGMA max_page_count = {pages}")
-        bench.sender.turn([Submitted(1, batch(pad=100_000))])
-        bench.sender.turn([Submitted(2, batch(pad=100_000))])
+        bench.sender.run_once([SubmittedBatch(0, batch())])
+        (pages,) = bench.spool._execute("PRAGMA page_count").fetchone()
+        bench.spool._execute(f"PRAGMA max_page_count = {pages}")
+        bench.sender.run_once([SubmittedBatch(1, batch(pad=100_000))])
+        bench.sender.run_once([SubmittedBatch(2, batch(pad=100_000))])
         assert bench.answers == [(0, "")]
         assert "free space" in bench.sender.status.last_error
-        bench.spool._run("PRAGMA max_page_count = 1000000")
+        bench.spool._execute("PRAGMA max_page_count = 1000000")
         bench.clock.advance(1.0)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert bench.answers == [(0, ""), (1, ""), (2, "")]
 
     def test_full_spool_keeps_a_functions_batches_in_order(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(compress=False, bytes_max=4000))
-        bench.sender.turn([Submitted(0, batch(0.0, pad=2500))])
-        bench.sender.turn([Submitted(1, batch(1.0, pad=2500)), Submitted(2, batch(2.0))])
+        bench.sender.run_once([SubmittedBatch(0, batch(0.0, pad=2500))])
+        bench.sender.run_once([SubmittedBatch(1, batch(1.0, pad=2500)), SubmittedBatch(2, batch(2.0))])
         bench.clock.advance(1)
-        bench.sender.turn([Submitted(3, batch(3.0))])
-        (epoch,) = bench.spool.epochs()
+        bench.sender.run_once([SubmittedBatch(3, batch(3.0))])
+        (epoch,) = bench.spool.list_sessions()
         bench.spool.trim(epoch.epoch, 1)
         bench.clock.advance(1)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert [token for token, _ in bench.answers] == [0, 1, 2, 3]
         bench.spool.close()
 
     def test_old_connection_keeps_sending_until_the_new_certificate_is_accepted(self, bench: Bench) -> None:
         old = bench.connected()
-        bench.sender.connect_anew()
-        bench.sender.turn([Submitted(0, batch())])
+        bench.sender.request_reconnect()
+        bench.sender.run_once([SubmittedBatch(0, batch())])
         new = bench.connections[-1]
         assert (new is not old, old.open, bench.batches()) == (True, True, 1)
-        bench.sender.turn([Connected(new), Disconnected(old, "left")])
+        bench.sender.run_once([Connected(new), Disconnected(old, "left")])
         assert (old.open, new.open, bench.sender.status.connected_url) == (False, True, new.url)
-        (epoch,) = bench.spool.epochs()
+        (epoch,) = bench.spool.list_sessions()
         answer = acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", ((epoch.epoch, 0),), 0))
-        bench.sender.turn([Received(new, answer)])
+        bench.sender.run_once([MessageReceived(new, answer)])
         assert bench.batches() == 2, "sent again: nobody has said that it is durable"
 
     def test_rejected_new_certificate_keeps_the_old_connection_and_is_retried(self, bench: Bench) -> None:
         old = bench.connected()
-        bench.sender.connect_anew()
-        bench.sender.turn([])
-        bench.sender.turn([Disconnected(bench.connections[-1], "unknown ca")])
+        bench.sender.request_reconnect()
+        bench.sender.run_once([])
+        bench.sender.run_once([Disconnected(bench.connections[-1], "unknown ca")])
         assert old.open
         assert "rejects the new certificate: unknown ca" in bench.sender.status.last_error
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert len(bench.connections) == 2
         bench.clock.advance(31)
-        bench.sender.turn([])
-        bench.sender.turn([Connected(bench.connections[-1])])
+        bench.sender.run_once([])
+        bench.sender.run_once([Connected(bench.connections[-1])])
         assert (len(bench.connections), old.open, bench.sender.status.last_error) == (3, False, "")
 
     def test_batches_are_sent_only_after_a_bridge_responds(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted(0, batch())])
+        bench.sender.run_once([SubmittedBatch(0, batch())])
         assert bench.batches() == 0
         bench.connected()
         assert bench.batches() == 1
-        bench.sender.turn([Submitted(1, batch())])
+        bench.sender.run_once([SubmittedBatch(1, batch())])
         assert bench.batches() == 2
         assert bench.sender.status.rows_sent == 2
 
     def test_resent_message_is_not_counted_as_new_rows(self, bench: Bench) -> None:
         connection = bench.connected()
-        bench.sender.turn([Submitted(0, batch())])
-        bench.sender.turn([Disconnected(connection, "cut")])
+        bench.sender.run_once([SubmittedBatch(0, batch())])
+        bench.sender.run_once([Disconnected(connection, "cut")])
         bench.clock.advance(60)
         connection = bench.connected()
         hello = acknowledgements.decode_hello(bench.published[-1][1])
         marks = tuple((held.epoch, 0) for held in hello.epochs)
         answer = acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", marks, 0))
-        bench.sender.turn([Received(connection, answer)])
+        bench.sender.run_once([MessageReceived(connection, answer)])
         assert bench.batches() == 2
         assert (bench.sender.status.rows_sent, bench.sender.status.messages_resent) == (1, 1)
 
     def test_events_from_an_earlier_connection_are_ignored(self, bench: Bench) -> None:
         first = bench.connected()
-        bench.sender.turn([Disconnected(first, "cut")])
+        bench.sender.run_once([Disconnected(first, "cut")])
         bench.clock.advance(60)
         bench.connected()
-        bench.sender.turn([Disconnected(first, "again"), Connected(first)])
+        bench.sender.run_once([Disconnected(first, "again"), Connected(first)])
         assert bench.sender.status.connected_url == "mqtt://user:secret@a"
         assert len(bench.connections) == 2
 
     def test_each_problem_is_cleared_when_its_own_cause_is_resolved(self, bench: Bench) -> None:
         connection = bench.connected()
         assert bench.sender.status.last_error == ""
-        bench.sender.turn([Submitted(0, batch())])
-        (pages,) = bench.spool._run("PRAGMA page_count").fetchone()
-        bench.spool._run(f"PRAGMA max_page_count = {pages}")
-        bench.sender.turn([Submitted(1, batch(pad=100_000))])
+        bench.sender.run_once([SubmittedBatch(0, batch())])
+        (pages,) = bench.spool._execute("PRAGMA page_count").fetchone()
+        bench.spool._execute(f"PRAGMA max_page_count = {pages}")
+        bench.sender.run_once([SubmittedBatch(1, batch(pad=100_000))])
         assert "free space" in bench.sender.status.last_error
-        bench.sender.turn([Disconnected(connection, "cut")])
+        bench.sender.run_once([Disconnected(connection, "cut")])
         assert "cut" in bench.sender.status.last_error
         bench.clock.advance(60)
         connection = bench.connected()
         assert "free space" in bench.sender.status.last_error
-        bench.spool._run("PRAGMA max_page_count = 1000000")
+        bench.spool._execute("PRAGMA max_page_count = 1000000")
         bench.clock.advance(1)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert bench.sender.status.last_error == ""
-        bench.sender.turn([Received(connection, b"nonsense")])
+        bench.sender.run_once([MessageReceived(connection, b"nonsense")])
         assert "a bridge's answer" in bench.sender.status.last_error
-        bench.sender.turn(
-            [Received(connection, acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", (), 0)))]
+        bench.sender.run_once(
+            [
+                MessageReceived(
+                    connection, acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", (), 0))
+                )
+            ]
         )
         assert bench.sender.status.last_error == ""
 
     def test_health_reports_are_sent_on_connect_periodically_and_on_change(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted(0, batch(rows=3))])
+        bench.sender.run_once([SubmittedBatch(0, batch(rows=3))])
         assert bench.reports == []
         bench.connected()
         (first,) = bench.reports
@@ -249,72 +265,72 @@ class TestSender:
         assert first.backlog_bytes == bench.spool.bytes > 0
         for _ in range(99):
             bench.clock.advance(0.1)
-            bench.sender.turn([])
+            bench.sender.run_once([])
         assert len(bench.reports) == 1
         bench.clock.advance(0.2)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert len(bench.reports) == 2
-        bench.sender.reporting.other_problem = "function tank: no sensor"
-        bench.sender.turn([])
+        bench.sender.health_reporter.other_problem = "function tank: no sensor"
+        bench.sender.run_once([])
         bench.clock.advance(1.1)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert bench.reports[2].problem == "function tank: no sensor"
         for number in range(100):
-            bench.sender.reporting.other_problem = f"function tank: {number}" + "x" * 1000
+            bench.sender.health_reporter.other_problem = f"function tank: {number}" + "x" * 1000
             bench.clock.advance(0.1)
-            bench.sender.turn([])
+            bench.sender.run_once([])
         assert 10 <= len(bench.reports) <= 14
 
     def test_topics_are_subscribed_once_per_connection_and_denials_are_forwarded(self, bench: Bench) -> None:
-        bench.sender.want(("a/+",))
+        bench.sender.set_topic_filters(("a/+",))
         connection = bench.connected()
-        bench.sender.want(("a/+", "b"))
+        bench.sender.set_topic_filters(("a/+", "b"))
         for _ in range(3):
-            bench.sender.turn([])
+            bench.sender.run_once([])
         assert connection.asked == ["a/+", "b"]
-        bench.sender.turn(
-            [SubscriptionAnswered(connection, 1, "Not authorized"), SubscriptionAnswered(connection, 2, "")]
+        bench.sender.run_once(
+            [SubscriptionResult(connection, 1, "Not authorized"), SubscriptionResult(connection, 2, "")]
         )
         assert bench.subscriptions == [("a/+", "Not authorized"), ("b", "")]
-        bench.sender.turn([Disconnected(connection, "cut")])
+        bench.sender.run_once([Disconnected(connection, "cut")])
         bench.clock.advance(60)
         assert bench.connected().asked == ["a/+", "b"]
 
     def test_undecodable_acknowledgement_is_reported_and_ignored(self, bench: Bench) -> None:
         connection = bench.connected()
-        bench.sender.turn([Received(connection, b"nonsense")])
+        bench.sender.run_once([MessageReceived(connection, b"nonsense")])
         assert "a bridge's answer" in bench.sender.status.last_error
 
     def test_full_inbox_drops_only_send_queue_hints(self, bench: Bench) -> None:
         connection = bench.connected()
         for _ in range(INBOX_MAX + 10):
-            bench.sender.deliver(RoomAgain(connection))
-        answer = Received(connection, b"")
+            bench.sender.deliver(SendQueueReady(connection))
+        answer = MessageReceived(connection, b"")
         network = threading.Thread(target=bench.sender.deliver, args=(answer,))
         network.start()
         taken: list[object] = []
-        until(lambda: taken.extend(bench.sender._take()) or answer in taken, what="the acknowledgement")
+        until(lambda: taken.extend(bench.sender._receive_items()) or answer in taken, what="the acknowledgement")
         network.join(DEADLINE_S)
         assert len(taken) == INBOX_MAX + 1
 
     def test_idle_requires_all_submitted_batches_to_be_spooled_and_acknowledged(self, bench: Bench) -> None:
         connection = bench.connected()
         assert bench.sender.idle
-        bench.sender.submit(Submitted(0, batch()))
+        bench.sender.submit(SubmittedBatch(0, batch()))
         assert not bench.sender.idle
-        bench.sender.turn(bench.sender._take())
+        bench.sender.run_once(bench.sender._receive_items())
         assert not bench.sender.idle
-        (epoch,) = bench.spool.epochs()
+        (epoch,) = bench.spool.list_sessions()
         answer = acknowledgements.encode(acknowledgements.make_acknowledgement(b"noncenon", ((epoch.epoch, 1),), 0))
-        bench.sender.turn([Received(connection, answer)])
+        bench.sender.run_once([MessageReceived(connection, answer)])
         bench.clock.advance(1)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert bench.sender.idle
 
     def test_corrupt_spool_stops_the_thread_with_a_stop_error(self, bench: Bench) -> None:
         bench.sender.start()
-        bench.spool._run("DROP TABLE messages")
-        bench.sender.submit(Submitted(0, batch()))
+        bench.spool._execute("DROP TABLE messages")
+        bench.sender.submit(SubmittedBatch(0, batch()))
         bench.sender._thread.join(DEADLINE_S)
         assert isinstance(bench.sender.failure, StopError)
 
@@ -323,13 +339,13 @@ class TestSender:
 def test_close_record_is_sent_only_if_closes_is_set(tmp_path: Path, closes: bool) -> None:
     """A close from another sender with the device's name could expire batches that the device still holds."""
     before = Bench(tmp_path, SpoolSettings())
-    before.sender.turn([Submitted(0, batch())])
+    before.sender.run_once([SubmittedBatch(0, batch())])
     before.spool.close()
     bench = Bench(tmp_path, SpoolSettings(), closes=closes)
-    (epoch,) = bench.spool.epochs()
+    (epoch,) = bench.spool.list_sessions()
     bench.told(bench.connected(), (epoch.epoch, 1))
     assert bench.closes() == [epoch.epoch] * closes
-    assert bench.spool.epochs() == []
+    assert bench.spool.list_sessions() == []
     bench.spool.close()
 
 
@@ -337,58 +353,58 @@ class TestNewEpochs:
     """A session whose epoch has a wrong time is ended, because deduplication might take it for an old copy's."""
 
     def test_unsent_misdated_session_is_renumbered_when_the_clock_is_set(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted(0, batch(1.0))])
-        (wrong,) = bench.spool.epochs()
+        bench.sender.run_once([SubmittedBatch(0, batch(1.0))])
+        (wrong,) = bench.spool.list_sessions()
         bench.clock.jump(40 * DAY_S)
-        bench.sender.turn([])
-        (epoch,) = bench.spool.epochs()
+        bench.sender.run_once([])
+        (epoch,) = bench.spool.list_sessions()
         assert epoch_created_s(epoch.epoch) == bench.clock.time_us() // 1_000_000 > epoch_created_s(wrong.epoch)
         bench.connected()
-        bench.sender.turn([Submitted(1, batch(2.0))])
-        sent = [message_header(payload) for topic, payload in bench.published if "/batch/" in topic]
+        bench.sender.run_once([SubmittedBatch(1, batch(2.0))])
+        sent = [parse_message_header(payload) for topic, payload in bench.published if "/batch/" in topic]
         assert [(header.epoch, header.seq_first) for header in sent] == [(epoch.epoch, 1), (epoch.epoch, 2)]
 
     def test_misdated_session_that_was_sent_is_ended_and_closed(self, bench: Bench) -> None:
         connection = bench.connected()
-        bench.sender.turn([Submitted(0, batch(1.0))])
-        (wrong,) = bench.spool.epochs()
+        bench.sender.run_once([SubmittedBatch(0, batch(1.0))])
+        (wrong,) = bench.spool.list_sessions()
         bench.clock.jump(40 * DAY_S)
-        bench.sender.turn([Submitted(1, batch(2.0))])
-        assert [(epoch.last_seq, epoch.own) for epoch in bench.spool.epochs()] == [(1, False), (1, True)]
-        bench.told(connection, *((epoch.epoch, 1) for epoch in bench.spool.epochs()))
+        bench.sender.run_once([SubmittedBatch(1, batch(2.0))])
+        assert [(epoch.last_seq, epoch.own) for epoch in bench.spool.list_sessions()] == [(1, False), (1, True)]
+        bench.told(connection, *((epoch.epoch, 1) for epoch in bench.spool.list_sessions()))
         assert bench.closes() == [wrong.epoch]
 
     def test_session_that_is_idle_for_days_is_ended(self, bench: Bench) -> None:
         """A copy of the spool may have closed it, after which deduplication forgets it."""
         connection = bench.connected()
-        bench.sender.turn([Submitted(0, batch(1.0))])
-        bench.sender.turn([])
-        (idle,) = bench.spool.epochs()
+        bench.sender.run_once([SubmittedBatch(0, batch(1.0))])
+        bench.sender.run_once([])
+        (idle,) = bench.spool.list_sessions()
         bench.clock.advance(EPOCH_IDLE_S)
-        bench.sender.turn([])
-        assert bench.spool.own == [idle], "what it holds is not durable yet"
+        bench.sender.run_once([])
+        assert bench.spool.active_sessions == [idle], "what it holds is not durable yet"
         bench.told(connection, (idle.epoch, 1))
-        assert (bench.spool.epochs(), bench.closes()) == ([], [idle.epoch])
-        bench.sender.turn([Submitted(1, batch(2.0))])
-        assert [epoch.last_seq for epoch in bench.spool.own] == [1]
+        assert (bench.spool.list_sessions(), bench.closes()) == ([], [idle.epoch])
+        bench.sender.run_once([SubmittedBatch(1, batch(2.0))])
+        assert [epoch.last_seq for epoch in bench.spool.active_sessions] == [1]
 
     def test_snapshot_rollback_starts_new_sessions_and_is_reported(self, bench: Bench) -> None:
         connection = bench.connected()
-        bench.sender.turn([Submitted(0, batch(1.0, priority=0)), Submitted(0, batch(1.0, priority=1))])
-        first, second = bench.spool.epochs()
+        bench.sender.run_once([SubmittedBatch(0, batch(1.0, priority=0)), SubmittedBatch(0, batch(1.0, priority=1))])
+        first, second = bench.spool.list_sessions()
         bench.told(connection, (first.epoch, 1), (second.epoch, 7))
         assert "went back to a snapshot" in bench.sender.status.last_error
-        bench.sender.turn([Submitted(1, batch(2.0, priority=0)), Submitted(2, batch(2.0, priority=1))])
-        assert [(epoch.own, epoch.last_seq) for epoch in bench.spool.epochs()] == [(True, 1)] * 2
+        bench.sender.run_once([SubmittedBatch(1, batch(2.0, priority=0)), SubmittedBatch(2, batch(2.0, priority=1))])
+        assert [(epoch.own, epoch.last_seq) for epoch in bench.spool.list_sessions()] == [(True, 1)] * 2
         assert sorted(bench.closes()) == [first.epoch, second.epoch]
 
     def test_small_clock_steps_keep_the_session(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted(0, batch(1.0))])
+        bench.sender.run_once([SubmittedBatch(0, batch(1.0))])
         for _ in range(100):
             bench.clock.advance(DAY_S)
             bench.clock.jump(30.0)
-            bench.sender.turn([Submitted(0, batch(1.0))])
-        assert [epoch.last_seq for epoch in bench.spool.epochs()] == [101]
+            bench.sender.run_once([SubmittedBatch(0, batch(1.0))])
+        assert [epoch.last_seq for epoch in bench.spool.list_sessions()] == [101]
 
 
 class TestSmallBrokers:
@@ -401,55 +417,55 @@ class TestSmallBrokers:
         for earlier in bench.connections:
             earlier.takes = takes
         connection = bench.connected()
-        bench.told(connection, *((epoch.epoch, 0) for epoch in bench.spool.epochs()))
+        bench.told(connection, *((epoch.epoch, 0) for epoch in bench.spool.list_sessions()))
         return connection
 
     @staticmethod
     def sent(bench: Bench) -> list[tuple[int, int]]:
         """Return (seq, rows) of each published batch."""
-        headers = [message_header(payload) for topic, payload in bench.published if "/batch/" in topic]
+        headers = [parse_message_header(payload) for topic, payload in bench.published if "/batch/" in topic]
         return [(header.seq_first, header.rows) for header in headers]
 
     def test_unsent_batches_are_split_to_the_brokers_limit_even_after_a_restart(self, bench: Bench) -> None:
-        bench.sender.turn([Submitted(0, batch(rows=10_000)), Submitted(1, batch(rows=1))])
+        bench.sender.run_once([SubmittedBatch(0, batch(rows=10_000)), SubmittedBatch(1, batch(rows=1))])
         self.connected(bench, 70_000)
         for _ in range(4):
-            bench.sender.turn([])
+            bench.sender.run_once([])
         assert self.sent(bench) == [(1, 2500), (2, 1), (3, 2500), (4, 2500), (5, 2500)]
-        bench.sender.turn([Submitted(2, batch(rows=10_000))])
+        bench.sender.run_once([SubmittedBatch(2, batch(rows=10_000))])
         assert self.sent(bench)[5:] == [(seq, 2500) for seq in range(6, 10)]
 
     def test_oversized_batch_that_may_have_been_sent_is_held_back_while_new_rows_flow(self, bench: Bench) -> None:
         """If it were split, the log could get both the original and the parts."""
         connection = self.connected(bench, None)
-        bench.sender.turn([Submitted(0, batch(rows=10_000))])
-        bench.sender.turn([Disconnected(connection, "gone")])
+        bench.sender.run_once([SubmittedBatch(0, batch(rows=10_000))])
+        bench.sender.run_once([Disconnected(connection, "gone")])
         bench.clock.advance(60)
         bench.published.clear()
         connection = self.connected(bench, 70_000)
-        bench.sender.turn([Submitted(1, batch(rows=10))])
-        bench.sender.turn([])
+        bench.sender.run_once([SubmittedBatch(1, batch(rows=10))])
+        bench.sender.run_once([])
         assert self.sent(bench) == [(1, 10)]
         assert "accepts messages of up to 70000 bytes, but a spooled one has" in bench.sender.status.last_error
-        bench.sender.turn([Disconnected(connection, "gone")])
+        bench.sender.run_once([Disconnected(connection, "gone")])
         bench.clock.advance(60)
         bench.published.clear()
         self.connected(bench, None)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert self.sent(bench) == [(1, 10_000), (1, 10)]
         assert not bench.sender.status.last_error
 
 
 class TestUrls:
     def test_connection_name_omits_the_password(self) -> None:
-        connection = Connector(AgentSettings(), "pump-7")("mqtt://me:secret@h:1", lambda event: None)
+        connection = AgentConnectionFactory(AgentSettings(), "pump-7")("mqtt://me:secret@h:1", lambda event: None)
         assert connection.name == "mqtt://h:1"
 
 
 class TestSettings:
     def test_default_device_name_is_the_sanitized_hostname(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("socket.gethostname", lambda: "größe.local")
-        assert default_device() == "gr--e.local"
+        assert default_device_name() == "gr--e.local"
 
     def test_priorities_are_parsed_and_invalid_ones_are_rejected(self) -> None:
         assert parse_priorities("alarms=0, readings=2") == {"alarms": 0, "readings": 2}
@@ -460,38 +476,38 @@ class TestSettings:
 
     def test_spool_smaller_than_twice_the_window_is_rejected(self) -> None:
         with pytest.raises(SettingsError, match="twice"):
-            checked(
-                load(
+            validate_agent_settings(
+                load_settings(
                     AgentSettings,
                     "agent",
                     environment={},
                     flags={"spool_bytes_max": 8 << 20, "unacked_bytes_max": 5 << 20},
                 )
             )
-        assert checked(AgentSettings(stream_priorities="a=3")) == {"a": 3}
+        assert validate_agent_settings(AgentSettings(stream_priorities="a=3")) == {"a": 3}
 
     def test_certificate_sets_the_device_name_and_conflicting_settings_are_rejected(self, tmp_path: Path) -> None:
         folder = str(TestedAuthority(tmp_path).identity(tmp_path / "identity", "pump-7"))
         urls = "mqtts://a,mqtts://b"
-        assert device_of(AgentSettings(identity=folder, mqtt=urls)) == "pump-7"
-        checked(AgentSettings(identity=folder, mqtt=urls, device="pump-7"))
+        assert resolve_device_name(AgentSettings(identity=folder, mqtt=urls)) == "pump-7"
+        validate_agent_settings(AgentSettings(identity=folder, mqtt=urls, device="pump-7"))
         with pytest.raises(SettingsError, match="is for 'pump-7'; leave device empty"):
-            checked(AgentSettings(identity=folder, mqtt=urls, device="pump-8"))
+            validate_agent_settings(AgentSettings(identity=folder, mqtt=urls, device="pump-8"))
         with pytest.raises(SettingsError, match="use mqtts:// when identity is set"):
-            checked(AgentSettings(identity=folder, mqtt="mqtts://a,mqtt://b"))
+            validate_agent_settings(AgentSettings(identity=folder, mqtt="mqtts://a,mqtt://b"))
         with pytest.raises(SettingsError, match=r"certificate\.pem No such file.* `edgewater agent enroll`"):
-            checked(AgentSettings(identity=str(tmp_path / "none"), mqtt=urls))
+            validate_agent_settings(AgentSettings(identity=str(tmp_path / "none"), mqtt=urls))
 
     def test_sources_are_files_then_built_ins_and_default_to_host(self, tmp_path: Path) -> None:
         path = tmp_path / "f.py"
         path.write_text("")
-        assert sources_of([], "") == [Source("host", builtin=True)]
-        assert sources_of([str(path)], "") == [Source(str(path))]
-        assert sources_of([str(path)], "host") == [Source(str(path)), Source("host", builtin=True)]
+        assert resolve_sources([], "") == [FunctionSource("host", builtin=True)]
+        assert resolve_sources([str(path)], "") == [FunctionSource(str(path))]
+        assert resolve_sources([str(path)], "host") == [FunctionSource(str(path)), FunctionSource("host", builtin=True)]
         with pytest.raises(SettingsError, match="no built-in"):
-            sources_of([], "none")
+            resolve_sources([], "none")
         with pytest.raises(StopError, match="does not exist"):
-            sources_of([str(tmp_path / "g.py")], "")
+            resolve_sources([str(tmp_path / "g.py")], "")
 
 
 class TestSeveralBrokers:
@@ -506,49 +522,49 @@ class TestSeveralBrokers:
     def fail_over(bench: Bench) -> tuple[str, PlayedConnection]:
         """Disconnect the first broker, and return its URL and the connection to the second one."""
         first = bench.connected()
-        bench.sender.turn([Disconnected(first, "gone")])
+        bench.sender.run_once([Disconnected(first, "gone")])
         bench.clock.advance(1.0)
         return first.url, bench.connected()
 
     def test_broker_without_a_responding_bridge_is_abandoned(self, bench: Bench) -> None:
-        bench.sender.turn([])
+        bench.sender.run_once([])
         silent = bench.connections[-1]
-        bench.sender.turn([Connected(silent)])
-        bench.clock.advance(SILENT_S)
-        bench.sender.turn([])
+        bench.sender.run_once([Connected(silent)])
+        bench.clock.advance(BRIDGE_RESPONSE_TIMEOUT_S)
+        bench.sender.run_once([])
         assert silent.open
         bench.clock.advance(1.0)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         bench.clock.advance(1.0)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert not silent.open
         assert bench.connections[-1].url != silent.url
         assert "no bridge answers" in bench.sender.status.last_error
 
     def test_failback_switches_only_after_the_original_broker_accepts(self, bench: Bench) -> None:
         home, second = self.fail_over(bench)
-        bench.clock.advance(RETURN_S)
-        bench.sender.turn([])
+        bench.clock.advance(FAILBACK_S)
+        bench.sender.run_once([])
         candidate = bench.connections[-1]
         assert candidate.url == home
-        bench.sender.turn([Disconnected(candidate, "still away")])
+        bench.sender.run_once([Disconnected(candidate, "still away")])
         assert second.open
         assert bench.sender.status.connected_url == second.url
-        bench.clock.advance(RETURN_S)
-        bench.sender.turn([])
+        bench.clock.advance(FAILBACK_S)
+        bench.sender.run_once([])
         candidate = bench.connections[-1]
         hellos = bench.sender.status.hellos
-        bench.sender.turn([Connected(candidate)])
+        bench.sender.run_once([Connected(candidate)])
         assert (second.open, candidate.open) == (False, True)
         assert bench.sender.status.connected_url == home
         assert bench.sender.status.hellos == hellos + 1
-        bench.sender.turn([Disconnected(second, "left")])
+        bench.sender.run_once([Disconnected(second, "left")])
         assert bench.sender.status.connected_url == home, "the end of the one it left changes nothing"
 
     def test_publish_rejection_is_reported_until_an_acknowledgement_advances(self, bench: Bench) -> None:
         connection = bench.connected()
         connection.refused = "the broker refuses messages: Not authorized"
-        bench.sender.turn([Submitted("a", batch())])
+        bench.sender.run_once([SubmittedBatch("a", batch())])
         assert "Not authorized" in bench.sender.status.last_error
 
 
@@ -556,35 +572,35 @@ class TestCommitsTogether:
     """Group commit with `spool_commit_interval_s`."""
 
     @staticmethod
-    def of(function: str) -> Submitted:
+    def of(function: str) -> SubmittedBatch:
         """Return a batch from the given function."""
-        return Submitted(function, replace(batch(), function=function))
+        return SubmittedBatch(function, replace(batch(), function=function))
 
     def test_batches_share_one_commit_per_interval_and_are_acknowledged_after_it(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
-        bench.sender.turn([self.of("first")])
+        bench.sender.run_once([self.of("first")])
         for name in ("a", "b", "c"):
             bench.clock.advance(2)
-            bench.sender.turn([self.of(name)])
+            bench.sender.run_once([self.of(name)])
         assert bench.answers == [("first", "")]
         assert bench.spool.batches == 1
-        assert bench.sender._pause_s() == pytest.approx(1.0)
+        assert bench.sender._time_until_next_deadline_s() == pytest.approx(1.0)
         bench.clock.advance(4)
-        bench.sender.turn([])
+        bench.sender.run_once([])
         assert [token for token, _ in bench.answers] == ["first", "a", "b", "c"]
         bench.spool.close()
 
     def test_commit_is_immediate_at_six_pending_batches_or_at_shutdown(self, tmp_path: Path) -> None:
         bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
-        bench.sender.turn([self.of("first")])
-        bench.sender.turn([self.of("fast") for _ in range(5)])
+        bench.sender.run_once([self.of("first")])
+        bench.sender.run_once([self.of("fast") for _ in range(5)])
         assert len(bench.answers) == 1
-        bench.sender.turn([self.of("fast")])
+        bench.sender.run_once([self.of("fast")])
         assert len(bench.answers) == 7
-        bench.sender.turn([self.of("last")])
+        bench.sender.run_once([self.of("last")])
         assert len(bench.answers) == 7
-        bench.sender.hurry()
-        bench.sender.turn([])
+        bench.sender.disable_commit_delay()
+        bench.sender.run_once([])
         assert len(bench.answers) == 8
         bench.spool.close()
 
@@ -593,11 +609,11 @@ class TestCommitsTogether:
         connection = bench.connected()
         for seq in (1, 2):
             bench.clock.advance(20)
-            bench.sender.turn([self.of("a")])
-            bench.told(connection, (bench.spool.epochs()[-1].epoch, seq))
+            bench.sender.run_once([self.of("a")])
+            bench.told(connection, (bench.spool.list_sessions()[-1].epoch, seq))
         assert bench.spool.batches == 1
-        bench.sender.hurry()
-        bench.sender.turn([])
+        bench.sender.disable_commit_delay()
+        bench.sender.run_once([])
         assert bench.spool.batches == 0
         bench.spool.close()
 
@@ -613,6 +629,6 @@ def test_health_report_prefers_a_certificate_problem_to_a_function_problem(
     agent._supervisor.functions[0].last_error = "no sensor"
     agent._identity = SimpleNamespace(problem=certificate, status=dict)  # type: ignore[assignment]
     agent._write_status("running")
-    assert agent.sender.reporting.other_problem == told
+    assert agent.sender.health_reporter.other_problem == told
     agent._supervisor.close()
     agent.sender.spool.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from edge_agent.functions.topic_filter import covers
-from edge_agent.uplink.subscriptions import Subscriptions
+from edge_agent.uplink.subscriptions import SubscriptionPlanner
 
 
 @pytest.mark.parametrize(
@@ -21,54 +21,54 @@ def test_covers_is_true_only_if_a_filter_matches_all_topics_of_the_other(wide: s
 
 
 def test_narrow_filter_is_unsubscribed_only_after_the_wider_one_is_granted() -> None:
-    found = Subscriptions()
-    assert found.want(("a/b",)) == (["a/b"], [])
-    found.asked("a/b", 1)
-    assert found.answered(1, "") == ["a/b"]
+    found = SubscriptionPlanner()
+    assert found.plan_changes(("a/b",)) == (["a/b"], [])
+    found.on_subscribe_sent("a/b", 1)
+    assert found.on_suback(1, "") == ["a/b"]
     both = ("a/b", "a/#")
-    assert found.want(both) == (["a/#"], [])
-    found.asked("a/#", 2)
-    assert found.want(both) == ([], [])
-    assert found.answered(2, "") == ["a/b", "a/#"]
-    assert found.want(both) == ([], ["a/b"])
-    assert found.want(both) == ([], [])
-    assert found.want(("a/#",)) == ([], [])
+    assert found.plan_changes(both) == (["a/#"], [])
+    found.on_subscribe_sent("a/#", 2)
+    assert found.plan_changes(both) == ([], [])
+    assert found.on_suback(2, "") == ["a/b", "a/#"]
+    assert found.plan_changes(both) == ([], ["a/b"])
+    assert found.plan_changes(both) == ([], [])
+    assert found.plan_changes(("a/#",)) == ([], [])
 
 
 def test_narrow_filter_is_subscribed_if_the_wider_one_is_denied() -> None:
-    found = Subscriptions()
+    found = SubscriptionPlanner()
     both = ("a/#", "a/b")
-    assert found.want(both) == (["a/#"], [])
-    found.asked("a/#", 1)
-    assert found.answered(1, "Not authorized") == ["a/#"]
-    assert found.want(both) == (["a/b"], [])
+    assert found.plan_changes(both) == (["a/#"], [])
+    found.on_subscribe_sent("a/#", 1)
+    assert found.on_suback(1, "Not authorized") == ["a/#"]
+    assert found.plan_changes(both) == (["a/b"], [])
 
 
 @pytest.mark.parametrize("later", ["a/b", "a/#"])
 def test_added_function_causes_one_resubscribe_for_retained_messages(later: str) -> None:
-    found = Subscriptions()
-    assert found.want(("a/#",)) == (["a/#"], [])
-    found.asked("a/#", 1)
-    found.answered(1, "")
-    assert found.want(("a/#", later)) == (["a/#"], [])
-    found.asked("a/#", 2)
-    found.answered(2, "")
-    assert found.want(("a/#", later)) == ([], [])
+    found = SubscriptionPlanner()
+    assert found.plan_changes(("a/#",)) == (["a/#"], [])
+    found.on_subscribe_sent("a/#", 1)
+    found.on_suback(1, "")
+    assert found.plan_changes(("a/#", later)) == (["a/#"], [])
+    found.on_subscribe_sent("a/#", 2)
+    found.on_suback(2, "")
+    assert found.plan_changes(("a/#", later)) == ([], [])
 
 
 def test_repeat_subscribes_once_more_without_unsubscribing() -> None:
-    subscriptions = Subscriptions()
-    assert subscriptions.want(("a",)) == (["a"], [])
-    subscriptions.asked("a", 1)
-    subscriptions.answered(1, "")
-    assert subscriptions.want(("a",)) == ([], [])
+    subscriptions = SubscriptionPlanner()
+    assert subscriptions.plan_changes(("a",)) == (["a"], [])
+    subscriptions.on_subscribe_sent("a", 1)
+    subscriptions.on_suback(1, "")
+    assert subscriptions.plan_changes(("a",)) == ([], [])
     subscriptions.repeat("a")
-    assert [subscriptions.want(("a",)) for _ in range(2)] == [(["a"], []), ([], [])]
+    assert [subscriptions.plan_changes(("a",)) for _ in range(2)] == [(["a"], []), ([], [])]
 
 
 def test_with_identifiers_every_filter_gets_its_own_subscription() -> None:
-    found = Subscriptions()
-    found.identified = True
-    assert found.want(("a/#", "a/b")) == (["a/#", "a/b"], [])
-    assert [found.number(each) for each in ("a/#", "a/b", "a/#")] == [1, 2, 1]
-    assert found.numbered([2, 1, 9]) == ("a/b", "a/#")
+    found = SubscriptionPlanner()
+    found.has_identifiers = True
+    assert found.plan_changes(("a/#", "a/b")) == (["a/#", "a/b"], [])
+    assert [found.get_identifier(each) for each in ("a/#", "a/b", "a/#")] == [1, 2, 1]
+    assert found.resolve_identifiers([2, 1, 9]) == ("a/b", "a/#")

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.cli.completion import SHELLS, commands, script
+from edgewater.cli.completion import SHELLS, collect_commands, script
 from edgewater.cli.main import COMMANDS
 from tests.kit.required import requires
 from tests.kit.wait import DEADLINE_S, until
@@ -97,7 +97,7 @@ def test_fish_script_offers_expected_completions(folder: Path, line: str, expect
     assert done.stderr == ""
 
 
-class Typed:
+class InteractiveShell:
     """An interactive shell on its own pseudo-terminal."""
 
     def __init__(self, command: list[str], folder: Path) -> None:
@@ -110,10 +110,10 @@ class Typed:
         os.set_blocking(self._master, False)
         self._seen = ""
 
-    def types(self, text: str) -> None:
+    def send_keys(self, text: str) -> None:
         os.write(self._master, text.encode())
 
-    def until_shown(self, pattern: str) -> str:
+    def wait_for_output(self, pattern: str) -> str:
 
         def shown() -> str:
             with contextlib.suppress(BlockingIOError):
@@ -147,18 +147,18 @@ class Typed:
 def test_tab_completes_in_an_interactive_shell(folder: Path, shell: str, line: str, shown: str) -> None:
     options = {"bash": ["--norc", "--noprofile", "-i"], "zsh": ["-f", "-i"]}[shell]
     begin = {"bash": "", "zsh": "autoload -Uz compinit && compinit -u; "}[shell]
-    typed = Typed([needs(shell), *options], folder)
+    typed = InteractiveShell([needs(shell), *options], folder)
     try:
-        typed.types(f"{begin}. ./complete.{shell}; echo re''ady\n")
-        typed.until_shown("\nready")
-        typed.types(line)
-        typed.until_shown(re.escape(shown))
+        typed.send_keys(f"{begin}. ./complete.{shell}; echo re''ady\n")
+        typed.wait_for_output("\nready")
+        typed.send_keys(line)
+        typed.wait_for_output(re.escape(shown))
     finally:
         typed.close()
 
 
 def test_completion_covers_all_commands_and_setting_options() -> None:
-    found = {command.path: command for command in commands()}
+    found = {command.path: command for command in collect_commands()}
     assert set(COMMANDS) < set(found[""].subcommands)
     names = {name for option in found["agent run"].options for name in option.names}
     assert {"--drain-timeout-s", "--mqtt", "--help", "-h", "--debug"} <= names

@@ -15,7 +15,7 @@ import pytest
 import lake
 from edge_agent.spool_file import FILE_NAME
 from edgewater.cli.main import main
-from tests.fuzz.known import only_shows
+from tests.fuzz.known import assert_safe_for_terminal
 from tests.kit.spooled import accepted, batch, open_spool
 
 EVIL = "\x1b[2J\x1b]0;owned\x07\x9b31m\u202eevil\u2066\r\n2026-01-01 ERROR forged"
@@ -93,6 +93,6 @@ def test_commands_escape_control_sequences(
     last = last.replace("PAYLOAD", PAYLOAD).replace("EVIL", EVIL)
     main([*words.split(), *filter(None, [last])])
     found = capsys.readouterr()
-    only_shows(found.out + found.err)
+    assert_safe_for_terminal(found.out + found.err)
     assert found.out + found.err
     assert not [one for one in (found.out + found.err).splitlines() if one.startswith("2026-01-01 ERROR")]

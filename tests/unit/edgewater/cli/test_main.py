@@ -22,7 +22,7 @@ from tests.kit.wait import DEADLINE_S
 ROOT = Path(__file__).parents[4]
 
 
-def command_that(monkeypatch: pytest.MonkeyPatch, error: Exception | int) -> None:
+def install_fake_command(monkeypatch: pytest.MonkeyPatch, error: Exception | int) -> None:
     """Register a command `test` whose subcommand `go` raises or returns `error`."""
 
     def add(parser: argparse.ArgumentParser) -> None:
@@ -44,14 +44,14 @@ class TestErrors:
     def test_expected_error_prints_one_line_and_exits_with_1(
         self, error: Exception, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        command_that(monkeypatch, error)
+        install_fake_command(monkeypatch, error)
         assert main(["test", "go"]) == 1
         assert capsys.readouterr().err == "edgewater: do this\n"
 
     def test_debug_prints_the_traceback(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        command_that(monkeypatch, StopError("do this"))
+        install_fake_command(monkeypatch, StopError("do this"))
         assert main(["--debug", "test", "go"]) == 1
         assert "Traceback" in capsys.readouterr().err
 
@@ -62,7 +62,7 @@ class TestErrors:
     def test_missing_package_names_the_extra_to_install(
         self, module: str, extra: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        command_that(monkeypatch, ModuleNotFoundError(f"No module named '{module}'", name=module))
+        install_fake_command(monkeypatch, ModuleNotFoundError(f"No module named '{module}'", name=module))
         assert main(["test", "go"]) == 1
         err = capsys.readouterr().err
         assert f"pip install 'edgewater[{extra}]'" in err
@@ -71,7 +71,9 @@ class TestErrors:
     def test_missing_edgewater_module_is_reported_as_a_bug(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        command_that(monkeypatch, ModuleNotFoundError("No module named 'lake.cli.commands'", name="lake.cli.commands"))
+        install_fake_command(
+            monkeypatch, ModuleNotFoundError("No module named 'lake.cli.commands'", name="lake.cli.commands")
+        )
         assert main(["test", "go"]) == 70
         err = capsys.readouterr().err
         assert "this is a bug in Edgewater" in err
@@ -80,7 +82,7 @@ class TestErrors:
     def test_unexpected_error_exits_with_70_and_debug_works_in_any_position(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        command_that(monkeypatch, ValueError("a fault"))
+        install_fake_command(monkeypatch, ValueError("a fault"))
         assert main(["test", "go"]) == 70
         assert capsys.readouterr().err == (
             "edgewater: unexpected error: ValueError: a fault; this is a bug in Edgewater: "
@@ -111,7 +113,7 @@ class TestErrors:
     def test_system_error_is_explained_with_the_next_step(
         self, error: Exception, words: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
-        command_that(monkeypatch, error)
+        install_fake_command(monkeypatch, error)
         assert main(["test", "go"]) == 1
         err = capsys.readouterr().err
         assert err.startswith("edgewater: ")
@@ -119,7 +121,7 @@ class TestErrors:
         assert "Traceback" not in err
 
     def test_os_error_without_path_or_known_errno_is_reported_as_a_bug(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        command_that(monkeypatch, OSError(errno.EBADF, "Bad file descriptor"))
+        install_fake_command(monkeypatch, OSError(errno.EBADF, "Bad file descriptor"))
         assert main(["test", "go"]) == 70
 
     def test_ctrl_c_exits_with_130(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,7 +135,7 @@ class TestErrors:
 
 class TestCommands:
     def test_subcommand_result_is_the_exit_status(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        command_that(monkeypatch, 3)
+        install_fake_command(monkeypatch, 3)
         assert main(["test", "go"]) == 3
 
     def test_mistyped_command_suggests_the_closest(self, capsys: pytest.CaptureFixture[str]) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
-from edgewater.cli.settings import declaration
-from edgewater.settings.loading import load
+from edgewater.cli.settings import import_settings_class
+from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import SECTIONS
 
 
@@ -20,11 +20,11 @@ def test_uncommented_sample_loads_as_the_defaults(
 ) -> None:
     assert main(["settings", section]) == 0
     text = re.sub(r"^# (\w+ = )", r"\1", capsys.readouterr().out, flags=re.MULTILINE)
-    cls = declaration(section)
+    cls = import_settings_class(section)
     assert set(tomllib.loads(text)[section]) == set(cls.__dataclass_fields__)
     file = tmp_path / "edgewater.toml"
     file.write_text(text)
-    assert load(cls, section, file=file, environment={}) == cls()
+    assert load_settings(cls, section, file=file, environment={}) == cls()
 
 
 def test_sample_without_section_is_toml_with_all_sections(capsys: pytest.CaptureFixture[str]) -> None:

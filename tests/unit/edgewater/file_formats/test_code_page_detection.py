@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from edgewater.file_formats import Plan, plan_of, read_batches
+from edgewater.file_formats import Plan, plan_file, read_batches
 
 WEST = "cp1252 iso8859_15 cp850 mac_roman"
 CENTRAL = "cp1250 iso8859_2 cp852"
@@ -167,7 +167,7 @@ WITHOUT_QUESTION = ("German", "French", "Spanish", "Danish", "Norwegian", "Swedi
 def outcome(path, names, page):
     """Return "right", "asked" (with the right answer on offer), or a description of how these names were misread."""
     path.write_bytes(("time;" + ";".join(names) + "\n2024-03-13 08:00" + ";21" * len(names) + "\n").encode(page))
-    plan = plan_of(path)
+    plan = plan_file(path)
     if isinstance(plan, Plan):
         found = [name for batch in read_batches(plan, path) for part in batch.numbers for name in part.names]
         return "right" if sorted(found) == sorted(names) else f"{' '.join(names)} in {page}: {' '.join(found)}"

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from edgewater.file_formats import Plan, plan_of, read_batches
+from edgewater.file_formats import Plan, plan_file, read_batches
 
 START = datetime(2024, 2, 27, 22, 15)  # noqa: DTZ001 - the files say no zone, which is UTC
 DATES = (
@@ -48,7 +48,7 @@ def test_table_reads_back_unchanged_in_every_dialect(tmp_path, seed):
     data, readings = written(seed)
     path = tmp_path / "file"
     path.write_bytes(data)
-    plan = plan_of(path)
+    plan = plan_file(path)
     assert isinstance(plan, Plan), plan.text()
     found = []
     for batch in read_batches(plan, path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from edgewater.file_formats.date_formats import SECOND_US, clock_of
+from edgewater.file_formats.date_formats import SECOND_US, parse_time_of_day
 
 
 @pytest.mark.parametrize(
@@ -18,10 +18,10 @@ from edgewater.file_formats.date_formats import SECOND_US, clock_of
 )  # fmt: skip
 def test_time_of_day_is_parsed_in_every_format(text: str, time: str) -> None:
     hour, minute, second = map(int, time.split(":"))
-    assert clock_of(text) == ((hour * 60 + minute) * 60 * SECOND_US + second * SECOND_US, None)
+    assert parse_time_of_day(text) == ((hour * 60 + minute) * 60 * SECOND_US + second * SECOND_US, None)
 
 
 @pytest.mark.parametrize("text", ["", "25:00", "24:01", "8:60", "8:00:61", "8 xm", "1234567"])
 def test_out_of_range_time_of_day_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="no time of day"):
-        clock_of(text)
+        parse_time_of_day(text)

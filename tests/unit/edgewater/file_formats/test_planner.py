@@ -12,22 +12,22 @@ import pytest
 from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.file_formats import (
-    Options,
+    FileOptions,
+    FilePosition,
     Plan,
-    Position,
     Question,
     column_profile,
-    plan_of,
+    plan_file,
     plan_to_arguments,
     read_batches,
     row_readers,
 )
-from edgewater.file_formats.plan_description import time_text
+from edgewater.file_formats.plan_description import format_timestamp
 
 
 def read(path, **options):
     """Return the plan and its readings as (time, device, name, value), sorted by time."""
-    plan = plan_of(path, Options(**options))
+    plan = plan_file(path, FileOptions(**options))
     assert isinstance(plan, Plan), plan.text()
     return plan, rows_of(plan, path)
 
@@ -39,7 +39,7 @@ def rows_of(plan, path, after=None):
         assert not batch.rejected
         for part in batch.numbers + batch.texts:
             for ts, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
-                found.append((time_text(ts)[5:16], part.names[code], value))
+                found.append((format_timestamp(ts)[5:16], part.names[code], value))
     return sorted(found, key=lambda row: (row[0], row[1]))
 
 
@@ -191,7 +191,7 @@ def test_tar_archive_is_rejected(tmp_path, saved, mode):
     with tarfile.open(archive, mode) as tar:
         tar.add(saved(PLAIN), "a.csv")
     with pytest.raises(StopError, match="is a tar archive; unpack it first"):
-        plan_of(archive)
+        plan_file(archive)
 
 
 def test_parquet_keeps_utc_times_and_flattens_structs(tmp_path):
@@ -211,7 +211,7 @@ def test_parquet_keeps_utc_times_and_flattens_structs(tmp_path):
 def test_comma_in_text_cell_among_numbers_is_decimal_or_asked_about(saved):
     line = '{"time":"2024-03-13T08:00Z","t":%s}\n{"time":"2024-03-13T08:15Z","t":%s}'
     assert read(saved(line % ("21.5", '"21,75"')))[1] == TWO
-    question = plan_of(saved(line % ("21.125", '"1,250"')))
+    question = plan_file(saved(line % ("21.125", '"1,250"')))
     assert isinstance(question, Question)
     assert question.answers[1].meaning == "1,250 is 1.250"
     assert read(saved(line % ("21.125", '"1,250"')), decimal=",")[1][0][2] == 21.125
@@ -226,7 +226,7 @@ def test_workbook_above_the_size_limit_is_rejected(tmp_path, monkeypatch):
     with pytest.raises(
         StopError, match=r"3 MiB of cells; the limit for a spreadsheet is 2 MiB: save its sheets as CSV"
     ):
-        plan_of(tmp_path / "x.xlsx")
+        plan_file(tmp_path / "x.xlsx")
 
 
 @pytest.mark.parametrize(
@@ -293,14 +293,14 @@ def three_days(name, count):
 )
 def test_ambiguous_file_gives_a_question_whose_answers_give_different_plans(saved, text, options):
     path = saved(text, "latin-1")
-    question = plan_of(path)
+    question = plan_file(path)
     assert isinstance(question, Question)
     assert [answer.option for answer in question.answers] == options
     rows = set()
     for answer in question.answers:
         if answer.value:
             value = tuple(answer.value.split("\n")) if answer.field in {"time", "missing"} else answer.value
-            plan = plan_of(path, Options(**{answer.field: value}))
+            plan = plan_file(path, FileOptions(**{answer.field: value}))
             assert isinstance(plan, Plan)
             batch = next(read_batches(plan, path))
             rows.add(str(batch.numbers))
@@ -332,7 +332,7 @@ def test_numbered_intervals_become_timestamps_also_on_a_short_dst_day(saved, nam
 def test_interval_beyond_the_end_of_its_day_is_rejected(saved):
     """It would otherwise fall on the next day."""
     path = saved(of_days("period", {"30/03/2024": 48, "31/03/2024": 47}))
-    plan = plan_of(path, Options(timezone="Europe/London"))
+    plan = plan_file(path, FileOptions(timezone="Europe/London"))
     assert isinstance(plan, Plan)
     assert [bad.text for batch in read_batches(plan, path) for bad in batch.rejected] == ["31/03/2024,47,47"]
 
@@ -348,7 +348,9 @@ def test_repeated_dst_hour_is_resolved_by_row_order_per_device(saved, newest_fir
 
 
 def test_timestamps_in_the_skipped_dst_hour_ask_for_a_fixed_zone(saved):
-    question = plan_of(saved("time,v\n2024-03-31 01:30,1\n2024-03-31 02:30,2\n"), Options(timezone="Europe/Berlin"))
+    question = plan_file(
+        saved("time,v\n2024-03-31 01:30,1\n2024-03-31 02:30,2\n"), FileOptions(timezone="Europe/Berlin")
+    )
     assert isinstance(question, Question)
     assert question.answers[0].option == "--timezone Etc/GMT-1"
 
@@ -359,7 +361,7 @@ def test_plan_and_position_resume_after_a_json_round_trip(saved):
     plan, everything = read(path, timezone="Europe/Berlin")
     first = next(read_batches(plan, path))
     plan = msgspec.json.decode(msgspec.json.encode(plan), type=Plan)
-    position = msgspec.json.decode(msgspec.json.encode(first.position), type=Position)
+    position = msgspec.json.decode(msgspec.json.encode(first.position), type=FilePosition)
     assert 0 < position.row < plan.row_count
     rest = rows_of(plan, path, position)
     assert len(rest) == len(everything) - first.rows
@@ -368,7 +370,7 @@ def test_plan_and_position_resume_after_a_json_round_trip(saved):
 
 def test_damaged_lines_are_rejected_and_other_rows_are_read(saved):
     path = saved('"time","v"\n"2024-03-13 08:0\n"2024-03-13 08:15","2"\n"2024-03-13 08:30"\n"2024-03-13 08:45","4"\n')
-    plan = plan_of(path)
+    plan = plan_file(path)
     assert isinstance(plan, Plan)
     batches = list(read_batches(plan, path))
     assert [list(part.values) for batch in batches for part in batch.numbers] == [[2.0, 4.0]]
@@ -378,7 +380,7 @@ def test_damaged_lines_are_rejected_and_other_rows_are_read(saved):
 def test_invalid_timestamp_rejects_only_its_row(saved):
     for times in (("2024-03-13 08:00", "2024-03-13 08:15"), ("1710316800", "1710317700")):
         path = saved(f"time,t\n{times[0]},21.5\nyesterday,2\n{times[1]},21.75\n")
-        plan = plan_of(path)
+        plan = plan_file(path)
         assert isinstance(plan, Plan)
         (batch,) = read_batches(plan, path)
         assert [list(part.values) for part in batch.numbers] == [[21.5, 21.75]]
@@ -412,13 +414,13 @@ def test_explicit_options_from_a_plan_give_the_same_readings(saved):
 )
 def test_file_without_a_table_is_rejected_with_the_reason(saved, text, reason):
     with pytest.raises(StopError, match=reason):
-        plan_of(saved(text))
+        plan_file(saved(text))
 
 
 def test_compressed_tar_archive_is_not_read_as_a_table(saved):
     path = saved(gzip.compress(b"a.csv".ljust(257, b"\0") + b"ustar" + bytes(250) + PLAIN.encode()))
     with pytest.raises(StopError, match="is a tar archive"):
-        plan_of(path)
+        plan_file(path)
 
 
 def test_long_cell_is_processed_in_linear_time(saved):
@@ -433,11 +435,11 @@ def test_line_full_of_quotes_is_rejected_without_backtracking(saved):
     """The line almost matches the pattern for InfluxDB's line protocol."""
     line = "room state=" + ",state=".join(['"warm"'] * 2_000)
     with pytest.raises(StopError, match="no table of values"):
-        plan_of(saved(f"{line} soon\n"))
+        plan_file(saved(f"{line} soon\n"))
 
 
 def test_integers_with_gaps_are_not_interval_numbers(saved):
-    plan = plan_of(saved("date,v\n" + "".join(f"2024-03-{13 + at // 24},{at % 24 * 3}\n" for at in range(48))))
+    plan = plan_file(saved("date,v\n" + "".join(f"2024-03-{13 + at // 24},{at % 24 * 3}\n" for at in range(48))))
     assert isinstance(plan, Plan)
 
 
@@ -451,7 +453,7 @@ def test_json_list_items_become_numbered_columns(saved):
 
 def test_shapes_beyond_the_limit_are_counted_but_not_stored(monkeypatch):
     monkeypatch.setattr(column_profile, "SHAPES_MAX", 2)
-    column = column_profile.ColumnSurvey()
+    column = column_profile.ColumnProfile()
     column.add(["1", "a-b"], [1, 2])
     column.add(["x y", "2"], [3, 4])
     assert (len(column.examples), column.other_cells) == (2, 1)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater.file_formats import Options, Plan, describe_plan, plan_of, read_batches
+from edgewater.file_formats import FileOptions, Plan, describe_plan, plan_file, read_batches
 
 SHARED = Path(os.environ.get("EDGEWATER_SHARED") or Path(__file__).parents[5] / "shared") / "inputs"
 EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the expected times are UTC without saying so
@@ -34,9 +34,9 @@ def micros(text):
 def test_sample_file_gives_expected_readings_or_a_question(path, wanted):
     if path.suffix == ".xlsx":
         pytest.importorskip("python_calamine")
-    options = Options(timezone=wanted.get("timezone", ""), device_column=wanted.get("device_column", ""))
+    options = FileOptions(timezone=wanted.get("timezone", ""), device_column=wanted.get("device_column", ""))
     try:
-        plan = plan_of(path, options)
+        plan = plan_file(path, options)
     except StopError as error:
         pytest.fail(f"refused: {error}")
     if wanted.get("ask"):

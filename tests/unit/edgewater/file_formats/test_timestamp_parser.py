@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.file_formats.timestamp_parser import zone_of
+from edgewater.file_formats.timestamp_parser import parse_timezone
 from tests.kit.replay_files import opened, reasons
 
 NOON = 1_706_702_400_000_000
@@ -17,7 +17,7 @@ NOON = 1_706_702_400_000_000
 def time_of(folder: Path, cell: str, **options: str) -> int:
     """Return a row's timestamp in microseconds. Raise ValueError with the reason if it is invalid."""
     file, _ = opened(folder, f't,a\n"{cell}",1\n', **options)
-    (part,) = file.parts(10)
+    (part,) = file.read_blocks(10)
     if part.bad:
         raise ValueError(part.bad[0].reason)
     return part.rows[0].ts_us
@@ -87,4 +87,4 @@ def test_unknown_zone_suggests_similar_names(tmp_path: Path, name: str, hint: st
 def test_zone_name_with_hundreds_of_dots_is_a_settings_error() -> None:
     """The standard library tries to import each part as a module, and raises RecursionError."""
     with pytest.raises(SettingsError, match="no timezone"):
-        zone_of("a." * 500 + "/b")
+        parse_timezone("a." * 500 + "/b")

@@ -7,48 +7,48 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.spool.spool import Held, NewBatch, SpoolSettings, read_ledger
+from edge_agent.spool.spool import NewBatch, SpooledMessage, SpoolSettings, read_ledger
 from edgewater.errors import LimitError
 from edgewater.protocol import columns, wire
-from edgewater.protocol.batch_splitting import cut_column
-from edgewater.protocol.batch_to_rows import rows_of_body, values_of
+from edgewater.protocol.batch_splitting import slice_column
+from edgewater.protocol.batch_to_rows import decode_column_values, decode_rows
 from tests.kit.spooled import accepted, batch, open_spool
 
 ROWS = 21
 TYPES = [
-    columns.timestamps("ts", list(range(ROWS))),
-    columns.integers("count", [None if row % 4 == 1 else row - 3 for row in range(ROWS)]),
-    columns.floats("value", [row / 2 for row in range(ROWS)]),
-    columns.booleans("open", [None if row % 5 == 2 else row % 3 == 0 for row in range(ROWS)]),
-    columns.strings("text", [None if row % 7 == 3 else f"ü{row}" for row in range(ROWS)]),
-    columns.strings("state", [None if row % 6 == 5 else "on" if row % 9 else "off" for row in range(ROWS)]),
+    columns.timestamp_column("ts", list(range(ROWS))),
+    columns.integer_column("count", [None if row % 4 == 1 else row - 3 for row in range(ROWS)]),
+    columns.float_column("value", [row / 2 for row in range(ROWS)]),
+    columns.boolean_column("open", [None if row % 5 == 2 else row % 3 == 0 for row in range(ROWS)]),
+    columns.string_column("text", [None if row % 7 == 3 else f"ü{row}" for row in range(ROWS)]),
+    columns.string_column("state", [None if row % 6 == 5 else "on" if row % 9 else "off" for row in range(ROWS)]),
 ]
 
 
 @pytest.mark.parametrize("column", TYPES, ids=lambda column: column.name)
 def test_sliced_column_has_the_same_values_for_every_type_and_range(column: columns.Column) -> None:
     assert {each.type for each in TYPES} == set(columns.TYPES)
-    values = values_of(column)
+    values = decode_column_values(column)
     for start in range(ROWS):
         for end in range(start + 1, ROWS + 1):
-            part = columns.check_column(cut_column(column, start, end))
-            assert values_of(part) == values[start:end]
+            part = columns.check_column(slice_column(column, start, end))
+            assert decode_column_values(part) == values[start:end]
 
 
 def notes(count: int) -> NewBatch:
     """Return numbered rows with long strings."""
-    texts = columns.strings("text", [f"{at:05}" * 20 for at in range(count)])
-    return NewBatch("notes", count, wire.encode_columns([columns.timestamps("ts", list(range(count))), texts]))
+    texts = columns.string_column("text", [f"{at:05}" * 20 for at in range(count)])
+    return NewBatch("notes", count, wire.encode_columns([columns.timestamp_column("ts", list(range(count))), texts]))
 
 
-def rows_in(held: Sequence[Held]) -> list[int]:
+def rows_in(held: Sequence[SpooledMessage]) -> list[int]:
     """Return the row numbers in the order of the messages."""
     found = []
     for each in held:
         header, coded = wire.decode_header(each.message)
         assert (header.rows, header.seq_first) == (each.rows, each.seq_first)
         if header.stream == "notes":
-            found += [row["ts"] for row in rows_of_body(wire.batch_body(header, coded), header.rows)]
+            found += [row["ts"] for row in decode_rows(wire.batch_body(header, coded), header.rows)]
     return found
 
 
@@ -72,9 +72,9 @@ def test_splitting_a_spooled_batch_keeps_first_part_in_place_and_appends_the_res
     settings = SpoolSettings(compress=False, ledger=True)
     spool = open_spool(tmp_path, settings=settings)
     accepted(spool, notes(1000), batch(7.0))
-    (epoch,) = spool.epochs()
-    assert not spool.unsent.cut(epoch, 2, 100), "a single row"
-    assert spool.unsent.cut(epoch, 1, 40_000)
+    (epoch,) = spool.list_sessions()
+    assert not spool.rewriter.split_batch(epoch, 2, 100), "a single row"
+    assert spool.rewriter.split_batch(epoch, 1, 40_000)
     assert spool.batches == epoch.last_seq == 5
     spool.close()
     spool = open_spool(tmp_path, settings=settings)

@@ -10,7 +10,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.names import epoch_created_s, new_epoch
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.wire import Kind, Reason, decode_header
+from edgewater.protocol.wire import GapReason, Kind, decode_header
 
 NOW_S = 1_790_000_000
 NOW_MS = NOW_S * 1000
@@ -63,7 +63,7 @@ def test_gap_record_covers_only_unacknowledged_seqs() -> None:
     dedup = PartitionDedup(0, HERE)
     dedup.apply(0, NOW_MS, batch(1))
     header = decode_header(
-        wire.encode_skip(device=DEVICE, epoch=EPOCH, seq_first=1, seq_last=4, reason=Reason.DROPPED)
+        wire.encode_skip(device=DEVICE, epoch=EPOCH, seq_first=1, seq_last=4, reason=GapReason.DROPPED)
     )[0]
     verdict = dedup.apply(1, NOW_MS, header)
     assert (verdict.outcome, verdict.seq_first, verdict.seq_last) == (Outcome.ACCEPTED, 2, 4)
@@ -91,7 +91,7 @@ def test_closed_epoch_expires_after_thirty_days() -> None:
     assert log.add(batch(1), NOW_MS + 29 * DAY_MS) is Outcome.DUPLICATE
     assert log.add(close(1), NOW_MS + 29 * DAY_MS) is Outcome.CLOSED
     assert log.add(batch(2), NOW_MS + 30 * DAY_MS) is Outcome.EXPIRED
-    assert log.dedup.forgotten(DEVICE, EPOCH)
+    assert log.dedup.is_expired(DEVICE, EPOCH)
     assert log.add(batch(1), NOW_MS + 31 * DAY_MS) is Outcome.EXPIRED
 
 
@@ -117,7 +117,7 @@ def _copied_and_gone_on() -> tuple[Log, Log]:
 
 def test_rereading_the_log_does_not_close_an_epoch_that_continued() -> None:
     bridge, worker = _copied_and_gone_on()
-    worker.dedup.read_again(HERE)
+    worker.dedup.rewind(HERE)
     for header, day in ((batch(1), 0), (close(1), 0), (batch(2), 1)):
         worker.add(header, NOW_MS + day * DAY_MS)
     assert worker.dedup.to_bytes() == bridge.dedup.to_bytes()
@@ -128,7 +128,7 @@ def test_rereading_the_log_does_not_close_an_epoch_that_continued() -> None:
 def test_close_lost_with_the_log_is_undone_by_rereading() -> None:
     bridge, worker = _copied_and_gone_on()
     worker.add(close(2), NOW_MS + DAY_MS)
-    worker.dedup.read_again(HERE)
+    worker.dedup.rewind(HERE)
     for header, day in ((batch(1), 0), (close(1), 0), (batch(2), 1)):
         worker.add(header, NOW_MS + day * DAY_MS)
     assert worker.dedup.to_bytes() == bridge.dedup.to_bytes()
@@ -139,7 +139,7 @@ def test_deleted_batch_that_cancelled_the_expiry_still_cancels_it() -> None:
     worker = Log(PartitionDedup(0, HERE))
     for header in (batch(1), close(1)):
         worker.add(header)
-    assert worker.dedup.pass_hole(PartitionDedup.from_bytes(bridge.dedup.to_bytes()), 3, []) == 1
+    assert worker.dedup.skip_deleted_records(PartitionDedup.from_bytes(bridge.dedup.to_bytes()), 3, []) == 1
     worker.dedup.next_offset = 3
     assert worker.dedup.to_bytes() == bridge.dedup.to_bytes()
 
@@ -152,8 +152,8 @@ def test_epoch_ahead_of_a_truncated_log_stays_open_after_deleted_records() -> No
     bridge = Log(PartitionDedup(0, HERE))
     for header in (batch(1), close(1)):
         bridge.add(header)
-    worker.dedup.read_again(HERE)
-    worker.dedup.pass_hole(PartitionDedup.from_bytes(bridge.dedup.to_bytes()), 2, [])
+    worker.dedup.rewind(HERE)
+    worker.dedup.skip_deleted_records(PartitionDedup.from_bytes(bridge.dedup.to_bytes()), 2, [])
     worker.dedup.next_offset = 2
     for log in (bridge, worker):
         log.add(batch(2), NOW_MS + DAY_MS)
@@ -172,7 +172,7 @@ def test_epochs_are_scanned_only_when_one_is_due(monkeypatch: pytest.MonkeyPatch
             assert log.add(batch(seq, epoch), NOW_MS + day * DAY_MS) is Outcome.ACCEPTED
         log.add(close(5, epoch), NOW_MS + day * DAY_MS)
     assert len(looks) == 1 + 10
-    assert [log.dedup.forgotten(DEVICE, epoch) for epoch in epochs] == [True] * 10 + [False] * 30
+    assert [log.dedup.is_expired(DEVICE, epoch) for epoch in epochs] == [True] * 10 + [False] * 30
 
 
 def test_cached_encoding_follows_every_change_and_round_trips() -> None:
@@ -209,7 +209,7 @@ def test_epoch_from_the_future_is_forgotten_thirty_days_after_its_creation_time(
     assert log.add(batch(1, future), NOW_MS + 394 * DAY_MS) is Outcome.DUPLICATE
     right = new_epoch((NOW_S + 366 * 24 * 3600) * 1_000_000, 7, 0)
     assert log.add(batch(1, right), NOW_MS + 395 * DAY_MS) is Outcome.ACCEPTED
-    assert log.dedup.forgotten(DEVICE, future)
+    assert log.dedup.is_expired(DEVICE, future)
 
 
 def test_clock_that_is_always_ahead_does_not_accumulate_epochs() -> None:
@@ -273,11 +273,11 @@ def test_in_marker_never_lowers_an_acknowledged_seq() -> None:
     for partition, upto in ((dedup, 2), (other, 1)):
         for seq in range(1, upto + 1):
             message = wire.encode_batch(b"", device=device, epoch=epoch, seq=seq, rows=1, stream="readings")
-            partition.apply(seq - 1, 0, wire.message_header(message))
-    dedup.apply(2, 0, wire.message_header(wire.encode_marker(Kind.OUT, shard=shard, table_number=2)))
+            partition.apply(seq - 1, 0, wire.parse_message_header(message))
+    dedup.apply(2, 0, wire.parse_message_header(wire.encode_marker(Kind.OUT, shard=shard, table_number=2)))
     state = other.shard_state(shard)
     marker = wire.encode_marker(Kind.IN, shard=shard, table_number=3, out_partition=1, out_offset=1, state=state)
-    assert dedup.apply(3, 0, wire.message_header(marker), state).outcome is Outcome.MOVED
+    assert dedup.apply(3, 0, wire.parse_message_header(marker), state).outcome is Outcome.MOVED
     assert dedup.acknowledged(device, epoch) == 2
 
 
@@ -285,11 +285,13 @@ def test_rereading_resets_shard_ownership_but_keeps_acknowledged_seqs() -> None:
     device, epoch = "dev-1", new_epoch(1_790_000_000_000_000, 1, 0)
     shard = shard_of(device)
     dedup = PartitionDedup(0, [0] * 256)
-    header = wire.message_header(wire.encode_batch(b"", device=device, epoch=epoch, seq=1, rows=1, stream="readings"))
+    header = wire.parse_message_header(
+        wire.encode_batch(b"", device=device, epoch=epoch, seq=1, rows=1, stream="readings")
+    )
     dedup.apply(0, 0, header)
-    dedup.apply(1, 0, wire.message_header(wire.encode_marker(Kind.OUT, shard=shard, table_number=2)))
+    dedup.apply(1, 0, wire.parse_message_header(wire.encode_marker(Kind.OUT, shard=shard, table_number=2)))
     assert dedup.out_offset(shard) == 1
-    dedup.read_again([0] * 256)
+    dedup.rewind([0] * 256)
     assert (dedup.next_offset, dedup.owns(device), dedup.table_number(shard), dedup.out_offset(shard)) == (
         0,
         True,

@@ -10,7 +10,7 @@ from edgewater.protocol import health_reports, topics
 from edgewater.protocol.streams import DEAD_LETTER_COLUMNS, READINGS_COLUMNS
 
 
-def report(problem: str = "") -> health_reports.Report:
+def report(problem: str = "") -> health_reports.HealthReport:
     """Return a typical report."""
     return health_reports.make_report(time_us=5, backlog_batches=2, backlog_bytes=900, rows_dropped=0, problem=problem)
 
@@ -43,7 +43,7 @@ def test_invalid_report_raises_decode_error(data: bytes) -> None:
 
 
 def test_report_topic_is_parsed_and_covered_by_bridge_filters() -> None:
-    assert topics.device_of(topics.report_topic("pi4")) == ("report", "pi4")
+    assert topics.split_device_topic(topics.report_topic("pi4")) == ("report", "pi4")
     assert "edgewater/report/+/+" in topics.shard_filters()
 
 

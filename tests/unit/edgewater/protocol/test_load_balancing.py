@@ -8,14 +8,14 @@ from collections import Counter
 import pytest
 
 from edgewater.errors import RejectError, SettingsError
-from edgewater.protocol.load_balancing import STRATEGIES, Endpoint, balancer, parse_endpoints
+from edgewater.protocol.load_balancing import STRATEGIES, Endpoint, create_balancer, parse_endpoints
 
 THREE = (Endpoint("a", 5), Endpoint("b", 1), Endpoint("c", 1))
 
 
 def picks(strategy: str, count: int = 7000) -> Counter[str]:
     """Count how often each endpoint is picked."""
-    chooser = balancer(strategy, THREE, random.Random(7))
+    chooser = create_balancer(strategy, THREE, random.Random(7))
     return Counter(chooser.pick().url for _ in range(count))
 
 
@@ -26,7 +26,7 @@ def test_strategies_distribute_picks_evenly_or_by_weight() -> None:
 
 
 def test_weighted_strategy_does_not_starve_light_endpoints() -> None:
-    chooser = balancer("weighted", THREE, random.Random(1))
+    chooser = create_balancer("weighted", THREE, random.Random(1))
     found = [chooser.pick().url for _ in range(70)]
     assert all(set(found[i : i + 14]) == {"a", "b", "c"} for i in range(56))
 
@@ -43,7 +43,7 @@ def test_many_agents_spread_by_weight_on_first_pick_and_on_failover(strategy: st
     generator = random.Random(seed)
     weights = {"a": 5.0, "b": 2.0, "c": 1.0} if strategy == "weighted" else dict.fromkeys("abc", 1.0)
     endpoints = [Endpoint(url, weight) for url, weight in weights.items()]
-    agents = [balancer(strategy, endpoints, generator) for _ in range(300)]
+    agents = [create_balancer(strategy, endpoints, generator) for _ in range(300)]
     first = [agent.pick().url for agent in agents]
     total = sum(weights.values())
     assert _chi_square(Counter(first), {url: weight / total for url, weight in weights.items()}) < 23.1, Counter(first)
@@ -54,7 +54,7 @@ def test_many_agents_spread_by_weight_on_first_pick_and_on_failover(strategy: st
 
 def test_weight_zero_is_used_only_if_nothing_else_is_left() -> None:
     endpoints = (Endpoint("a"), Endpoint("b", 0), Endpoint("c", 0))
-    choosers = [balancer("weighted", endpoints, random.Random(number)) for number in range(60)]
+    choosers = [create_balancer("weighted", endpoints, random.Random(number)) for number in range(60)]
     assert {chooser.pick().url for chooser in choosers for _ in range(3)} == {"a"}
     found = Counter(chooser.pick({"a"}).url for chooser in choosers)
     assert min(found["b"], found["c"]) > 15
@@ -68,7 +68,7 @@ def test_semicolon_in_a_password_does_not_leak_into_the_error() -> None:
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_excluded_endpoints_are_avoided_unless_all_are_excluded(strategy: str) -> None:
-    chooser = balancer(strategy, THREE, random.Random(3))
+    chooser = create_balancer(strategy, THREE, random.Random(3))
     assert {chooser.pick({"a", "b"}).url for _ in range(20)} == {"c"}
     assert chooser.pick({"a", "b", "c"}).url in "abc"
 
@@ -82,8 +82,8 @@ def test_endpoints_are_parsed_with_weights_and_invalid_options_are_rejected() ->
 
 def test_duplicate_endpoint_unknown_strategy_and_empty_list_are_rejected() -> None:
     with pytest.raises(SettingsError, match="twice"):
-        balancer("random", (Endpoint("a"), Endpoint("a")), random.Random())
+        create_balancer("random", (Endpoint("a"), Endpoint("a")), random.Random())
     with pytest.raises(SettingsError, match="least"):
-        balancer("least", THREE, random.Random())
+        create_balancer("least", THREE, random.Random())
     with pytest.raises(SettingsError, match="0 endpoints"):
-        balancer("random", (), random.Random())
+        create_balancer("random", (), random.Random())

@@ -7,8 +7,8 @@ import pytest
 
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, StopError
-from edgewater.protocol.shard_tables import Table, decode_table, encode_table, first_table, newest_table
-from edgewater.protocol.sharding import Ring, shard_of, shard_table
+from edgewater.protocol.shard_tables import ShardTable, decode_table, encode_table, first_table, newest_table
+from edgewater.protocol.sharding import HashRing, shard_of, shard_table
 
 
 def test_shard_of_a_device_is_stable() -> None:
@@ -24,7 +24,7 @@ def test_adding_a_member_moves_its_share_of_shards_only_to_it() -> None:
 
 
 def test_ring_distributes_keys_by_weight() -> None:
-    ring = Ring({"big": 3.0, "small": 1.0, "none": 0.0})
+    ring = HashRing({"big": 3.0, "small": 1.0, "none": 0.0})
     owners = [ring.owner(str(key)) for key in range(20_000)]
     assert 0.65 < owners.count("big") / len(owners) < 0.85
     assert "none" not in owners
@@ -33,12 +33,12 @@ def test_ring_distributes_keys_by_weight() -> None:
 def test_empty_ring_and_invalid_weights_are_rejected() -> None:
     for members in ({}, {"a": 0.0}, {"a": -1.0}):
         with pytest.raises(RejectError):
-            Ring(members)
+            HashRing(members)
 
 
 def test_only_the_first_table_with_the_next_number_counts() -> None:
     one, other = first_table(4), first_table(8)
-    second = Table(1, 2, other.partitions)
+    second = ShardTable(1, 2, other.partitions)
     records = [b"garbage", encode_table(second), encode_table(one), encode_table(other), encode_table(second)]
     assert newest_table(records[:3]) == one
     assert newest_table(records) == second
@@ -46,7 +46,7 @@ def test_only_the_first_table_with_the_next_number_counts() -> None:
 
 
 def test_invalid_table_raises_decode_error() -> None:
-    for wrong in (Table(1, 1, (0,) * 3), Table(0, 1, (0,) * limits.SHARDS)):
+    for wrong in (ShardTable(1, 1, (0,) * 3), ShardTable(0, 1, (0,) * limits.SHARDS)):
         with pytest.raises(DecodeError):
             decode_table(msgspec.msgpack.encode(wrong))
 

@@ -15,14 +15,14 @@ from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError
 from edgewater.protocol import acknowledgements, columns, health_reports, shard_tables, topics, wire
 from edgewater.protocol.dead_letter_records import decode_dead_letter
-from edgewater.protocol.names import EPOCH_MAX, check_device, check_stream, device_name
+from edgewater.protocol.names import EPOCH_MAX, check_device, check_stream, sanitize_device_name
 from edgewater.protocol.sharding import shard_of
 from stream_jobs.checkpoints.records import decode_checkpoint
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "wire"
 EPOCH = 911_234_005_414_707_205
 CLOSE = partial(wire.encode_close, device="pump-7", epoch=EPOCH, seq_last=7)
-SKIP = partial(wire.encode_skip, device="pump-7", epoch=EPOCH, seq_first=7, seq_last=7, reason=wire.Reason.LOST)
+SKIP = partial(wire.encode_skip, device="pump-7", epoch=EPOCH, seq_first=7, seq_last=7, reason=wire.GapReason.LOST)
 MARKER = partial(wire.encode_marker, wire.Kind.OUT, shard=7, table_number=7)
 
 
@@ -34,15 +34,15 @@ MARKER = partial(wire.encode_marker, wire.Kind.OUT, shard=7, table_number=7)
     ],
 )  # fmt: skip
 def test_any_hostname_converts_to_a_valid_device_name(host: str, name: str) -> None:
-    assert check_device(device_name(host)) == name
+    assert check_device(sanitize_device_name(host)) == name
 
 
 def test_topic_round_trips_and_wrong_shard_is_rejected() -> None:
-    assert topics.device_of(topics.batch_topic("pi-4")) == ("batch", "pi-4")
-    assert topics.device_of(topics.hello_topic("pi-4")) == ("hello", "pi-4")
+    assert topics.split_device_topic(topics.batch_topic("pi-4")) == ("batch", "pi-4")
+    assert topics.split_device_topic(topics.hello_topic("pi-4")) == ("hello", "pi-4")
     wrong = (shard_of("pi-4") + 1) % 256
     with pytest.raises(DecodeError, match=f"names shard '{wrong}'"):
-        topics.device_of(f"edgewater/batch/{wrong}/pi-4")
+        topics.split_device_topic(f"edgewater/batch/{wrong}/pi-4")
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "x" * 129, "ü", "a\n", "..", "#", "+"])
@@ -76,24 +76,24 @@ def test_deeply_nested_message_raises_decode_error(kilobyte: bytes) -> None:
 
 
 def test_hello_and_acknowledgement_round_trip() -> None:
-    hello = acknowledgements.make_hello(b"12345678", (acknowledgements.HeldEpoch(EPOCH, 5, True),))
+    hello = acknowledgements.make_hello(b"12345678", (acknowledgements.SpooledEpoch(EPOCH, 5, True),))
     assert acknowledgements.decode_hello(acknowledgements.encode(hello)) == hello
     answer = acknowledgements.make_acknowledgement(b"12345678", ((EPOCH, 4),), 1_790_000_000_000_000)
     assert acknowledgements.decode_acknowledgement(acknowledgements.encode(answer)) == answer
     with pytest.raises(LimitError):
-        acknowledgements.make_hello(b"12345678", (acknowledgements.HeldEpoch(EPOCH, 5, True),) * 65)
+        acknowledgements.make_hello(b"12345678", (acknowledgements.SpooledEpoch(EPOCH, 5, True),) * 65)
 
 
 def golden_messages() -> dict[str, bytes]:
     """Return one message of each kind, built from fixed values."""
     body = wire.encode_columns(
         [
-            columns.timestamps("ts", array("q", [1_790_000_000_000_000, 1_790_000_000_200_000])),
-            columns.dictionary("name", array("B", [0, 1]), ("cpu_percent", "load_1m")),
-            columns.floats("value", array("d", [12.5, 0.75])),
-            columns.integers("count", [None, -(1 << 63)]),
-            columns.booleans("ok", [True, False]),
-            columns.strings("note", ["grüß", "gott"]),
+            columns.timestamp_column("ts", array("q", [1_790_000_000_000_000, 1_790_000_000_200_000])),
+            columns.dictionary_column("name", array("B", [0, 1]), ("cpu_percent", "load_1m")),
+            columns.float_column("value", array("d", [12.5, 0.75])),
+            columns.integer_column("count", [None, -(1 << 63)]),
+            columns.boolean_column("ok", [True, False]),
+            columns.string_column("note", ["grüß", "gott"]),
         ]
     )
     common = {"device": "pi4", "epoch": EPOCH}
@@ -113,10 +113,10 @@ def golden_messages() -> dict[str, bytes]:
             **common,
             seq_first=8,
             seq_last=9,
-            reason=wire.Reason.DROPPED,
-            skipped=[wire.Skipped(8, "readings", 1000), wire.Skipped(9, "events", 1)],
+            reason=wire.GapReason.DROPPED,
+            skipped=[wire.SkippedBatch(8, "readings", 1000), wire.SkippedBatch(9, "events", 1)],
         ),
-        "lost": wire.encode_skip(**common, seq_first=10, seq_last=1_000_000, reason=wire.Reason.LOST),
+        "lost": wire.encode_skip(**common, seq_first=10, seq_last=1_000_000, reason=wire.GapReason.LOST),
         "close": wire.encode_close(**common, seq_last=9),
         "out": wire.encode_marker(wire.Kind.OUT, shard=17, table_number=2),
         "in": wire.encode_marker(wire.Kind.IN, shard=17, table_number=2, out_offset=99, state=b"\x90"),
@@ -138,9 +138,9 @@ def test_wire_format_matches_the_golden_files(name: str) -> None:
 
 def test_long_gap_record_is_small_and_round_trips() -> None:
     """An offline device stores these records, so they must be small."""
-    listed = [wire.Skipped(seq, ("readings", "alarms")[seq % 9 == 0], 20) for seq in range(1, 513)]
+    listed = [wire.SkippedBatch(seq, ("readings", "alarms")[seq % 9 == 0], 20) for seq in range(1, 513)]
     message = wire.encode_skip(
-        device="pi4", epoch=EPOCH, seq_first=1, seq_last=512, reason=wire.Reason.DROPPED, skipped=listed
+        device="pi4", epoch=EPOCH, seq_first=1, seq_last=512, reason=wire.GapReason.DROPPED, skipped=listed
     )
     assert len(message) < 300
     assert wire.decode_skipped(*wire.decode_header(message)) == listed
@@ -148,17 +148,17 @@ def test_long_gap_record_is_small_and_round_trips() -> None:
 
 def test_invalid_column_values_are_rejected() -> None:
     with pytest.raises(LimitError, match="column n value of 9223372036854775808"):
-        columns.integers("n", [1 << 63])
+        columns.integer_column("n", [1 << 63])
     with pytest.raises(RejectError, match="surrogate"):
-        columns.strings("s", ["\ud800"])
+        columns.string_column("s", ["\ud800"])
     with pytest.raises(RejectError, match="2 rows"):
-        wire.encode_columns([columns.integers("a", [1]), columns.integers("b", [1, 2])])
+        wire.encode_columns([columns.integer_column("a", [1]), columns.integer_column("b", [1, 2])])
     with pytest.raises(LimitError, match="batch rows"):
-        wire.encode_columns([columns.integers("a", array("q", bytes(8 * 65_537)))])
+        wire.encode_columns([columns.integer_column("a", array("q", bytes(8 * 65_537)))])
     with pytest.raises(LimitError, match="batch rows of 0"):
         wire.encode_columns([])
     with pytest.raises(RejectError, match="same name"):
-        wire.encode_columns([columns.integers("a", [1]), columns.integers("a", [1])])
+        wire.encode_columns([columns.integer_column("a", [1]), columns.integer_column("a", [1])])
 
 
 def test_body_that_inflates_beyond_its_declared_size_is_rejected() -> None:
@@ -185,10 +185,10 @@ def test_invalid_names_in_a_received_header_are_rejected() -> None:
     """Any publisher can write a header, and its names reach tables and terminals."""
     made = wire.encode_batch(b"x", device="pump", epoch=1 << 40, seq=1, rows=1, stream="rows", function="tank")
     for name in (b"pump", b"rows", b"tank"):
-        size = wire.message_header(made).header_bytes
+        size = wire.parse_message_header(made).header_bytes
         head = made[: size - 4].replace(name, b"a\x1b[m")
         with pytest.raises(DecodeError):
-            wire.message_header(head + zlib.crc32(head).to_bytes(4, "little") + made[size:])
+            wire.parse_message_header(head + zlib.crc32(head).to_bytes(4, "little") + made[size:])
 
 
 @pytest.mark.parametrize(
@@ -206,10 +206,10 @@ def test_header_numbers_are_accepted_at_their_limits_and_rejected_beyond(
     encode: Callable[..., bytes], field: str, taken: tuple[int, ...], refused: tuple[int, ...]
 ) -> None:
     for number in taken:
-        wire.message_header(encode(**{field: number}))
+        wire.parse_message_header(encode(**{field: number}))
     for number in refused:
         with pytest.raises(DecodeError):
-            wire.message_header(encode(**{field: number}))
+            wire.parse_message_header(encode(**{field: number}))
 
 
 def test_uncompressed_body_is_accepted_at_its_limit_and_rejected_beyond() -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.errors import SettingsError, redacted
-from edgewater.settings.loading import add_options, flags_from, load, sample, setting
+from edgewater.errors import SettingsError, redact_url
+from edgewater.settings.loading import add_options, flags_from, load_settings, render_sample_section, setting
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,11 +47,14 @@ def test_renamed_setting_is_accepted_under_former_names_in_every_source(tmp_path
     file.write_text(f"[example]\n{name} = 'file'\n")
     variable = {f"EDGEWATER_EXAMPLE__{name.upper()}": "environment"}
     option = f"--{name.replace('_', '-')}"
-    assert load(Renamed, "example", file=file, environment={}).mqtt == "file"
-    assert load(Renamed, "example", file=file, environment=variable).mqtt == "environment"
+    assert load_settings(Renamed, "example", file=file, environment={}).mqtt == "file"
+    assert load_settings(Renamed, "example", file=file, environment=variable).mqtt == "environment"
     for other in ("--mqtt", "--broker"):
-        assert load(Renamed, "example", file=file, environment=variable, flags=options(other, "o")).mqtt == "o"
-    assert load(Renamed, "example", environment={}, flags=options(option, "same", "--mqtt", "same")).mqtt == "same"
+        assert load_settings(Renamed, "example", file=file, environment=variable, flags=options(other, "o")).mqtt == "o"
+    assert (
+        load_settings(Renamed, "example", environment={}, flags=options(option, "same", "--mqtt", "same")).mqtt
+        == "same"
+    )
 
 
 def test_conflicting_values_under_two_names_are_rejected(tmp_path: Path) -> None:
@@ -59,27 +62,27 @@ def test_conflicting_values_under_two_names_are_rejected(tmp_path: Path) -> None
     file.write_text("[example]\nmqtt_url = 'a'\nmqtt = 'b'\n")
     keep = "are one setting with two values; give it once, as mqtt$"
     with pytest.raises(SettingsError, match=rf"e\.toml:3 \[example\] mqtt_url and \[example\] mqtt {keep}"):
-        load(Renamed, "example", file=file, environment={})
+        load_settings(Renamed, "example", file=file, environment={})
     environment = {"EDGEWATER_EXAMPLE__MQTT": "a", "EDGEWATER_EXAMPLE__BROKER": "b"}
     with pytest.raises(SettingsError, match=rf"__MQTT and environment variable EDGEWATER_EXAMPLE__BROKER {keep}"):
-        load(Renamed, "example", environment=environment)
+        load_settings(Renamed, "example", environment=environment)
     with pytest.raises(SettingsError, match=rf"option --mqtt and option --mqtt-url {keep}"):
-        load(Renamed, "example", environment={}, flags=options("--mqtt", "a", "--mqtt-url", "b"))
+        load_settings(Renamed, "example", environment={}, flags=options("--mqtt", "a", "--mqtt-url", "b"))
 
 
 def test_former_names_are_hidden_from_help_sample_and_hints(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         options("--help")
-    assert "mqtt-url" not in capsys.readouterr().out + sample(Renamed, "example")
+    assert "mqtt-url" not in capsys.readouterr().out + render_sample_section(Renamed, "example")
     with pytest.raises(SettingsError, match=r"did you mean mqtt\?$"):
-        load(Renamed, "example", environment={"EDGEWATER_EXAMPLE__MQTT_URLS": "x"})
+        load_settings(Renamed, "example", environment={"EDGEWATER_EXAMPLE__MQTT_URLS": "x"})
 
 
 def test_later_source_overrides_earlier_source(tmp_path: Path) -> None:
     file = tmp_path / "edgewater.toml"
     file.write_text("[example]\nurl = 'file'\nin_flight_max = 20\nstrict = true\n[log]\nz = 1\n")
     environment = {"EDGEWATER_EXAMPLE__IN_FLIGHT_MAX": "30", "EDGEWATER_EXAMPLE__URL": "environment"}
-    found = load(Example, "example", file=file, environment=environment, flags={"url": "flag", "policy": None})
+    found = load_settings(Example, "example", file=file, environment=environment, flags={"url": "flag", "policy": None})
     assert (found.url, found.in_flight_max, found.strict, found.policy) == ("flag", 30, True, "reject")
 
 
@@ -109,16 +112,16 @@ def test_later_source_overrides_earlier_source(tmp_path: Path) -> None:
 )
 def test_invalid_value_error_names_option_value_and_allowed_values(flags: dict[str, object], message: str) -> None:
     with pytest.raises(SettingsError, match=message):
-        load(Example, "example", environment={}, flags=flags)
+        load_settings(Example, "example", environment={}, flags=flags)
 
 
 def test_mistyped_setting_suggests_the_closest_name(tmp_path: Path) -> None:
     file = tmp_path / "e.toml"
     file.write_text("[example]\nin_flight_mx = 3\n")
     with pytest.raises(SettingsError, match=r"e\.toml:2 \[example\]: .*in_flight_mx.*did you mean in_flight_max"):
-        load(Example, "example", file=file, environment={})
+        load_settings(Example, "example", file=file, environment={})
     with pytest.raises(SettingsError, match="EDGEWATER_EXAMPLE__ULR"):
-        load(Example, "example", environment={"EDGEWATER_EXAMPLE__ULR": "x"})
+        load_settings(Example, "example", environment={"EDGEWATER_EXAMPLE__ULR": "x"})
 
 
 @pytest.mark.parametrize("content", [b"not toml at all [", b"\xff\xff\x00", b"example = 3"])
@@ -126,19 +129,19 @@ def test_invalid_or_missing_file_is_named_in_the_error(tmp_path: Path, content: 
     file = tmp_path / "e.toml"
     file.write_bytes(content)
     with pytest.raises(SettingsError, match=r"e\.toml"):
-        load(Example, "example", file=file, environment={})
+        load_settings(Example, "example", file=file, environment={})
     with pytest.raises(SettingsError, match="does not exist"):
-        load(Example, "example", file=tmp_path / "none.toml", environment={})
+        load_settings(Example, "example", file=tmp_path / "none.toml", environment={})
 
 
 def test_options_and_sample_file_follow_the_declaration(tmp_path: Path) -> None:
     parser = argparse.ArgumentParser()
     add_options(parser, Example)
     arguments = parser.parse_args(["--in-flight-max", "7"])
-    assert load(Example, "example", environment={}, flags=flags_from(arguments, Example)).in_flight_max == 7
+    assert load_settings(Example, "example", environment={}, flags=flags_from(arguments, Example)).in_flight_max == 7
     file = tmp_path / "sample.toml"
-    file.write_text(sample(Example, "example").replace("# url", "url").replace("# strict", "strict"))
-    assert load(Example, "example", file=file, environment={}) == Example()
+    file.write_text(render_sample_section(Example, "example").replace("# url", "url").replace("# strict", "strict"))
+    assert load_settings(Example, "example", file=file, environment={}) == Example()
 
 
 @pytest.mark.parametrize(
@@ -156,17 +159,17 @@ def test_options_and_sample_file_follow_the_declaration(tmp_path: Path) -> None:
     ],
 )
 def test_sizes_and_durations_accept_units(name: str, text: str, value: float) -> None:
-    found = getattr(load(Example, "example", environment={}, flags={name: text}), name)
+    found = getattr(load_settings(Example, "example", environment={}, flags={name: text}), name)
     assert found == value
     assert type(found) is type(value)
 
 
-def error_of(tmp_path: Path, content: str) -> str:
+def load_error_message(tmp_path: Path, content: str) -> str:
     """Return the error from loading a file with this content, without the folder's path."""
     file = tmp_path / "edgewater.toml"
     file.write_text(content)
     with pytest.raises(SettingsError) as caught:
-        load(Example, "example", file=file, environment={})
+        load_settings(Example, "example", file=file, environment={})
     return str(caught.value).replace(f"{tmp_path}{os.sep}", "")
 
 
@@ -200,21 +203,21 @@ ONCE = "a name may stand once in a section, and a section once in a file"
     ],
 )  # fmt: skip
 def test_error_in_file_gives_line_value_and_advice(tmp_path: Path, content: str, message: str) -> None:
-    assert error_of(tmp_path, content) == message
+    assert load_error_message(tmp_path, content) == message
 
 
 def test_unreadable_settings_file_is_explained(tmp_path: Path) -> None:
     with pytest.raises(SettingsError, match="is a directory; give the file in it"):
-        load(Example, "example", file=tmp_path, environment={})
+        load_settings(Example, "example", file=tmp_path, environment={})
     file = tmp_path / "e.toml"
     file.write_bytes(b"[example]\nurl = 'ok'\n# \x81\n")
     with pytest.raises(SettingsError, match=r"e\.toml:3: this is not UTF-8"):
-        load(Example, "example", file=file, environment={})
+        load_settings(Example, "example", file=file, environment={})
     file.write_text("x = " + "[" * 100_000)
     with pytest.raises(SettingsError, match="nested too deeply"):
-        load(Example, "example", file=file, environment={})
+        load_settings(Example, "example", file=file, environment={})
     file.write_bytes(b"\xef\xbb\xbf[example]\r\nurl = 'windows'\r\n")
-    assert load(Example, "example", file=file, environment={}).url == "windows"
+    assert load_settings(Example, "example", file=file, environment={}).url == "windows"
 
 
 @pytest.mark.parametrize(
@@ -228,18 +231,18 @@ def test_unreadable_settings_file_is_explained(tmp_path: Path) -> None:
 )
 def test_mistyped_environment_variable_is_rejected_with_a_hint(variable: str, message: str) -> None:
     with pytest.raises(SettingsError) as caught:
-        load(Example, "example", environment={variable: "x"})
+        load_settings(Example, "example", environment={variable: "x"})
     assert variable in str(caught.value)
     assert message in str(caught.value)
 
 
 def test_unrelated_environment_variables_are_ignored() -> None:
     environment = {"EDGEWATER_LOG__PORT": "x", "EDGEWATER_CRASH_POINT": "a", "EDGEWATER_CACHE_DIR": "c", "PATH": "p"}
-    assert load(Example, "example", environment=environment) == Example()
+    assert load_settings(Example, "example", environment=environment) == Example()
 
 
 def test_redaction_hides_password_of_first_url_without_slashes() -> None:
-    assert redacted("mqtts:me:secret@host,mqtt://b") == "***@host,mqtt://b"
+    assert redact_url("mqtts:me:secret@host,mqtt://b") == "***@host,mqtt://b"
 
 
 @pytest.mark.parametrize(
@@ -258,9 +261,9 @@ def test_redaction_hides_password_of_first_url_without_slashes() -> None:
     ],
 )
 def test_passwords_in_urls_never_appear_in_errors(url: str, shown: str, tmp_path: Path) -> None:
-    assert redacted(url) == shown
+    assert redact_url(url) == shown
     for flags in ({"in_flight_max": url}, {"strict": url}, {"policy": url}):
         with pytest.raises(SettingsError) as caught:
-            load(Example, "example", environment={}, flags=flags)
+            load_settings(Example, "example", environment={}, flags=flags)
         assert "secret" not in str(caught.value) or "://" not in url
-    assert "secret" not in error_of(tmp_path, f"[example]\nstrict = ['mqtt://me:secret@{'x' * 300}']\n")
+    assert "secret" not in load_error_message(tmp_path, f"[example]\nstrict = ['mqtt://me:secret@{'x' * 300}']\n")

@@ -11,15 +11,15 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from edge_agent.install.launch import switch, write_json
+from edge_agent.install.launch import switch_version, write_json
 from edge_agent.install.steps import write_file
 from edgewater.system.durable_folders import make_folder
 from edgewater.tls.identity_files import replace_file
 from edgewater_server.ca.sensor_passwords import add_sensor
-from edgewater_server.log_server.batches import validate
+from edgewater_server.log_server.batches import validate_batch
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
-from lake.tables.staging import Link, stage
+from lake.tables.staging import PositionUpdate, stage
 from lake.transaction_log.records import INLINE_STATE_BYTES_MAX
 from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition
 
@@ -53,7 +53,9 @@ def _held(path: Path) -> object:
 def stages(root: Path) -> None:
     """Stage rows, and a state that is too large for the transaction's record."""
     state = b"s" * (INLINE_STATE_BYTES_MAX + 1)
-    link = Link(job="j", partition=0, origin_transaction=0, offset=1, topic_id="t", last_record_crc=7, state=state)
+    link = PositionUpdate(
+        job="j", partition=0, origin_transaction=0, offset=1, topic_id="t", last_record_crc=7, state=state
+    )
     stage(DirectoryStorage(root), paths.new_id(), {}, {"t": pa.table({"a": [1]})}, [link], {})
 
 
@@ -62,7 +64,7 @@ def recovers(root: Path) -> None:
     make_folder(root / "t-0")
     partition = make_partition(root / "t-0")
     batch = make_batch([b"x"])
-    partition.append(validate(batch), batch, None)
+    partition.append(validate_batch(batch), batch, None)
     partition.close()
     make_partition(root / "t-0").close()
 
@@ -70,7 +72,7 @@ def recovers(root: Path) -> None:
 def switches(root: Path) -> None:
     """Switch the version of the agent that runs next."""
     make_folder(root / "2" / "bin")
-    switch(root, "2")
+    switch_version(root, "2")
 
 
 @pytest.mark.parametrize(

@@ -50,8 +50,8 @@ def on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Make the run directory appear to be on a disk, and return the stand-in for shared memory."""
     memory = tmp_path / "memory"
     memory.mkdir()
-    monkeypatch.setattr("edgewater.system.status_file._on_a_disk", lambda _path: True)
-    monkeypatch.setattr("edgewater.system.status_file._MEMORY", memory)
+    monkeypatch.setattr("edgewater.system.status_file._is_on_disk", lambda _path: True)
+    monkeypatch.setattr("edgewater.system.status_file._SHARED_MEMORY", memory)
     return memory
 
 
@@ -59,8 +59,8 @@ def test_status_stays_in_the_run_directory_if_that_is_not_on_a_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Containers may share the folder but not their memory."""
-    monkeypatch.setattr("edgewater.system.status_file._on_a_disk", lambda path: path != Path("/"))
-    monkeypatch.setattr("edgewater.system.status_file._MEMORY", tmp_path)
+    monkeypatch.setattr("edgewater.system.status_file._is_on_disk", lambda path: path != Path("/"))
+    monkeypatch.setattr("edgewater.system.status_file._SHARED_MEMORY", tmp_path)
     StatusFile(tmp_path / "run", "x").write(number=1)
     assert not (tmp_path / "run" / "x.json").is_symlink()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from edgewater.text.doctor_findings import Finding, shown
+from edgewater.text.doctor_findings import Finding, format_findings
 
 FINDINGS = [
     Finding("clock", "ok", "synchronized"),
@@ -11,10 +11,10 @@ FINDINGS = [
 
 
 def test_findings_are_aligned_and_escaped() -> None:
-    assert shown(FINDINGS) == [
+    assert format_findings(FINDINGS) == [
         "ok    clock     synchronized",
         "fail  identity  no key\\nat \\x1b[2J\n                  -> enroll again",
     ]
-    assert shown(FINDINGS, with_checks=False)[0] == "ok    synchronized"
-    assert shown(FINDINGS[:1]) == ["ok    clock     synchronized"]
-    assert shown([]) == []
+    assert format_findings(FINDINGS, with_checks=False)[0] == "ok    synchronized"
+    assert format_findings(FINDINGS[:1]) == ["ok    clock     synchronized"]
+    assert format_findings([]) == []

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import SettingsError
-from edgewater.tls.handshake_errors import explained
+from edgewater.tls.handshake_errors import explain_tls_error
 from edgewater.tls.identity import server_context
 from edgewater.tls.identity_files import replace_file
-from edgewater.tls.service_context import checked_name, common_name, context_of
-from edgewater.tls.sockets import secured
+from edgewater.tls.service_context import common_name, get_service_context, verify_server_identity
+from edgewater.tls.sockets import start_tls
 from tests.kit.certificates import Authority
 from tests.kit.wait import DEADLINE_S
 
@@ -43,7 +43,7 @@ def met(identity: Path, context: ssl.SSLContext, host: str = "127.0.0.1") -> str
     thread = threading.Thread(target=serve)
     thread.start()
     try:
-        with closing(secured(here, context, host, DEADLINE_S)) as client:
+        with closing(start_tls(here, context, host, DEADLINE_S)) as client:
             client.recv(1)
     finally:
         thread.join(DEADLINE_S)
@@ -63,13 +63,13 @@ def test_replace_file_keeps_the_old_file_if_the_check_fails(tmp_path: Path) -> N
 
 
 def test_empty_identity_disables_tls() -> None:
-    assert context_of("") is None
+    assert get_service_context("") is None
 
 
 def test_existing_context_uses_a_renewed_certificate_once_it_is_complete(ca: Authority, tmp_path: Path) -> None:
     log = ca.identity(tmp_path / "log", "service:log")
     mine = ca.identity(tmp_path / "mine", "service:bridge")
-    context = context_of(str(mine))
+    context = get_service_context(str(mine))
     assert context is not None
     assert met(log, context) == "service:bridge"
     certificate = (mine / "certificate.pem").read_bytes()
@@ -77,7 +77,7 @@ def test_existing_context_uses_a_renewed_certificate_once_it_is_complete(ca: Aut
     whole = (mine / "certificate.pem").read_bytes()
     (mine / "certificate.pem").write_bytes(certificate)  # The new key is in place, but not its certificate.
     assert met(log, context) == "service:bridge"
-    assert context_of(str(mine)) is not None  # A reconnect at this moment must not fail.
+    assert get_service_context(str(mine)) is not None  # A reconnect at this moment must not fail.
     (mine / "certificate.pem").write_bytes(whole)
     assert met(log, context) == "service:worker"
 
@@ -108,26 +108,28 @@ def test_invalid_server_certificate_is_explained_to_client_and_server(
     make: Callable[[Authority, Path], Path], host: str, said: str, ca: Authority, tmp_path: Path
 ) -> None:
     log = make(ca, tmp_path / "log")
-    context = context_of(str(ca.identity(tmp_path / "mine", "service:bridge")))
+    context = get_service_context(str(ca.identity(tmp_path / "mine", "service:bridge")))
     assert context is not None
     with pytest.raises(ssl.SSLError) as found:
         met(log, context, host)
-    assert explained(found.value).startswith(said)
+    assert explain_tls_error(found.value).startswith(said)
     with pytest.raises(SettingsError, match=f"cannot serve at {host}: its certificate "):
-        checked_name(str(log), host)
+        verify_server_identity(str(log), host)
 
 
 def test_server_without_tls_is_explained(ca: Authority, tmp_path: Path) -> None:
-    context = context_of(str(ca.identity(tmp_path / "mine", "service:bridge")))
+    context = get_service_context(str(ca.identity(tmp_path / "mine", "service:bridge")))
     assert context is not None
     for answer in (b"HTTP/1.1 400 Bad Request\r\n\r\n", b""):
         here, there = socket.socketpair()
         there.sendall(answer)
         there.shutdown(socket.SHUT_WR)
         with closing(there), pytest.raises(OSError) as found:  # noqa: PT011 - its text is what is tested
-            secured(here, context, "127.0.0.1", 5)
-        assert explained(found.value) == "it speaks no TLS on this port; give both sides an identity, or neither"
+            start_tls(here, context, "127.0.0.1", 5)
+        assert (
+            explain_tls_error(found.value) == "it speaks no TLS on this port; give both sides an identity, or neither"
+        )
 
 
 def test_valid_server_identity_returns_its_common_name(ca: Authority, tmp_path: Path) -> None:
-    assert checked_name(str(ca.identity(tmp_path, "service:log")), "localhost") == "service:log"
+    assert verify_server_identity(str(ca.identity(tmp_path, "service:log")), "localhost") == "service:log"

@@ -10,17 +10,17 @@ import pytest
 
 from edge_agent.enrollment import client
 from edge_agent.enrollment.client import join, renew
-from edge_agent.enrollment.join import joined
+from edge_agent.enrollment.join import resolve_join_setting
 from edge_agent.settings import AgentSettings
 from edgewater.errors import DecodeError, RejectError, RetryError, SettingsError, StopError
-from edgewater.tls.identity import client_context, holder_of
-from edgewater.tls.join_token import Joining
+from edgewater.tls.identity import client_context, read_certificate_info
+from edgewater.tls.join_token import JoinToken
 from edgewater_server.ca.authority import ANY_DEVICE
-from edgewater_server.ca.https_server import Server
-from edgewater_server.ca.join_token import invitation
-from edgewater_server.ca.server_certificate import ServerIdentity
+from edgewater_server.ca.https_server import CaServer
+from edgewater_server.ca.join_token import create_join_command
+from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
-from edgewater_server.ca.x509 import new_key
+from edgewater_server.ca.x509 import generate_key
 from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly, request_for
 
 HOUR_S = 3600
@@ -32,17 +32,17 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TestedAuthority:
     return asked_directly(tmp_path, monkeypatch)
 
 
-def line_of(place: TestedAuthority, broker: str = "10.0.0.5:8883") -> Joining:
+def line_of(place: TestedAuthority, broker: str = "10.0.0.5:8883") -> JoinToken:
     """Create a join token and return it as a machine would parse it."""
-    place.authority.store.keep(url="https://10.0.0.5:8443", mqtt=broker)
-    return Joining.read(invitation(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
+    place.authority.store.set_settings(url="https://10.0.0.5:8443", mqtt=broker)
+    return JoinToken.read(create_join_command(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
 
 
 def test_join_token_round_trips_and_any_damage_is_rejected_without_leaking_it(place: TestedAuthority) -> None:
     line = line_of(place, "[fd00::2]:8883")
     text = line.text()
     assert (str(line.broker), line.token.url) == ("mqtts://[fd00::2]:8883", "https://[fd00::2]:8443")
-    assert Joining.read(f" {text[:30]}\n{text[30:]} ") == line, "as a terminal wraps it"
+    assert JoinToken.read(f" {text[:30]}\n{text[30:]} ") == line, "as a terminal wraps it"
     other = text[:-9] + ("a" if text[-9] != "a" else "b") + text[-8:]
     for wrong in (
         other,
@@ -55,7 +55,7 @@ def test_join_token_round_trips_and_any_damage_is_rejected_without_leaking_it(pl
         "mqtts://" + text,
     ):
         with pytest.raises(DecodeError, match="`edgewater enroll` on that machine prints another") as caught:
-            Joining.read(wrong)
+            JoinToken.read(wrong)
         assert line.token.secret.hex() not in str(caught.value)
         assert text[-20:] not in str(caught.value)
 
@@ -94,7 +94,7 @@ def test_new_token_keeps_the_certificate_after_a_move_and_replaces_a_revoked_one
         join(moved, tmp_path / "anew", "pump-7")
     join(line_of(place), identity, "pump-7")
     assert (identity / "certificate.pem").read_text() != certificate
-    assert holder_of(identity).name == "pump-7"
+    assert read_certificate_info(identity).name == "pump-7"
 
 
 def test_join_can_be_retried_after_a_lost_response(
@@ -118,25 +118,25 @@ def test_join_can_be_retried_after_a_lost_response(
 
 
 def test_reserved_and_invalid_names_are_rejected(place: TestedAuthority) -> None:
-    place.authority.store.keep(own_device="server")
-    secret = place.authority.token(ANY_DEVICE, (), "https://a", HOUR_S, place.now_s).secret
+    place.authority.store.set_settings(own_device="server")
+    secret = place.authority.create_token(ANY_DEVICE, (), "https://a", HOUR_S, place.now_s).secret
     for name, why in (("service:bridge", "is a service"), ("server", "another machine"), ("", "not"), ("a/b", "not")):
         with pytest.raises(RejectError, match=why):
-            place.authority.enrol(secret, request_for(new_key()), place.now_s, name)
+            place.authority.enroll(secret, request_for(generate_key()), place.now_s, name)
     place.authority.revoke(ANY_DEVICE, place.now_s)
     with pytest.raises(RejectError, match="not known here"):
-        place.authority.enrol(secret, request_for(new_key()), place.now_s, "pump-7")
+        place.authority.enroll(secret, request_for(generate_key()), place.now_s, "pump-7")
 
 
 def test_join_setting_provides_broker_and_identity_and_conflicts_with_mqtt(
     place: TestedAuthority, tmp_path: Path
 ) -> None:
     text = line_of(place).text()
-    found = joined(AgentSettings(join=text, device="pump-7", dir=tmp_path))
+    found = resolve_join_setting(AgentSettings(join=text, device="pump-7", dir=tmp_path))
     assert (found.mqtt, found.identity, found.join) == ("mqtts://10.0.0.5:8883", str(tmp_path / "identity"), "")
-    assert place.now_s + 80 * DAY_S < holder_of(tmp_path / "identity").until_s
+    assert place.now_s + 80 * DAY_S < read_certificate_info(tmp_path / "identity").until_s
     with pytest.raises(SettingsError, match="leave out mqtt"):
-        joined(AgentSettings(join=text, mqtt="mqtt://other"))
+        resolve_join_setting(AgentSettings(join=text, mqtt="mqtt://other"))
 
 
 def test_joined_machine_keeps_its_certificate_after_a_ca_rotation(place: TestedAuthority, tmp_path: Path) -> None:
@@ -153,15 +153,15 @@ def test_joined_machine_keeps_its_certificate_after_a_ca_rotation(place: TestedA
 
 def test_device_with_a_slow_clock_is_told_how_to_set_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = TestedAuthority(tmp_path, int(time.time()) + DAY_S)
-    monkeypatch.setattr(client, "make_key", new_key)
+    monkeypatch.setattr(client, "make_key", generate_key)
     monkeypatch.setattr(client, "make_request", lambda key: request_for(key.read_text()))
-    server = Server(place.authority, ServerIdentity(place.authority, lambda: ["127.0.0.1"]), CaSettings(port=0))
+    server = CaServer(place.authority, CaServerCertificate(place.authority, lambda: ["127.0.0.1"]), CaSettings(port=0))
     with server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
         thread.start()
         try:
-            place.authority.store.keep(url=f"https://127.0.0.1:{server.port}", mqtt="127.0.0.1:8883")
-            line = Joining.read(invitation(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
+            place.authority.store.set_settings(url=f"https://127.0.0.1:{server.port}", mqtt="127.0.0.1:8883")
+            line = JoinToken.read(create_join_command(place.authority, HOUR_S, place.now_s).rpartition(" ")[2])
             with pytest.raises(RetryError, match=r"not yet valid; this machine's clock says .*timedatectl set-"):
                 join(line, tmp_path / "identity", "pump-7")
         finally:

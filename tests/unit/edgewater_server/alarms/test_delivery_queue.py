@@ -20,14 +20,14 @@ from aiosmtpd.controller import Controller
 from edgewater import Job
 from edgewater.cli.main import main
 from edgewater_server.alarms import delivery_queue, result_export
-from edgewater_server.alarms.service import AlarmProcess
-from edgewater_server.alarms.table import mute
-from lake.devices.registry import change
-from stream_jobs.jobs.queries import keep_queries
+from edgewater_server.alarms.service import AlarmService
+from edgewater_server.alarms.table import mute_alarm
+from lake.devices.registry import update_registry
+from stream_jobs.jobs.queries import save_views
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.ports import free_port
 from tests.kit.wait import DEADLINE_S, until
-from tests.unit.edgewater_server.alarms.test_service import Stack, readings
+from tests.unit.edgewater_server.alarms.test_service import AlarmSetup, readings
 
 HOT = '[[alarms]]\nname = "hot"\nreading = "temperature"\nabove = 80\nto = ["them", "me"]\n'
 FIRE = HOT.replace("hot", "fire").replace("80", "500") + 'severity = "critical"\n'
@@ -35,8 +35,8 @@ FIRE = HOT.replace("hot", "fire").replace("80", "500") + 'severity = "critical"\
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
-    monkeypatch.setattr(delivery_queue, "COMPANY_S", 0.0)
-    monkeypatch.setattr(delivery_queue, "_PAUSES", (0.0, 0.0))
+    monkeypatch.setattr(delivery_queue, "BATCH_DELAY_S", 0.0)
+    monkeypatch.setattr(delivery_queue, "_BACKOFF_RANGE_S", (0.0, 0.0))
 
 
 @pytest.fixture
@@ -75,12 +75,12 @@ def send(stack, **values):
     """Write one reading for each device, then run the service once."""
     seq = time.monotonic_ns()
     stack.lake.write({"readings": pa.concat_tables(readings(v, device=d, seq=seq, ago_s=0) for d, v in values.items())})
-    stack.process.look()
+    stack.process.run_once()
 
 
 def test_simultaneous_alarms_are_sent_as_one_mail_without_header_injection(tmp_path, mail) -> None:
-    stack = Stack(tmp_path, HOT + mail[0])
-    change(stack.lake, {name: {"name": f"Süd {name}\r\nBcc: x@b.example"} for name in "ab"}, datetime.now(UTC))
+    stack = AlarmSetup(tmp_path, HOT + mail[0])
+    update_registry(stack.lake, {name: {"name": f"Süd {name}\r\nBcc: x@b.example"} for name in "ab"}, datetime.now(UTC))
     send(stack, a=90, b=99)
     (one,) = mail[1]
     assert (one["To"], one["Bcc"]) == ("me@b.example", None)
@@ -92,11 +92,11 @@ def test_simultaneous_alarms_are_sent_as_one_mail_without_header_injection(tmp_p
 
 @pytest.mark.slow
 def test_quiet_hours_pass_critical_alarms_and_delay_the_others(tmp_path, mail) -> None:
-    stack = Stack(tmp_path, f'{HOT}{FIRE}{mail[0]}quiet = "Mon-Sun"\n[alarm]\ntimezone = "UTC"\n')
+    stack = AlarmSetup(tmp_path, f'{HOT}{FIRE}{mail[0]}quiet = "Mon-Sun"\n[alarm]\ntimezone = "UTC"\n')
     send(stack, a=90, b=600)
     send(stack, a=20)
     stack.file.write_text(stack.file.read_text().replace("quiet =", "#"))
-    stack.process.look()
+    stack.process.run_once()
     assert [[line.split()[0] for line in one.get_content().splitlines()] for one in mail[1]] == [
         ["[critical]"],
         ["b:", "Over:"],
@@ -105,9 +105,9 @@ def test_quiet_hours_pass_critical_alarms_and_delay_the_others(tmp_path, mail) -
 
 @pytest.mark.slow
 def test_mute_and_hourly_limit_do_not_use_up_the_critical_allowance(tmp_path, mail) -> None:
-    stack = Stack(tmp_path, f"{HOT}{FIRE}{mail[0]}per_hour = 2\n")
+    stack = AlarmSetup(tmp_path, f"{HOT}{FIRE}{mail[0]}per_hour = 2\n")
     send(stack, a=90)
-    mute(stack.lake, 1, 3600)
+    mute_alarm(stack.lake, 1, 3600)
     for values in ({"a": 20}, {"b": 90}, {"c": 90}, {"c": 600}):
         send(stack, **values)
     assert [one["Subject"].split()[0] for one in mail[1]] == ["a:", "b:", "[critical]"]
@@ -115,21 +115,21 @@ def test_mute_and_hourly_limit_do_not_use_up_the_critical_allowance(tmp_path, ma
 
 @pytest.mark.slow
 def test_chat_follows_no_redirect_disarms_mentions_and_hides_its_url(tmp_path, web, caplog) -> None:
-    stack = Stack(tmp_path, f'{HOT}[to.them]\nchat = "json://{web.place}"\n')
+    stack = AlarmSetup(tmp_path, f'{HOT}[to.them]\nchat = "json://{web.place}"\n')
     web.answer = b"HTTP/1.0 307 There\r\nLocation: /elsewhere"
     send(stack, **{"@everyone": 90})
     ((_, body),) = web.came
     assert json.loads(body)["message"] == "@\u200beveryone: temperature 90, above 80"
-    assert "hush" not in caplog.text + stack.process.fields()["waiting_for"]
+    assert "hush" not in caplog.text + stack.process.get_status_fields()["waiting_for"]
     web.answer = b"HTTP/1.0 200 OK"
-    stack.process.look()
-    assert (len(web.came), stack.process.fields()["messages_waiting"]) == (2, 0)
+    stack.process.run_once()
+    assert (len(web.came), stack.process.get_status_fields()["messages_waiting"]) == (2, 0)
 
 
 def test_webhook_with_custom_json_has_a_standard_webhooks_signature(tmp_path, web, monkeypatch) -> None:
     monkeypatch.setenv("KEY", "whsec_" + base64.b64encode(b"k" * 24).decode())
     to = f'[to.them]\nhttp = "http://{web.place}"\nsecret = "env:KEY"\njson = {{ who = ["{{device}}"], room = 2 }}\n'
-    send(Stack(tmp_path, HOT + to), **{'"a"': 90})
+    send(AlarmSetup(tmp_path, HOT + to), **{'"a"': 90})
     ((head, body),) = web.came
     signed = hmac.digest(b"k" * 24, f"{head['webhook-id']}.{head['webhook-timestamp']}.".encode() + body, "sha256")
     assert head["webhook-signature"] == f"v1,{base64.b64encode(signed).decode()}"
@@ -138,60 +138,60 @@ def test_webhook_with_custom_json_has_a_standard_webhooks_signature(tmp_path, we
 
 @pytest.mark.slow
 def test_long_failing_server_gets_only_relevant_messages_and_retry_after_is_honored(tmp_path, web) -> None:
-    stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://{web.place}"\nkeep = "1ms"\n')
+    stack = AlarmSetup(tmp_path, f'{HOT}[to.them]\nhttp = "http://{web.place}"\nkeep = "1ms"\n')
     web.answer = b"\xff what is /hush?"
     for values in ({"a": 90}, {"b": 90}, {"c": 90}, {"b": 20}):
         send(stack, **values)
-    assert stack.process.fields()["waiting_for"] == "[to.them]: connection failed (BadStatusLine)"
+    assert stack.process.get_status_fields()["waiting_for"] == "[to.them]: connection failed (BadStatusLine)"
     web.came, web.answer = [], b"HTTP/1.0 200 OK"
-    stack.process.look()
+    stack.process.run_once()
     web.answer = b"HTTP/1.0 429 Slow\r\nRetry-After: 600"
     send(stack, d=90)
-    stack.process.look()
+    stack.process.run_once()
     assert [json.loads(body)["device"] for _, body in web.came] == ["a", "c", "d"]
 
 
 def test_hanging_server_does_not_delay_other_receivers(tmp_path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as deaf:
-        stack = Stack(tmp_path, f'{HOT}[to.them]\nhttp = "http://127.0.0.1:{deaf.getsockname()[1]}"\n')
+        stack = AlarmSetup(tmp_path, f'{HOT}[to.them]\nhttp = "http://127.0.0.1:{deaf.getsockname()[1]}"\n')
         stack.lake.write({"readings": readings(90)})
-        AlarmProcess.look(stack.process)
+        AlarmService.run_once(stack.process)
         until(stack.texts, what="the other receiver")
-        assert stack.process._sender._queues["them"].trying.is_alive()
+        assert stack.process._sender._queues["them"].attempt.is_alive()
     stack.process.close(DEADLINE_S)
 
 
 def test_export_sends_rows_once_in_order_despite_compaction_new_column_and_restart(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(result_export, "ROWS_MAX", 3)
-    stack = Stack(tmp_path, '[[results]]\ntable = "made"\nwhere = "n != 4"\nto = "me"\n')
+    stack = AlarmSetup(tmp_path, '[[results]]\ntable = "made"\nwhere = "n != 4"\nto = "me"\n')
     for number in range(10):
         stack.lake.write({"made": pa.table({"n": [number], **({"more": [float("nan")]} if number == 9 else {})})})
         if number == 5:
-            stack.process.look()
-            stack.process.look()
+            stack.process.run_once()
+            stack.process.run_once()
             stack.process.close()
     maintenance = stack.lake.maintenance()
     assert any("merged" in step for step in iter(maintenance.step, None))
-    stack.process = stack.started()
+    stack.process = stack.start_service()
     for _ in range(3):
-        stack.process.look()
+        stack.process.run_once()
     rows = [json.loads(line)["row"] for line in stack.told.read_text().splitlines()]
     assert [row["n"] for row in rows] == [0, 1, 2, 3, 5, 6, 7, 8, 9]
     assert rows[-1]["more"] == "NaN"
 
 
 def test_export_sends_a_query_result_again_when_it_changes(tmp_path) -> None:
-    stack, job = Stack(tmp_path, '[[results]]\ntable = "sums"\nto = "me"\n'), Job("sums")
+    stack, job = AlarmSetup(tmp_path, '[[results]]\ntable = "sums"\nto = "me"\n'), Job("sums")
     job.sql("sums", "SELECT device, sum(value) AS total FROM readings GROUP BY ALL")
-    keep_queries(stack.lake, job)
+    save_views(stack.lake, job)
     send(stack, a=1, b=2)
     send(stack, a=4)
     assert [json.loads(line)["row"]["total"] for line in stack.told.read_text().splitlines()] == [1, 2, 5]
 
 
 def test_home_assistant_gets_retained_config_and_state_of_selected_devices(tmp_path, embedded_mqtt) -> None:
-    stack = Stack(tmp_path, f'[home_assistant]\nserver = "{embedded_mqtt.url}"\nsite = "north"\n')
-    change(stack.lake, {"a": {"name": "Boiler", "site": "north", "temperature.unit": "°C"}}, datetime.now(UTC))
+    stack = AlarmSetup(tmp_path, f'[home_assistant]\nserver = "{embedded_mqtt.url}"\nsite = "north"\n')
+    update_registry(stack.lake, {"a": {"name": "Boiler", "site": "north", "temperature.unit": "°C"}}, datetime.now(UTC))
     send(stack, a=71.5, b=3)
     with MqttClient(embedded_mqtt.host, embedded_mqtt.port, "home") as home:
         home.subscribe("homeassistant/sensor/+/+")
@@ -204,8 +204,8 @@ def test_home_assistant_gets_retained_config_and_state_of_selected_devices(tmp_p
 
 
 def test_query_tables_show_unambiguous_units_and_csv_shows_none(tmp_path, capsys) -> None:
-    stack = Stack(tmp_path, HOT.replace('"them", ', ""))
-    change(stack.lake, {"*": {"temperature.unit": "K"}, "b": {"temperature.unit": "F"}}, datetime.now(UTC))
+    stack = AlarmSetup(tmp_path, HOT.replace('"them", ', ""))
+    update_registry(stack.lake, {"*": {"temperature.unit": "K"}, "b": {"temperature.unit": "F"}}, datetime.now(UTC))
     send(stack, a=1, b=2)
 
     def answer(*words):

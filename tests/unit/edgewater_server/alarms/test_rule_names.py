@@ -9,16 +9,16 @@ import pytest
 from edgewater import Job
 from edgewater.cli.main import main
 from edgewater_server.alarms.rule_names import RuleNameWatch
-from stream_jobs.jobs.queries import keep_queries
+from stream_jobs.jobs.queries import save_views
 from tests.kit.named_rows import readings_named, stream_rows
-from tests.unit.edgewater_server.alarms.test_service import HOT, ME, Stack
+from tests.unit.edgewater_server.alarms.test_service import HOT, ME, AlarmSetup
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
 RESULT = '[[results]]\nto = "me"\n'
 
 
-def unmatched(stack: Stack, watch: RuleNameWatch) -> list[tuple[str, str]]:
-    stack.process.look()
+def unmatched(stack: AlarmSetup, watch: RuleNameWatch) -> list[tuple[str, str]]:
+    stack.process.run_once()
     watch.check()
     return [(warning["name"], warning["nearest"]) for warning in watch.fields()["warnings"]]
 
@@ -37,17 +37,17 @@ def unmatched(stack: Stack, watch: RuleNameWatch) -> list[tuple[str, str]]:
     ],
 )
 def test_unknown_name_is_a_warning_and_no_problem_until_it_appears(tmp_path: Path, text: str, name: str) -> None:
-    stack = Stack(tmp_path, text + "\n")
+    stack = AlarmSetup(tmp_path, text + "\n")
     watch = RuleNameWatch(stack.lake, lambda: stack.process.rules)
     stack.lake.write({"readings": readings_named("powers"), "doors": stream_rows()})
     assert unmatched(stack, watch) == [(name, f"{name}s")]
-    assert stack.process.fields()["waiting_for"] == ""
+    assert stack.process.get_status_fields()["waiting_for"] == ""
     stack.lake.write({"readings": readings_named("power"), "door": stream_rows()})
     assert unmatched(stack, watch) == []
 
 
 def test_warning_clears_when_the_rule_is_edited(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    stack = Stack(tmp_path, HOT.replace("temperature", "temprature"))
+    stack = AlarmSetup(tmp_path, HOT.replace("temperature", "temprature"))
     watch = RuleNameWatch(stack.lake, lambda: stack.process.rules)
     stack.lake.write({"readings": readings_named("temperature")})
     assert unmatched(stack, watch) == [("temprature", "temperature")]
@@ -59,15 +59,15 @@ def test_warning_clears_when_the_rule_is_edited(tmp_path: Path, capsys: pytest.C
 
 @pytest.mark.parametrize("condition", ['sql = "SELECT devic FROM readings"', 'table = ""\nends_after = "1d"'])
 def test_other_query_errors_stay_problems_and_hide_no_warning(tmp_path: Path, condition: str) -> None:
-    stack = Stack(tmp_path, f"{RULE}{condition}\n{HOT}")
+    stack = AlarmSetup(tmp_path, f"{RULE}{condition}\n{HOT}")
     stack.lake.write({"readings": readings_named("power")})
     assert unmatched(stack, RuleNameWatch(stack.lake, lambda: stack.process.rules)) == [("temperature", "")]
-    assert stack.process.fields()["waiting_for"].startswith("alarm rule: ")
+    assert stack.process.get_status_fields()["waiting_for"].startswith("alarm rule: ")
 
 
 def test_rule_over_a_view_whose_stream_has_no_rows_yet_is_no_problem(tmp_path: Path) -> None:
-    stack, job = Stack(tmp_path, RULE + 'sql = "SELECT device FROM opened"\n'), Job("house")
+    stack, job = AlarmSetup(tmp_path, RULE + 'sql = "SELECT device FROM opened"\n'), Job("house")
     job.sql("opened", "FROM doors")
-    keep_queries(stack.lake, job)
-    stack.process.look()
-    assert stack.process.fields()["waiting_for"] == ""
+    save_views(stack.lake, job)
+    stack.process.run_once()
+    assert stack.process.get_status_fields()["waiting_for"] == ""

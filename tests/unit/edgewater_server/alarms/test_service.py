@@ -19,13 +19,13 @@ import lake
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
 from edgewater_server.alarms import delivery_queue, receivers
-from edgewater_server.alarms.config import Rules
-from edgewater_server.alarms.no_data_rules import Silences
+from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.alarms.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.outbox import MESSAGES
-from edgewater_server.alarms.receivers import topic_of
-from edgewater_server.alarms.service import AlarmProcess
+from edgewater_server.alarms.receivers import format_topic
+from edgewater_server.alarms.service import AlarmService
 from lake.commits import Commits, open_commits
-from lake.devices.registry import change
+from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
 from tests.kit.processes import edgewater
 from tests.kit.wait import DEADLINE_S
@@ -87,7 +87,7 @@ class TestConfig:
         file = tmp_path / "edgewater.toml"
         file.write_text(f"{text}\n{ME.format('x')}")
         with pytest.raises(SettingsError) as caught:
-            Rules(file)
+            AlarmConfig(file)
         assert why in str(caught.value)
 
 
@@ -107,27 +107,27 @@ def readings(
     return pa.Table.from_pylist(rows, READINGS)
 
 
-class Patient(AlarmProcess):
+class SynchronousAlarmService(AlarmService):
     """A service that needs no stack. Each run evaluates all rules and waits for its deliveries."""
 
-    def _document(self):
+    def _read_stack_status(self):
         devices = {"devices": [], "known": 0}
         hearing = {"at": 0.0, "processes": [{"name": "bridge", "state": "running"}], "bridges": [], "devices": devices}
         return {**hearing, "partitions": {"0": {"offset": 0, "end": 0}}}
 
-    def look(self) -> None:
-        self._stack_at_s = 0.0
+    def run_once(self) -> None:
+        self._next_status_check_s = 0.0
         if self._is_loaded:
-            self._asked._due_s.clear()
+            self._queries._due_s.clear()
             for results in self._results:
                 results._due_s = 0.0
-        super().look()
+        super().run_once()
         self._sender.wait(DEADLINE_S)
-        self._sender.collect(self._messages, self._tick())
-        self._store(everything=False)
+        self._sender.collect_outcomes(self._outbox, self._advance_clock())
+        self._commit_changes(everything=False)
 
 
-class Stack:
+class AlarmSetup:
     """A lake, an alarms service, and the file in which its receiver collects notifications."""
 
     def __init__(self, folder: Path, text: str) -> None:
@@ -135,11 +135,11 @@ class Stack:
         self.file = folder / "edgewater.toml"
         self.file.write_text(text + ME.format(self.told))
         self.lake: Commits = open_commits(folder / "lake", create=True)
-        self.process = self.started()
+        self.process = self.start_service()
 
-    def started(self) -> AlarmProcess:
+    def start_service(self) -> AlarmService:
         """Start a new service, as after a crash."""
-        return Patient(self.file, self.folder, self.lake)
+        return SynchronousAlarmService(self.file, self.folder, self.lake)
 
     def texts(self) -> list[str]:
         """Return the texts of the delivered notifications, in order."""
@@ -147,72 +147,72 @@ class Stack:
 
 
 @pytest.fixture
-def stack(tmp_path: Path) -> Stack:
+def stack(tmp_path: Path) -> AlarmSetup:
     """Provide a setup without a stack status, for tests that need only readings."""
-    return Stack(tmp_path, HOT)
+    return AlarmSetup(tmp_path, HOT)
 
 
 class TestThresholdRules:
     @pytest.mark.slow
-    def test_start_and_end_are_notified_once_with_registry_name_and_unit(self, stack: Stack) -> None:
+    def test_start_and_end_are_notified_once_with_registry_name_and_unit(self, stack: AlarmSetup) -> None:
         """A short spike raises no alarm, and a value within the hysteresis band does not end one."""
-        change(stack.lake, {"boiler-1": {"name": "Boiler 3", "temperature.unit": "°C"}}, datetime.now(UTC))
+        update_registry(stack.lake, {"boiler-1": {"name": "Boiler 3", "temperature.unit": "°C"}}, datetime.now(UTC))
         stack.lake.write({"readings": readings(95, 70, 95, 95, 95, 95)})
-        stack.process.look()
-        stack.process.look()
+        stack.process.run_once()
+        stack.process.run_once()
         assert stack.texts() == ["Boiler 3: temperature 95 °C, above 80 °C"]
         stack.lake.write({"readings": readings(78, 78, 74, seq=10, ago_s=300)})
-        stack.process.look()
-        stack.started().look()
+        stack.process.run_once()
+        stack.start_service().run_once()
         (_, second) = stack.texts()
         assert second.startswith("Over: Boiler 3: temperature above 80 °C, ")
 
-    def test_late_rows_retract_the_alarm_for_those_who_were_notified(self, stack: Stack) -> None:
+    def test_late_rows_retract_the_alarm_for_those_who_were_notified(self, stack: AlarmSetup) -> None:
         stack.lake.write({"readings": readings(95, 95, 95, 95, every_s=20)})
-        stack.process.look()
+        stack.process.run_once()
         stack.lake.write({"readings": readings(60, 60, 60, ago_s=590, every_s=20, seq=20)})
-        stack.process.look()
+        stack.process.run_once()
         (first, second) = stack.texts()
         assert second == f"Taken back, by readings that came late: {first}"
 
-    def test_stored_notification_is_sent_with_the_same_id_after_a_crash(self, stack: Stack) -> None:
+    def test_stored_notification_is_sent_with_the_same_id_after_a_crash(self, stack: AlarmSetup) -> None:
         stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})
-        stack.process._sender.turn = lambda *_: None  # type: ignore[method-assign]  # killed before it is sent
-        stack.process.look()
+        stack.process._sender.send_due = lambda *_: None  # type: ignore[method-assign]  # killed before it is sent
+        stack.process.run_once()
         assert stack.texts() == []
         with lake.open(stack.folder / "lake") as here:
             (waiting,) = here.query(f"FROM {MESSAGES}").dicts()
-        stack.started().look()
+        stack.start_service().run_once()
         assert [json.loads(line)["id"] for line in stack.told.read_text().splitlines()] == [waiting["message"]]
 
-    def test_changed_file_is_loaded_only_when_it_is_valid(self, stack: Stack) -> None:
+    def test_changed_file_is_loaded_only_when_it_is_valid(self, stack: AlarmSetup) -> None:
         stack.file.write_text("[[alarms]]")
-        stack.process.look()
+        stack.process.run_once()
         assert list(stack.process.rules.alarms) == ["too hot"]
         stack.file.write_text(HOT.replace("too hot", "hot") + ME.format(stack.told))
-        stack.process.look()
+        stack.process.run_once()
         assert list(stack.process.rules.alarms) == ["hot"]
 
 
-class Watched:
+class NoDataSetup:
     """A no-data rule with a timeout of ten minutes, evaluated against a fake status document."""
 
     def __init__(self, folder: Path, sites: dict[str, str] | None = None) -> None:
         file = folder / "edgewater.toml"
         file.write_text(SILENT + ME.format("x"))
-        self.rules = Rules(file)
+        self.rules = AlarmConfig(file)
         self.sites = sites or {}
-        self.silences = Silences()
+        self.silences = NoDataEvaluator()
         self.not_listed = 0
 
-    def look(self, at: float, bridge: str = "running", **seen: float) -> list[tuple[str, bool]]:
+    def evaluate(self, at: float, bridge: str = "running", **seen: float) -> list[tuple[str, bool]]:
         """Return the device or site of each alarm, and whether the alarm has ended."""
         devices = [{"device": name, "seen_at": seen_at, "ended": False} for name, seen_at in seen.items()]
         document = {
             "at": at, "processes": [{"name": "bridge", "state": bridge}], "bridges": [],
             "devices": {"devices": devices, "known": len(devices) + self.not_listed},
         }  # fmt: skip
-        found = self.silences.look(
+        found = self.silences.evaluate(
             document, self.rules.alarms.values(), lambda name: {"site": self.sites.get(name, "")}, self.sites
         )
         return [(one.device or f"all of {one.site}", one.until is not None) for one in found]
@@ -220,60 +220,62 @@ class Watched:
 
 class TestNoDataRules:
     def test_bridge_outage_raises_no_alarm_and_restarts_the_timeout(self, tmp_path: Path) -> None:
-        watched = Watched(tmp_path)
-        assert watched.look(1000, pump=990) == []
-        assert watched.look(1500, "down", pump=990) == []
-        assert watched.look(1700, pump=990) == []
-        assert watched.look(2250, pump=990) == []
-        assert watched.look(2310, pump=990) == [("pump", False)]
-        assert watched.look(2400, "down", pump=990) == [("pump", False)]
-        assert watched.look(2500, pump=2499) == [("pump", True)]
-        assert watched.look(2510, pump=2509) == []
+        watched = NoDataSetup(tmp_path)
+        assert watched.evaluate(1000, pump=990) == []
+        assert watched.evaluate(1500, "down", pump=990) == []
+        assert watched.evaluate(1700, pump=990) == []
+        assert watched.evaluate(2250, pump=990) == []
+        assert watched.evaluate(2310, pump=990) == [("pump", False)]
+        assert watched.evaluate(2400, "down", pump=990) == [("pump", False)]
+        assert watched.evaluate(2500, pump=2499) == [("pump", True)]
+        assert watched.evaluate(2510, pump=2509) == []
 
     def test_unlisted_device_is_not_silent_while_the_device_list_is_truncated(self, tmp_path: Path) -> None:
-        watched = Watched(tmp_path, {"pump": ""})
+        watched = NoDataSetup(tmp_path, {"pump": ""})
         watched.not_listed = 1
-        assert watched.look(1000) == watched.look(2000) == []
+        assert watched.evaluate(1000) == watched.evaluate(2000) == []
         watched.not_listed = 0
-        assert watched.look(2001) == [("pump", False)]
+        assert watched.evaluate(2001) == [("pump", False)]
 
     def test_device_alarm_waits_until_another_device_of_its_site_is_seen(self, tmp_path: Path) -> None:
-        watched = Watched(tmp_path, {"a": "north", "b": "north"})
-        assert watched.look(1000, a=1000, b=1000) == []
-        assert watched.look(1610, a=1000, b=1590) == []
-        assert watched.look(1620, a=1000, b=1615) == [("a", False)]
+        watched = NoDataSetup(tmp_path, {"a": "north", "b": "north"})
+        assert watched.evaluate(1000, a=1000, b=1000) == []
+        assert watched.evaluate(1610, a=1000, b=1590) == []
+        assert watched.evaluate(1620, a=1000, b=1615) == [("a", False)]
 
     def test_silent_site_is_one_alarm_and_its_return_restarts_the_timeouts(self, tmp_path: Path) -> None:
-        watched = Watched(tmp_path, dict.fromkeys("abc", "north"))
-        assert watched.look(1000, a=1000, b=1000, c=990) == []
-        assert watched.look(1601, a=1000, b=1000, c=990) == [("all of north", False)]
-        assert watched.look(3000, a=1000, b=1000, c=990) == [("all of north", False)]
-        assert watched.look(3010, a=3005, b=1000, c=990) == [("all of north", True)]
-        assert watched.look(3300, a=3300, b=3100, c=990) == []
-        assert watched.look(3700, a=3690, b=3690, c=990) == [("c", False)]
+        watched = NoDataSetup(tmp_path, dict.fromkeys("abc", "north"))
+        assert watched.evaluate(1000, a=1000, b=1000, c=990) == []
+        assert watched.evaluate(1601, a=1000, b=1000, c=990) == [("all of north", False)]
+        assert watched.evaluate(3000, a=1000, b=1000, c=990) == [("all of north", False)]
+        assert watched.evaluate(3010, a=3005, b=1000, c=990) == [("all of north", True)]
+        assert watched.evaluate(3300, a=3300, b=3100, c=990) == []
+        assert watched.evaluate(3700, a=3690, b=3690, c=990) == [("c", False)]
 
     def test_registered_device_that_was_never_seen_is_silent_until_it_is_not_expected(self, tmp_path: Path) -> None:
-        watched = Watched(tmp_path, {"new": ""})
-        assert watched.look(1000, a=1000) == []
-        assert watched.look(1610, a=1600) == [("new", False)]
-        watched.silences = Silences([])
-        assert watched.look(1620, a=1600) == []
+        watched = NoDataSetup(tmp_path, {"new": ""})
+        assert watched.evaluate(1000, a=1000) == []
+        assert watched.evaluate(1610, a=1600) == [("new", False)]
+        watched.silences = NoDataEvaluator([])
+        assert watched.evaluate(1620, a=1600) == []
 
-    def test_end_of_an_alarm_is_notified_after_a_restart(self, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_end_of_an_alarm_is_notified_after_a_restart(
+        self, stack: AlarmSetup, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         document = {
             "at": 1000.0, "processes": [{"name": "bridge", "state": "running"}], "bridges": [],
             "devices": {"devices": [{"device": "pump-7", "seen_at": 1000.0, "ended": False}], "known": 1},
         }  # fmt: skip
-        monkeypatch.setattr(Patient, "_document", lambda _: {**document, "partitions": {}})
+        monkeypatch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: {**document, "partitions": {}})
         stack.file.write_text(SILENT + ME.format(stack.told))
-        process = stack.started()
-        process.look()
+        process = stack.start_service()
+        process.run_once()
         document["at"] = 1700.0
-        process.look()
-        process = stack.started()
-        process.look()
+        process.run_once()
+        process = stack.start_service()
+        process.run_once()
         document["devices"]["devices"][0]["seen_at"] = 1750.0  # type: ignore[index]
-        process.look()
+        process.run_once()
         (first, second) = stack.texts()
         assert first.startswith("pump-7: silent since ")
         assert second.startswith("Over: pump-7: silent, ")
@@ -310,37 +312,37 @@ def server() -> Iterator[Server]:
 
 
 class TestSending:
-    def hot(self, stack: Stack, to: str) -> AlarmProcess:
+    def hot(self, stack: AlarmSetup, to: str) -> AlarmService:
         """Return a service with a threshold rule that notifies `to` and retries without delay."""
         stack.file.write_text(HOT + to)
         stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})
-        return stack.started()
+        return stack.start_service()
 
     def test_failed_webhook_is_retried_with_the_same_id_and_no_redirect(
-        self, stack: Stack, server: Server, monkeypatch: pytest.MonkeyPatch
+        self, stack: AlarmSetup, server: Server, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(delivery_queue, "_PAUSES", (0.0, 0.0))
+        monkeypatch.setattr(delivery_queue, "_BACKOFF_RANGE_S", (0.0, 0.0))
         server.answers = [500, 302]
         process = self.hot(stack, f'[to.me]\nhttp = "http://127.0.0.1:{server.server_port}/hook"')
-        process.look()
-        assert "[to.me]: HTTP status 500" in process.fields()["waiting_for"]
-        process.look()
-        process.look()
+        process.run_once()
+        assert "[to.me]: HTTP status 500" in process.get_status_fields()["waiting_for"]
+        process.run_once()
+        process.run_once()
         assert len({identifier for identifier, _ in server.came}) == 1
         assert len(server.came) == 3
         assert server.came[0][1]["text"] == "boiler-1: temperature 95, above 80"
-        assert process.fields()["messages_waiting"] == 0
+        assert process.get_status_fields()["messages_waiting"] == 0
 
-    def test_message_rejected_for_its_content_is_not_retried(self, stack: Stack, server: Server) -> None:
+    def test_message_rejected_for_its_content_is_not_retried(self, stack: AlarmSetup, server: Server) -> None:
         """Retrying it would block all later messages."""
         server.answers = [422]
         process = self.hot(stack, f'[to.me]\nhttp = "http://127.0.0.1:{server.server_port}/hook"')
-        process.look()
-        assert process.fields()["messages_waiting"] == 0
+        process.run_once()
+        assert process.get_status_fields()["messages_waiting"] == 0
         with lake.open(stack.folder / "lake") as here:
             assert here.query(f"SELECT answer FROM {MESSAGES}").dicts() == [{"answer": "refused with 422"}]
 
-    def test_python_receiver_gets_a_list_and_is_retried_after_an_exception(self, stack: Stack) -> None:
+    def test_python_receiver_gets_a_list_and_is_retried_after_an_exception(self, stack: AlarmSetup) -> None:
         code = """
 def store(messages):
     with open({!r}, "a") as file:
@@ -349,33 +351,33 @@ def store(messages):
 """
         (stack.folder / "to_db.py").write_text(code.format(str(stack.told), "raise ValueError('full')"))
         process = self.hot(stack, '[to.me]\npython = "to_db.py:store"')
-        process.look()
-        assert process.fields()["waiting_for"] == "[to.me]: to_db.py:store: ValueError: full"
+        process.run_once()
+        assert process.get_status_fields()["waiting_for"] == "[to.me]: to_db.py:store: ValueError: full"
         (stack.folder / "to_db.py").write_text(code.format(str(stack.told), "pass"))
-        stack.started().look()
+        stack.start_service().run_once()
         assert stack.told.read_text() == "boiler-1: temperature 95, above 80\n" * 2
 
     @pytest.mark.slow
     def test_state_topic_stays_on_while_any_alarm_of_its_device_is_open(
-        self, stack: Stack, monkeypatch: pytest.MonkeyPatch
+        self, stack: AlarmSetup, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         came: list[tuple[str, str]] = []
 
         def published(receiver: Any, messages: Any) -> Iterator[str]:
             for one in messages:
-                came.append((topic_of(receiver.places[0], one.fields), one.fields["event"]))
+                came.append((format_topic(receiver.places[0], one.fields), one.fields["event"]))
                 yield "sent"
 
-        monkeypatch.setitem(receivers._ONE_BY_ONE, "mqtt", published)
+        monkeypatch.setitem(receivers._SINGLE_MESSAGE_SENDERS, "mqtt", published)
         lamp = '[to.me]\nmqtt = "lamps/{device}"\nserver = "mqtt://127.0.0.1"\ntext = "ON"\nover = "OFF"'
         process = self.hot(stack, HOT.replace("too hot", "hotter").replace("80", "90").replace("75", "85") + lamp)
-        process.look()
+        process.run_once()
         stack.lake.write({"readings": readings(82, seq=10, ago_s=300)})
-        process.look()
+        process.run_once()
         stack.lake.write({"readings": readings(20, seq=20, ago_s=200)})
-        process.look()
+        process.run_once()
         assert came == [("lamps/boiler-1", event) for event in ("raised", "raised", "ended")]
-        assert process.fields()["messages_waiting"] == 0
+        assert process.get_status_fields()["messages_waiting"] == 0
 
 
 def test_check_escapes_characters_that_the_locale_cannot_encode(tmp_path: Path) -> None:
@@ -385,7 +387,7 @@ def test_check_escapes_characters_that_the_locale_cannot_encode(tmp_path: Path) 
     assert (done.returncode, rb"zu hei\xdf" in done.stdout) == (0, True), done.stderr
 
 
-def test_backtest_lists_past_alarms_without_notifying(stack: Stack, capsys: pytest.CaptureFixture[str]) -> None:
+def test_backtest_lists_past_alarms_without_notifying(stack: AlarmSetup, capsys: pytest.CaptureFixture[str]) -> None:
     stack.file.write_text(HOT + SILENT + ME.format(stack.told))
     stack.lake.write({"readings": readings(95, 95, 95, 95, 95, 20, 95, 95, 95, 95)})
     command = ["alarms", "test", "--dir", str(stack.folder), "--config", str(stack.file), "--since", "3 h"]

@@ -14,17 +14,24 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.alarms import service
-from edgewater_server.alarms.config import Rules
-from edgewater_server.alarms.no_data_rules import Silences
-from edgewater_server.alarms.schedules import Hours
+from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.alarms.no_data_rules import NoDataEvaluator
+from edgewater_server.alarms.schedules import WeeklySchedule
 from edgewater_server.status.device_stats import with_all_devices
-from edgewater_server.status.reader import look
-from lake.devices.registry import change
+from edgewater_server.status.reader import observe_stack
+from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
-from stream_jobs.presence.files import DeviceFiles
-from stream_jobs.presence.tracker import Devices
+from stream_jobs.presence.files import PresenceFiles
+from stream_jobs.presence.tracker import PresenceTracker
 from tests.property.test_following import table_of
-from tests.unit.edgewater_server.alarms.test_service import HOT, ME, SILENT, Patient, Stack, readings
+from tests.unit.edgewater_server.alarms.test_service import (
+    HOT,
+    ME,
+    SILENT,
+    AlarmSetup,
+    SynchronousAlarmService,
+    readings,
+)
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
 LIMIT = RULE + 'reading = "temperature"\n'
@@ -55,7 +62,7 @@ def modelled(rows):
 @pytest.mark.slow
 def test_alarms_match_the_model_for_any_arrival_order_and_restarts(tmp_path, seed) -> None:
     """Every receiver of an alarm must also be notified exactly once of its end or retraction."""
-    chance, stack, now = random.Random(seed), Stack(tmp_path, HOT), datetime.now(UTC)
+    chance, stack, now = random.Random(seed), AlarmSetup(tmp_path, HOT), datetime.now(UTC)
     rows = [
         {"ts": now - timedelta(seconds=10 * n), "device": f"d-{device}", "name": "temperature", "received_at": now}
         | {"value": chance.choice((95.0, 95.0, 95.0, 78.0, 20.0, float("nan"))), "epoch": 1}
@@ -65,8 +72,8 @@ def test_alarms_match_the_model_for_any_arrival_order_and_restarts(tmp_path, see
     rows.sort(key=lambda row: row["ts"] + timedelta(seconds=chance.choice((0, 0, 0, 40, 300))))
     for seq, first in enumerate(range(0, len(rows), 60), start=1):
         stack.lake.write({"readings": table_of([{**row, "seq": seq} for row in rows[first : first + 60]])})
-        stack.process = stack.started() if chance.random() < 0.3 else stack.process
-        stack.process.look()
+        stack.process = stack.start_service() if chance.random() < 0.3 else stack.process
+        stack.process.run_once()
         assert alarms(stack, "device, since, until", "state != 'taken back'") == modelled(rows[: first + 60])
     told = [json.loads(line) for line in stack.told.read_text().splitlines()]
     assert len({one["id"] for one in told}) == len(told)
@@ -90,37 +97,39 @@ def test_alarms_match_the_model_for_any_arrival_order_and_restarts(tmp_path, see
     ],
 )
 def test_each_condition_produces_the_expected_alarm_states(tmp_path, condition, values, states) -> None:
-    stack = Stack(tmp_path, f"{LIMIT}{condition}\n")
-    change(stack.lake, {"boiler-1": {"temperature.high": "50"}, "*": {"temperature.low": "10"}}, datetime.now(UTC))
+    stack = AlarmSetup(tmp_path, f"{LIMIT}{condition}\n")
+    update_registry(
+        stack.lake, {"boiler-1": {"temperature.high": "50"}, "*": {"temperature.low": "10"}}, datetime.now(UTC)
+    )
     stack.lake.write({"readings": readings(*values)})
-    stack.process.look()
+    stack.process.run_once()
     assert alarms(stack) == [(state,) for state in states]
 
 
 def test_held_value_raises_only_while_the_lake_is_current_and_a_late_row_retracts(tmp_path, monkeypatch) -> None:
     stack, at = (
-        Stack(tmp_path, LIMIT + 'above = 0\nfor = "5m"\nholds = true\n'),
+        AlarmSetup(tmp_path, LIMIT + 'above = 0\nfor = "5m"\nholds = true\n'),
         datetime.now(UTC) - timedelta(minutes=6),
     )
     row = {"ts": at, "received_at": at, "device": "door", "name": "temperature", "value": 1.0, "epoch": 1, "seq": 1}
     stack.lake.write({"readings": table_of([row])})
-    document = {**stack.process._document(), "partitions": {"0": {"offset": 3, "end": 9}}}
-    monkeypatch.setattr(Patient, "_document", lambda _: document)
-    stack.process.look()
+    document = {**stack.process._read_stack_status(), "partitions": {"0": {"offset": 3, "end": 9}}}
+    monkeypatch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: document)
+    stack.process.run_once()
     assert alarms(stack) == []
     document["partitions"] = {"0": {"offset": 9, "end": 12}}
-    stack.process.look()
+    stack.process.run_once()
     assert alarms(stack) == [("raised",)]
     stack.lake.write({"readings": table_of([{**row, "ts": at + timedelta(seconds=9), "value": 0.0, "seq": 2}])})
-    stack.process.look()
+    stack.process.run_once()
     assert alarms(stack) == [("taken back",)]
 
 
 def test_row_with_a_future_timestamp_does_not_keep_an_alarm_open(tmp_path) -> None:
-    stack = Stack(tmp_path, LIMIT + "above = 80\n")
+    stack = AlarmSetup(tmp_path, LIMIT + "above = 80\n")
     for seq, (value, ago_s) in enumerate([(90, -86_400), (20, 0)], start=1):
         stack.lake.write({"readings": readings(value, seq=seq, ago_s=ago_s)})
-        stack.process.look()
+        stack.process.run_once()
     assert alarms(stack) == [("ended",)]
 
 
@@ -128,14 +137,14 @@ def test_row_with_a_future_timestamp_does_not_keep_an_alarm_open(tmp_path) -> No
 def test_query_and_table_rules_raise_once_across_a_restart_and_report_errors(tmp_path) -> None:
     sql = "SELECT device, mean AS value, '{name}' AS why FROM mean_of('temperature', '1h') WHERE mean > 50"
     worn = '[[alarms]]\nname = "worn"\ntable = "worn"\nends_after = "1d"\nto = "me"\n'
-    stack = Stack(tmp_path, f'{RULE}sql = "{sql}"\ntext = "{{name}} {{value}} {{why}}"\n{worn}')
+    stack = AlarmSetup(tmp_path, f'{RULE}sql = "{sql}"\ntext = "{{name}} {{value}} {{why}}"\n{worn}')
     stack.lake.write({"readings_1m": partials_from(readings(60, 80))})
-    stack.process.look()
-    assert stack.process.fields()["waiting_for"] == "", "a table that does not exist is a warning"
-    stack.started().look()
+    stack.process.run_once()
+    assert stack.process.get_status_fields()["waiting_for"] == "", "a table that does not exist is a warning"
+    stack.start_service().run_once()
     old_and_new = pa.concat_tables([readings(1, device="old", ago_s=90_000), readings(1, device="new")])
     stack.lake.write({"readings_1m": partials_from(readings(0, 0)), "worn": old_and_new})
-    stack.started().look()
+    stack.start_service().run_once()
     assert [text.partition(",")[0] for text in stack.texts()] == [
         "boiler-1 70 {name}",
         "new: worn",
@@ -145,16 +154,16 @@ def test_query_and_table_rules_raise_once_across_a_restart_and_report_errors(tmp
 
 @pytest.mark.slow
 def test_programs_are_notified_once_of_an_acknowledgement_and_of_a_removed_rule(tmp_path, capsys) -> None:
-    stack, where = Stack(tmp_path, LIMIT + "above = 80\n"), ["--dir", str(tmp_path)]
+    stack, where = AlarmSetup(tmp_path, LIMIT + "above = 80\n"), ["--dir", str(tmp_path)]
     stack.lake.write({"readings": readings(90)})
-    stack.process.look()
+    stack.process.run_once()
     stack.lake.close()
     assert main(["alarms", "ack", "2", *where]) == 1
     assert main(["alarms", "confirm", "1", "--note", "on my way", *where]) == 0
-    stack.process.look()
-    stack.started().look()
+    stack.process.run_once()
+    stack.start_service().run_once()
     stack.file.write_text(HOT + ME.format(stack.told))
-    stack.started().look()
+    stack.start_service().run_once()
     assert [text.split()[0] for text in stack.texts()] == ["boiler-1:", "Confirmed", "Over:"]
     assert alarms(stack, "note, reason") == [("on my way", "it is not watched any more")]
     assert main(["alarms", "list", *where]) == 0
@@ -162,15 +171,15 @@ def test_programs_are_notified_once_of_an_acknowledgement_and_of_a_removed_rule(
 
 
 def test_disconnected_bridge_raises_one_alarm_for_receivers_of_no_data_rules(tmp_path, monkeypatch) -> None:
-    stack = Stack(tmp_path, SILENT)
+    stack = AlarmSetup(tmp_path, SILENT)
     with monkeypatch.context() as patch:
-        document = {**stack.process._document(), "processes": [{"name": "bridge", "state": "down"}]}
-        patch.setattr(Patient, "_document", lambda _: document)
-        stack.process.look()
+        document = {**stack.process._read_stack_status(), "processes": [{"name": "bridge", "state": "down"}]}
+        patch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: document)
+        stack.process.run_once()
         assert stack.texts() == []
-        patch.setattr(service, "DEAF", timedelta(0))
-        stack.process.look()
-    stack.process.look()
+        patch.setattr(service, "DISCONNECTED_ALARM_DELAY", timedelta(0))
+        stack.process.run_once()
+    stack.process.run_once()
     assert [text.partition(":")[0] for text in stack.texts()] == ["No data arrives through bridge", "Over"]
 
 
@@ -180,17 +189,19 @@ def test_no_data_rule_covers_more_devices_than_the_status_lists(tmp_path) -> Non
     """
     file, run_dir, first_s = tmp_path / "edgewater.toml", str(tmp_path / "run"), time.time() - 4000
     file.write_text(RULE + 'silent = "usual"\ntogether = "label.hall"\n' + ME.format("x"))
-    names, silences = [f"{hall}-{number}" for hall in "ab" for number in range(700)], Silences()
+    names, silences = [f"{hall}-{number}" for hall in "ab" for number in range(700)], NoDataEvaluator()
     (tmp_path / "run/all-devices").mkdir(parents=True)
     for at_s, heard in ((first_s, names), (time.time(), names[701:])):
-        devices = Devices(10_000)
-        files = DeviceFiles(run_dir, "bridge", devices, int(first_s * 1e6))
+        devices = PresenceTracker(10_000)
+        files = PresenceFiles(run_dir, "bridge", devices, int(first_s * 1e6))
         for ago_s, name in itertools.product(range(50, -1, -10), heard):
-            devices.heard(name, int((at_s - ago_s) * 1e6))
+            devices.record_message(name, int((at_s - ago_s) * 1e6))
         files.write(int(at_s * 1e6))
-        every = {**with_all_devices(look(tmp_path, dict), {}), "at": at_s}
+        every = {**with_all_devices(observe_stack(tmp_path, dict), {}), "at": at_s}
         document = {"at": at_s, "processes": [{"name": "bridge", "state": "running"}], "bridges": [], "devices": every}
-        found = silences.look(document, Rules(file).alarms.values(), lambda name: {"label.hall": name[:1]}, ["new"])
+        found = silences.evaluate(
+            document, AlarmConfig(file).alarms.values(), lambda name: {"label.hall": name[:1]}, ["new"]
+        )
     assert sorted(one.device or one.site for one in found) == ["a", "b-0", "new"]
 
 
@@ -204,5 +215,5 @@ def test_no_data_rule_covers_more_devices_than_the_status_lists(tmp_path) -> Non
     ],
 )
 def test_schedule_uses_local_time_and_nights_extend_into_the_next_day(text, inside, outside) -> None:
-    hours = Hours([text], ZoneInfo("Europe/Vienna"))
+    hours = WeeklySchedule([text], ZoneInfo("Europe/Vienna"))
     assert [datetime.fromisoformat(at) in hours for at in (inside, outside)] == [True, False]

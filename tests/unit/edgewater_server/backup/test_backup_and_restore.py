@@ -21,7 +21,7 @@ import lake
 from edgewater.errors import StopError
 from edgewater_server.backup.folder import backups_in
 from edgewater_server.backup.manifest import read_manifest, write_manifest
-from lake.backup import Pinned
+from lake.backup import PinnedLake
 from lake.commits import open_commits
 from tests.kit.backups import (
     COPIES,
@@ -162,7 +162,7 @@ def test_backup_finds_no_damage_in_any_state_of_a_healthy_lake(run: Command, mon
         here.maintain()
         check()
         # Another process commits between the backup's own publication and the moment that it copies.
-        monkeypatch.setattr("edgewater_server.backup.create.settled", lambda _: None)
+        monkeypatch.setattr("edgewater_server.backup.create.commit_pending_rows", lambda _: None)
     with open_commits(DATA / "lake") as commits:
         commits.commit(commits.prepare({"t": pa.table({"x": [100.0]}), "unpublished": pa.table({"x": [1]})}))
     check()
@@ -207,16 +207,16 @@ def test_backup_reports_a_damaged_table_file_and_uses_the_previous_copy(
 def test_backup_does_not_report_a_file_that_maintenance_deletes_meanwhile(
     run: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path, copy_states = find(DATA), Pinned.copy_states
+    path, copy_states = find(DATA), PinnedLake.copy_states
 
-    def delete_then_copy(pinned: Pinned, target: Path) -> None:
+    def delete_then_copy(pinned: PinnedLake, target: Path) -> None:
         with lake.open(DATA / "lake") as here, here.transaction() as transaction:
             transaction.delete("t", "x > 0")
         path.unlink()
         copy_states(pinned, target)
 
     back_up(run)
-    monkeypatch.setattr(Pinned, "copy_states", delete_then_copy)
+    monkeypatch.setattr(PinnedLake, "copy_states", delete_then_copy)
     assert run("backup", COPIES, "--keep", "1").err == ""
     run("restore", *backups_in(COPIES), "--dir", "new")
     assert total("new") == SUM

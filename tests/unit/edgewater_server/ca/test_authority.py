@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import DecodeError, RejectError, StopError
-from edgewater.tls.certificate import read_holder
-from edgewater_server.ca.authority import Authority
-from edgewater_server.ca.rotation import Step
-from edgewater_server.ca.x509 import new_key, shown
+from edgewater.tls.certificate import parse_certificate_info
+from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.ca.rotation import RotationStep
+from edgewater_server.ca.x509 import generate_key, parse_certificate
 from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, request_for
 
 
@@ -24,7 +24,7 @@ def place(tmp_path: Path) -> TestedAuthority:
 
 class TestEnrolling:
     def test_certificate_has_the_tokens_name_whatever_the_request_says(self, place: TestedAuthority) -> None:
-        holder = read_holder(place.enrol("pump-7", new_key()).certificate)
+        holder = parse_certificate_info(place.enrol("pump-7", generate_key()).certificate)
         assert holder.name == "pump-7"
         assert place.now_s - 300 <= holder.from_s < place.now_s
         assert holder.until_s == place.now_s + LIFE_S
@@ -32,24 +32,24 @@ class TestEnrolling:
     def test_used_token_returns_the_same_certificate_for_the_same_key_and_rejects_another(
         self, place: TestedAuthority
     ) -> None:
-        secret, key = place.token("pump-7").secret, new_key()
-        first = place.authority.enrol(secret, request_for(key), place.now_s)
-        assert place.authority.enrol(secret, request_for(key), place.now_s + 60) == first
+        secret, key = place.token("pump-7").secret, generate_key()
+        first = place.authority.enroll(secret, request_for(key), place.now_s)
+        assert place.authority.enroll(secret, request_for(key), place.now_s + 60) == first
         with pytest.raises(RejectError, match="was used already"):
-            place.authority.enrol(secret, request_for(new_key()), place.now_s)
+            place.authority.enroll(secret, request_for(generate_key()), place.now_s)
 
     def test_expired_token_is_rejected_even_for_the_key_that_used_it(self, place: TestedAuthority) -> None:
-        secret, request = place.token("pump-7").secret, request_for(new_key())
-        place.authority.enrol(secret, request, place.now_s + 3599)
+        secret, request = place.token("pump-7").secret, request_for(generate_key())
+        place.authority.enroll(secret, request, place.now_s + 3599)
         with pytest.raises(RejectError, match=r"expired on 2027-01-15 09:00 UTC; .*edgewater enroll pump-7"):
-            place.authority.enrol(secret, request, place.now_s + 3600)
+            place.authority.enroll(secret, request, place.now_s + 3600)
 
     def test_invalid_signing_request_leaves_the_token_unused(self, place: TestedAuthority) -> None:
         secret = place.token("pump-7").secret
-        for wrong in ("", "hello", request_for(new_key()).replace("M", "N")):
+        for wrong in ("", "hello", request_for(generate_key()).replace("M", "N")):
             with pytest.raises(DecodeError):
-                place.authority.enrol(secret, wrong, place.now_s)
-        assert place.authority.enrol(secret, request_for(new_key()), place.now_s)
+                place.authority.enroll(secret, wrong, place.now_s)
+        assert place.authority.enroll(secret, request_for(generate_key()), place.now_s)
 
     @pytest.mark.parametrize("name", ["", "..", "pump 7", "service:", "service:Bridge", "ca:x", "a" * 65, "pump/7"])
     def test_invalid_name_is_rejected(self, name: str, place: TestedAuthority) -> None:
@@ -66,33 +66,33 @@ class TestEnrolling:
 
 class TestRenewing:
     def test_certificate_is_renewed_once_after_two_thirds_of_its_lifetime(self, place: TestedAuthority) -> None:
-        old = place.enrol("pump-7", new_key()).certificate
+        old = place.enrol("pump-7", generate_key()).certificate
         place.now_s += 59 * DAY_S
         assert place.renew(old).certificate == ""
         place.now_s += DAY_S
         new = place.renew(old).certificate
-        assert read_holder(new).until_s == place.now_s + LIFE_S
+        assert parse_certificate_info(new).until_s == place.now_s + LIFE_S
         assert place.renew(old).certificate == new, "the answer may have been lost"
         assert place.renew(new).certificate == ""
 
     def test_renewed_certificate_keeps_its_hosts(self, place: TestedAuthority) -> None:
-        old = place.enrol("service:mqtt", new_key(), "mqtt.example", "10.0.0.5").certificate
+        old = place.enrol("service:mqtt", generate_key(), "mqtt.example", "10.0.0.5").certificate
         place.now_s += 61 * DAY_S
         new = place.renew(old).certificate
         assert new != old
-        assert shown(ssl.PEM_cert_to_DER_cert(new)).hosts == ("mqtt.example", "10.0.0.5")
+        assert parse_certificate(ssl.PEM_cert_to_DER_cert(new)).hosts == ("mqtt.example", "10.0.0.5")
 
     def test_revoked_name_needs_a_new_token_and_key(self, place: TestedAuthority) -> None:
-        key = new_key()
+        key = generate_key()
         old, token = place.enrol("pump-7", key).certificate, place.token("pump-7")
         assert place.authority.revoke("pump-7", place.now_s) == 1
         with pytest.raises(RejectError, match="pump-7 was revoked"):
             place.renew(old)
         with pytest.raises(RejectError, match="not known"):
-            place.authority.enrol(token.secret, request_for(key), place.now_s)
+            place.authority.enroll(token.secret, request_for(key), place.now_s)
         with pytest.raises(RejectError, match="the key was revoked"):
             place.enrol("pump-7", key)
-        assert place.enrol("pump-7", new_key()).certificate
+        assert place.enrol("pump-7", generate_key()).certificate
         with pytest.raises(RejectError, match="pump-8 has no certificate"):
             place.authority.revoke("pump-8", place.now_s)
 
@@ -108,9 +108,9 @@ class TestRenewing:
             present.backup(backup)
         backup.close()
         present.close()
-        later = place.enrol("pump-7", new_key()).certificate
+        later = place.enrol("pump-7", generate_key()).certificate
         place.authority.close()
-        place.authority = Authority(copy)
+        place.authority = CertificateAuthority(copy)
         place.now_s += 61 * DAY_S
         assert place.renew(later).certificate
         assert place.authority.revoke("pump-7", place.now_s) == 2
@@ -118,19 +118,19 @@ class TestRenewing:
 
 class TestRotating:
     def test_each_step_waits_until_all_clients_have_followed_the_previous_one(self, place: TestedAuthority) -> None:
-        old = place.enrol("pump-7", new_key()).certificate
+        old = place.enrol("pump-7", generate_key()).certificate
         one = place.authority.authorities
-        assert place.authority.rotate(place.now_s) is Step.ANNOUNCE
+        assert place.authority.rotate(place.now_s) is RotationStep.ANNOUNCE
         assert place.renew(old, trusts=one).authorities.count("BEGIN") == 2
         with pytest.raises(StopError, match=r"do not trust the new CA.*: pump-7\. Revoke"):
             place.authority.rotate(place.now_s)
         assert place.renew(old).certificate == "", "now it says that it trusts both"
-        assert place.authority.rotate(place.now_s) is Step.SWITCH
+        assert place.authority.rotate(place.now_s) is RotationStep.SWITCH
         new = place.renew(old).certificate
         with pytest.raises(StopError, match=r"have certificates of the old CA.*: pump-7"):
             place.authority.rotate(place.now_s)
         assert place.renew(new).certificate == ""
-        assert place.authority.rotate(place.now_s) is Step.DROP
+        assert place.authority.rotate(place.now_s) is RotationStep.DROP
         assert place.authority.authorities.count("BEGIN") == 1
         assert place.authority.revoked.count("BEGIN") == 1
         assert one not in place.authority.authorities
@@ -141,10 +141,10 @@ class TestRotating:
         place.token("pump-7")
         with pytest.raises(StopError, match=r"tokens that name the old CA.*pump-7"):
             place.authority.rotate(place.now_s)
-        assert place.authority.rotate(place.now_s, force=True) is Step.DROP
+        assert place.authority.rotate(place.now_s, force=True) is RotationStep.DROP
 
     def test_each_server_of_a_service_must_renew_separately(self, place: TestedAuthority) -> None:
-        certificates = [place.enrol("service:bridge", new_key()).certificate for _ in range(2)]
+        certificates = [place.enrol("service:bridge", generate_key()).certificate for _ in range(2)]
         place.authority.rotate(place.now_s)
         for certificate in certificates:
             place.renew(certificate)
@@ -156,6 +156,6 @@ class TestRotating:
 
 def test_creating_a_second_ca_or_opening_a_missing_one_is_an_error(place: TestedAuthority) -> None:
     with pytest.raises(StopError, match=r"a CA in .* already"):
-        Authority.create(place.authority.directory, LIFE_S, place.now_s)
+        CertificateAuthority.create(place.authority.directory, LIFE_S, place.now_s)
     with pytest.raises(StopError, match="edgewater ca init"):
-        Authority(place.authority.directory / "none")
+        CertificateAuthority(place.authority.directory / "none")

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.tls.enrollment_messages import REQUEST_BYTES_MAX, Enrol, encode
+from edgewater.tls.enrollment_messages import REQUEST_BYTES_MAX, EnrollRequest, encode
 from edgewater.tls.identity import client_context
-from edgewater_server.ca.https_server import Server
-from edgewater_server.ca.server_certificate import ServerIdentity
+from edgewater_server.ca.https_server import CaServer
+from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
-from edgewater_server.ca.x509 import new_key
+from edgewater_server.ca.x509 import generate_key
 from tests.kit.identities import TestedAuthority, request_for
 from tests.kit.wait import DEADLINE_S, until
 
@@ -32,8 +32,10 @@ class Bench:
         self.directory = directory
         self.place = TestedAuthority(directory, int(time.time()))
         settings = CaSettings(port=0, connections_max=3, request_timeout_s=DEADLINE_S, wrong_tokens_max=5)
-        self.server = Server(
-            self.place.authority, ServerIdentity(self.place.authority, lambda: ["127.0.0.1", "localhost"]), settings
+        self.server = CaServer(
+            self.place.authority,
+            CaServerCertificate(self.place.authority, lambda: ["127.0.0.1", "localhost"]),
+            settings,
         )
         self.strangers = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.strangers.load_verify_locations(cadata=self.place.authority.authorities)
@@ -52,7 +54,7 @@ class Bench:
 
     def enrol(self, secret: bytes) -> int:
         """Send an enrollment request and return the HTTP status."""
-        return self.ask("/enrol", encode(Enrol(secret, request_for(new_key()))))[0]
+        return self.ask("/enrol", encode(EnrollRequest(secret, request_for(generate_key()))))[0]
 
 
 @pytest.fixture
@@ -72,10 +74,12 @@ def test_wrong_tokens_are_rate_limited_per_address_and_not_logged(
     token = bench.place.token("pump-7")
     assert bench.enrol(token.secret) == 200
     assert [bench.enrol(bytes([number]) * 20) for number in range(5)] == [403] * 5
-    status, answer = bench.ask("/enrol", encode(Enrol(token.secret, "")))
+    status, answer = bench.ask("/enrol", encode(EnrollRequest(token.secret, "")))
     assert (status, answer) == (403, {"reason": "too many wrong tokens came from this address; wait a minute"})
     bench.server.attempts._failures.clear()
-    assert bench.ask("/enrol", encode(Enrol(token.secret, "")))[1]["reason"].startswith("this is not a signing request")
+    assert bench.ask("/enrol", encode(EnrollRequest(token.secret, "")))[1]["reason"].startswith(
+        "this is not a signing request"
+    )
     assert caplog.text.count("presented an unknown token") == 5
     assert str(token.secret) not in caplog.text
 
@@ -97,14 +101,14 @@ def test_oversized_slow_and_excess_requests_are_rejected(bench: Bench) -> None:
     large.endheaders()
     assert large.getresponse().status == 413
     large.close()
-    until(lambda: bench.server._room._value == 3, what="the thread to end")  # type: ignore[attr-defined]
+    until(lambda: bench.server._connection_slots._value == 3, what="the thread to end")  # type: ignore[attr-defined]
     slow = [socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) for _ in range(3)]
-    until(lambda: bench.server._room._value == 0, what="three threads")  # type: ignore[attr-defined]
+    until(lambda: bench.server._connection_slots._value == 0, what="three threads")  # type: ignore[attr-defined]
     with pytest.raises((ssl.SSLError, ConnectionError)):
         bench.ask("/renew")
     for one in slow:
         one.close()
-    until(lambda: bench.server._room._value == 3, what="the threads to end")  # type: ignore[attr-defined]
+    until(lambda: bench.server._connection_slots._value == 3, what="the threads to end")  # type: ignore[attr-defined]
     assert bench.ask("/renew")[0] == 403
     bench.server.settings = dataclasses.replace(bench.server.settings, request_timeout_s=0.1)
     with socket.create_connection(("127.0.0.1", bench.server.port), timeout=DEADLINE_S) as silent:

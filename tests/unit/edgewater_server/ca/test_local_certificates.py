@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater.tls.identity import client_context, holder_of
-from edgewater_server.ca.local_certificates import Folders
+from edgewater.tls.identity import client_context, read_certificate_info
+from edgewater_server.ca.local_certificates import CertificateFolders
 from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority
 
 
@@ -22,7 +22,7 @@ def place(tmp_path: Path) -> TestedAuthority:
 def test_reload_command_runs_once_per_change_and_is_retried_after_a_failure(
     place: TestedAuthority, tmp_path: Path
 ) -> None:
-    folders, folder, told = Folders(place.authority), tmp_path / "mqtt", tmp_path / "told"
+    folders, folder, told = CertificateFolders(place.authority), tmp_path / "mqtt", tmp_path / "told"
     folders.issue(
         "service:mqtt", ["mqtt.example"], folder, f"sh -c 'test -d {tmp_path}/up && echo >> {told}'", place.now_s
     )
@@ -36,13 +36,13 @@ def test_reload_command_runs_once_per_change_and_is_retried_after_a_failure(
     assert told.read_text() == "\n"
     place.now_s += 61 * DAY_S
     assert folders.refresh(place.now_s) == []
-    assert holder_of(folder).until_s == place.now_s + LIFE_S
+    assert read_certificate_info(folder).until_s == place.now_s + LIFE_S
     assert (told.read_text(), (folder / "key.pem").read_text()) == ("\n\n", key)
 
 
 def test_failing_reload_blocks_the_rotation(place: TestedAuthority, tmp_path: Path) -> None:
     """Until the service has reloaded, it is not known to trust the new CA."""
-    folders, folder = Folders(place.authority), tmp_path / "mqtt"
+    folders, folder = CertificateFolders(place.authority), tmp_path / "mqtt"
     folders.issue("service:mqtt", [], folder, "false", place.now_s)
     place.authority.rotate(place.now_s)
     for _ in range(3):
@@ -54,7 +54,7 @@ def test_failing_reload_blocks_the_rotation(place: TestedAuthority, tmp_path: Pa
 def test_deleted_folder_is_forgotten_and_a_damaged_one_does_not_block_others(
     place: TestedAuthority, tmp_path: Path
 ) -> None:
-    folders = Folders(place.authority)
+    folders = CertificateFolders(place.authority)
     for name in ("a", "b", "c"):
         folders.issue(f"service:{name}", [], tmp_path / name, "", place.now_s)
     shutil.rmtree(tmp_path / "a")
@@ -62,5 +62,5 @@ def test_deleted_folder_is_forgotten_and_a_damaged_one_does_not_block_others(
     place.now_s += 61 * DAY_S
     (problem,) = folders.refresh(place.now_s)
     assert f"{tmp_path}/b" in problem
-    assert holder_of(tmp_path / "c").until_s == place.now_s + LIFE_S
+    assert read_certificate_info(tmp_path / "c").until_s == place.now_s + LIFE_S
     assert len(folders.refresh(place.now_s)) == 1

@@ -23,5 +23,5 @@ def test_default_route_comes_first_virtual_interfaces_last_and_loopback_is_omitt
 
     monkeypatch.setattr(module.socket, "if_nameindex", lambda: list(enumerate([*ADDRESSES, "down0"])))
     monkeypatch.setattr(module.fcntl, "ioctl", ioctl)
-    monkeypatch.setattr("edgewater_server.ca.machine_addresses._way_out", lambda: "eth1")
+    monkeypatch.setattr("edgewater_server.ca.machine_addresses._default_route_interface", lambda: "eth1")
     assert module.machine_addresses() == ["192.0.2.3", "192.0.2.2", "192.0.2.1"]

@@ -9,10 +9,10 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater.errors import RejectError, StopError
-from edgewater_server.ca.authority import Authority
-from edgewater_server.ca.sensor_passwords import add_sensor, fits, read_sensors, remove_sensor
-from edgewater_server.mqtt_broker.acl import Access, rules
-from edgewater_server.mqtt_broker.sensor_acl import check_sensor, sensor_rules
+from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.ca.sensor_passwords import add_sensor, read_sensors, remove_sensor, verify_sensor_password
+from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.mqtt_broker.sensor_acl import check_sensor_name, sensor_rules
 
 
 def test_password_is_stored_as_a_hash_in_a_private_file_and_can_be_replaced(tmp_path: Path) -> None:
@@ -24,7 +24,12 @@ def test_password_is_stored_as_a_hash_in_a_private_file_and_can_be_replaced(tmp_
     assert second not in file.read_text()
     assert file.stat().st_mode & 0o777 == 0o600
     sensors = read_sensors(file)
-    assert [fits(word, sensors["plug"]) for word in (first, second, lamp, "")] == [False, True, False, False]
+    assert [verify_sensor_password(word, sensors["plug"]) for word in (first, second, lamp, "")] == [
+        False,
+        True,
+        False,
+        False,
+    ]
     assert remove_sensor(file, "plug")
     assert not remove_sensor(file, "plug")
     assert list(read_sensors(file)) == ["lamp"]
@@ -49,16 +54,16 @@ def test_password_is_stored_as_a_hash_in_a_private_file_and_can_be_replaced(tmp_
     ],
 )
 def test_sensor_may_publish_only_to_its_own_topics(topic: str, allowed: bool) -> None:
-    access = Access(rules(mapped=["#"])).with_rules(sensor_rules("plug"))
-    assert access.refuses("plug", "publish to", topic) is not allowed
-    assert access.refuses("lamp", "publish to", "plug/events/rpc"), "a device with a certificate"
+    access = AccessControlList(build_rules(mapped=["#"])).with_rules(sensor_rules("plug"))
+    assert access.denies("plug", "publish to", topic) is not allowed
+    assert access.denies("lamp", "publish to", "plug/events/rpc"), "a device with a certificate"
 
 
 @pytest.mark.parametrize("name", ["tele", "shellies", "sensors", "edgewater", "zigbee2mqtt", "cmnd"])
 def test_name_that_is_a_shared_topic_level_is_rejected(name: str) -> None:
     """For example, a user called `tele` would own `tele/#`, the topics of every Tasmota device."""
     with pytest.raises(RejectError, match="topics of many devices"):
-        check_sensor(name)
+        check_sensor_name(name)
 
 
 def test_password_user_can_be_enrolled_listed_and_revoked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -72,7 +77,7 @@ def test_password_user_can_be_enrolled_listed_and_revoked(tmp_path: Path, capsys
     assert main(["enroll", "plug", "--password", "--ca", ca]) == 0
     shown = dict(line.split(None, 1) for line in capsys.readouterr().out.splitlines())
     assert shown["user"] == "plug"
-    assert fits(shown["password"], read_sensors(tmp_path / "ca" / "passwords")["plug"])
+    assert verify_sensor_password(shown["password"], read_sensors(tmp_path / "ca" / "passwords")["plug"])
     assert main(["ca", "list", "--dir", ca]) == 0
     assert "plug" in capsys.readouterr().out
     assert main(["mqtt", "passwords"]) == 1
@@ -89,13 +94,13 @@ def test_password_user_can_be_enrolled_listed_and_revoked(tmp_path: Path, capsys
 def test_enroll_prints_the_brokers_host_and_ports(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     ca = str(tmp_path / "ca")
     assert main(["ca", "init", "--dir", ca]) == 0
-    authority = Authority(tmp_path / "ca")
-    authority.store.keep(mqtt="10.0.0.5:8883", plain_text_port=1884, mapped=False)
+    authority = CertificateAuthority(tmp_path / "ca")
+    authority.store.set_settings(mqtt="10.0.0.5:8883", plain_text_port=1884, mapped=False)
     capsys.readouterr()
     assert main(["enroll", "plug", "--password", "--ca", ca]) == 0
     out, err = capsys.readouterr()
     assert re.search(r"host +10\.0\.0\.5\nport +8883 with TLS\nor port +1884 without TLS: everybody", out)
     assert "[[mappings]]" in err
-    authority.store.keep(mapped=True)
+    authority.store.set_settings(mapped=True)
     assert main(["enroll", "plug", "--password", "--ca", ca]) == 0
     assert "[[mappings]]" not in capsys.readouterr().err

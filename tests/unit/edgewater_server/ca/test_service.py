@@ -11,7 +11,7 @@ import pytest
 
 from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.ca import service
-from edgewater_server.ca.local_certificates import Folders
+from edgewater_server.ca.local_certificates import CertificateFolders
 
 
 def test_service_refreshes_folders_until_stopped_and_reports_problems(
@@ -26,10 +26,10 @@ def test_service_refreshes_folders_until_stopped_and_reports_problems(
             ended.set()
         return ["mqtt/ cannot be written"]
 
-    monkeypatch.setattr("edgewater_server.ca.service._STATUS_S", 0.001)
-    monkeypatch.setattr(service, Folders.__name__, lambda _: SimpleNamespace(refresh=refresh))
+    monkeypatch.setattr("edgewater_server.ca.service._STATUS_INTERVAL_S", 0.001)
+    monkeypatch.setattr(service, CertificateFolders.__name__, lambda _: SimpleNamespace(refresh=refresh))
     authority = SimpleNamespace(store=SimpleNamespace(setting=lambda _: "0"))
-    service._look_after(cast("Any", authority), StatusFile(tmp_path, "ca"), "https://ca", ended)
+    service._refresh_until_stopped(cast("Any", authority), StatusFile(tmp_path, "ca"), "https://ca", ended)
     assert len(looks) == 3
     status = read_status(tmp_path, "ca")
     assert status is not None

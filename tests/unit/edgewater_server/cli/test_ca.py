@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
-from edgewater.tls.enrollment_messages import Token
+from edgewater.tls.enrollment_messages import EnrollmentToken
 
 
 def test_enroll_prints_only_the_token_and_list_does_not_reveal_it(
@@ -25,7 +25,7 @@ def test_enroll_prints_only_the_token_and_list_does_not_reveal_it(
     assert "edgewater ca serve" in capsys.readouterr().err
     assert main(["enroll", "pump-7", "--ca", ca, "--url", "https://ca.example", "--life", "10min"]) == 0
     out, err = capsys.readouterr()
-    assert Token.read(out).url == "https://ca.example"
+    assert EnrollmentToken.read(out).url == "https://ca.example"
     assert out.strip() not in err
     assert "only this machine" not in err
     assert main(["enroll", "pump-7", "--ca", ca, "--url", "https://127.0.0.1:8443"]) == 0

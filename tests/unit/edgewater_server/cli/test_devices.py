@@ -13,7 +13,7 @@ import pytest
 import lake
 from edgewater.system.status_file import StatusFile
 from edgewater_server.cli.devices import add_devices_command
-from lake.devices.last_seen import seen_devices
+from lake.devices.last_seen import list_seen_devices
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_rows import readings
 
@@ -69,6 +69,6 @@ def test_devices_without_a_lake_succeeds_and_suggests_next_steps(
 def test_large_lake_is_read_only_since_a_reported_time(stack: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.devices.last_seen.ROWS_READ_MAX", 1)
     with lake.open(stack / "lake") as here:
-        devices, since = seen_devices(here.snapshot())
+        devices, since = list_seen_devices(here.snapshot())
     assert len(devices) == 1
     assert since is not None

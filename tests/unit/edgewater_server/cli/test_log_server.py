@@ -10,7 +10,7 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
 from edgewater_server.cli.log_server import add_log_commands
-from edgewater_server.log_server.server import advertised_host, check_settings
+from edgewater_server.log_server.server import check_settings, get_advertised_host
 from edgewater_server.log_server.settings import LogSettings
 
 
@@ -52,10 +52,10 @@ def test_directory_below_a_file_gives_an_error_message(tmp_path: Path, capsys: p
 
 
 def test_advertised_host_defaults_to_the_listen_address_unless_that_is_a_wildcard() -> None:
-    assert advertised_host(LogSettings()) == "127.0.0.1"
-    assert advertised_host(LogSettings(host="0.0.0.0", advertised_host="log.lan")) == "log.lan"
+    assert get_advertised_host(LogSettings()) == "127.0.0.1"
+    assert get_advertised_host(LogSettings(host="0.0.0.0", advertised_host="log.lan")) == "log.lan"
     with pytest.raises(SettingsError):
-        advertised_host(LogSettings(host=""))
+        get_advertised_host(LogSettings(host=""))
 
 
 def test_minimum_session_timeout_above_the_maximum_is_rejected() -> None:

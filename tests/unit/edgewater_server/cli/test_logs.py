@@ -9,7 +9,7 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater_server.cli.logs import add_logs_command
-from edgewater_server.status.service_logs import Follower, log_line, since
+from edgewater_server.status.service_logs import ServiceLogFollower, format_log_line, read_lines_since
 
 
 def _run(*arguments: str) -> int:
@@ -53,32 +53,32 @@ def test_logs_filters_by_service_and_time_and_rejects_an_unknown_service(
 ) -> None:
     assert _run("--dir", str(run_dir.parent), "bridge", "--since", "36500d") == 0
     assert "worker" not in capsys.readouterr().out
-    assert next(since(run_dir, ["worker"], "")).text.endswith("began")
-    late = since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:04")
+    assert next(read_lines_since(run_dir, ["worker"], "")).text.endswith("began")
+    late = read_lines_since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:04")
     assert [(line.part, line.time[-6:-4]) for line in late] == [("bridge", "04"), ("worker", "05")]
     with pytest.raises(StopError, match="there are bridge, worker"):
         _run("--dir", str(run_dir.parent), "birdge")
 
 
 def test_follow_handles_partial_lines_rotated_logs_and_new_services(run_dir: Path) -> None:
-    follower = Follower(run_dir, [])
-    assert list(follower.new()) == []
+    follower = ServiceLogFollower(run_dir, [])
+    assert list(follower.poll()) == []
     with (run_dir / "bridge.log").open("a") as log:
         log.write("2026-01-01 12:00:06,000 INFO one\n2026-01-01 12:00:07,000 INFO tw")
         log.flush()
-        assert [line.text[24:] for line in follower.new()] == ["INFO one"]
+        assert [line.text[24:] for line in follower.poll()] == ["INFO one"]
         log.write("o\n")
-    (run_dir / "up.log").write_text(log_line("bridge runs again"))
-    assert sorted(line.text[24:] for line in follower.new()) == ["INFO two", "bridge runs again"]
+    (run_dir / "up.log").write_text(format_log_line("bridge runs again"))
+    assert sorted(line.text[24:] for line in follower.poll()) == ["INFO two", "bridge runs again"]
     (run_dir / "bridge.log").write_text("2026-01-01 12:00:08,000 INFO anew\n")
-    assert [line.text[24:] for line in follower.new()] == ["INFO anew"]
+    assert [line.text[24:] for line in follower.poll()] == ["INFO anew"]
 
 
 def test_a_long_log_is_read_only_as_far_as_its_lines_are_consumed(run_dir: Path) -> None:
     log = run_dir / "worker.log"
     log.write_text("2026-01-01 12:00:02,000 INFO on and on and on and on\n" * 160_000)
-    assert sum(1 for _ in since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:02")) == 160_001
-    lines = since(run_dir, ["worker"], "2026-01-01 12:00:02")
+    assert sum(1 for _ in read_lines_since(run_dir, ["worker", "bridge"], "2026-01-01 12:00:02")) == 160_001
+    lines = read_lines_since(run_dir, ["worker"], "2026-01-01 12:00:02")
     next(lines)
     log.write_text("")  # Any line that is yielded after this was read ahead.
     assert sum(1 for _ in lines) < 10_000

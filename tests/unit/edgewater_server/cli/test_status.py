@@ -14,7 +14,7 @@ from edgewater.errors import StopError
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile
 from edgewater_server.cli import status as status_cli
 from edgewater_server.cli.status import add_status_command
-from edgewater_server.status.reader import look
+from edgewater_server.status.reader import observe_stack
 
 
 def _run(*words: str) -> int:
@@ -39,7 +39,7 @@ def test_status_skips_oversized_truncated_and_foreign_files(tmp_path: Path) -> N
     (run / "deep.json").write_text("[" * 100_000)
     (run / "odd.json").write_text('{"pid": true, "at": "x"}')
     (run / "minus.json").write_text('{"pid": -1, "at": 1.0}')
-    found = look(tmp_path, dict)
+    found = observe_stack(tmp_path, dict)
     assert sorted(found.files) == ["log", "minus", "odd"]
     assert found.alive == {"log": True}
     assert (found.memory_bytes["log"] or 0) > 0
@@ -101,7 +101,7 @@ def test_screen_is_cleared_only_with_watch_on_a_terminal(
     document = json.loads(capsys.readouterr().out)
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr(status_cli.sys.stdout, "isatty", lambda: terminal)
-    status_cli._show(document, as_json=False, again=again)
+    status_cli._print_status(document, as_json=False, again=again)
     assert capsys.readouterr().out.startswith("\x1b[H\x1b[2J") is (terminal and again)
 
 

@@ -21,9 +21,9 @@ import lake
 from edgewater.errors import StopError
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console import device_history, device_list, query_api
-from edgewater_server.console.app import Console
-from edgewater_server.console.overview import needs_of
-from edgewater_server.console.status_poller import Watch
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.overview import list_problems
+from edgewater_server.console.status_poller import StatusPoller
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_rows import START_US, readings
 from tests.kit.landed_lake import landed_lake
@@ -68,11 +68,11 @@ def directory(tmp_path: Path, made: Path) -> Path:
 @pytest.fixture
 def page(directory: Path) -> Iterator[TestClient]:
     """Provide an HTTP client for the console."""
-    with TestClient(Console(Watch(directory)).app, base_url="http://127.0.0.1:8088") as client:
+    with TestClient(ConsoleApp(StatusPoller(directory)).app, base_url="http://127.0.0.1:8088") as client:
         yield client
 
 
-def asked(page: TestClient, sql: str, what: str = "ask") -> Any:
+def post_query(page: TestClient, sql: str, what: str = "ask") -> Any:
     """Post a query and return the response."""
     return page.post(f"/api/{what}", json={"sql": sql})
 
@@ -118,20 +118,20 @@ def test_overview_lists_the_same_problems_as_status(page: TestClient, directory:
 
 
 def test_only_problems_that_appear_after_the_first_poll_have_a_start_time(directory: Path) -> None:
-    watch = Watch(directory)
-    watch.look()
+    watch = StatusPoller(directory)
+    watch.poll()
     StatusFile(directory / "run", "bridge").write(durable_rows=500, ready=False, mqtt="away", log="here")
-    watch.look()
-    found = {one["title"]: one["since"] for one in watch.overview()["needs"]}
+    watch.poll()
+    found = {one["title"]: one["since"] for one in watch.get_overview()["needs"]}
     assert found["device <b>attic is silent"] is None
     assert abs(found["bridge does not work"] - time.time()) < 60
 
 
 def test_overview_without_a_stack_suggests_up(tmp_path: Path) -> None:
-    watch = Watch(tmp_path)
-    assert "edgewater up --dir" in watch.overview()["nothing"]
-    with TestClient(Console(watch).app, base_url="http://127.0.0.1") as page:
-        assert "there is no lake" in asked(page, "FROM readings").json()["error"]
+    watch = StatusPoller(tmp_path)
+    assert "edgewater up --dir" in watch.get_overview()["nothing"]
+    with TestClient(ConsoleApp(watch).app, base_url="http://127.0.0.1") as page:
+        assert "there is no lake" in post_query(page, "FROM readings").json()["error"]
 
 
 def test_problems_list_a_stopped_service_before_a_silent_device() -> None:
@@ -149,7 +149,7 @@ def test_problems_list_a_stopped_service_before_a_silent_device() -> None:
         "devices": {"devices": [device], "silent": 1},
         "problems": ["device a is silent: it was last seen 60 s ago", "worker is down: process 7 is gone"],
     }  # fmt: skip
-    assert [(one["level"], one["title"]) for one in needs_of(document)] == [
+    assert [(one["level"], one["title"]) for one in list_problems(document)] == [
         ("bad", "worker is down"), ("warn", "device a is silent"),
     ]  # fmt: skip
 
@@ -179,17 +179,17 @@ def test_expired_device_list_is_served_while_it_is_rebuilt(directory: Path, monk
         return [{"device": name, "readings": ["Heat"], "silent": False, "trouble": ""}], None
 
     monkeypatch.setattr(device_list, "device_list", made)
-    monkeypatch.setattr(device_list, "KEPT_S", -1000.0)
-    devices = device_list.KnownDevices(directory)
-    monkeypatch.setattr(device_list, "OLD_S", 2000.0)
-    assert devices.one("first")
-    assert devices.found("heat", "", 9)["count"] == 1
+    monkeypatch.setattr(device_list, "CACHE_TTL_S", -1000.0)
+    devices = device_list.DeviceListCache(directory)
+    monkeypatch.setattr(device_list, "STALE_MAX_S", 2000.0)
+    assert devices.get_device("first")
+    assert devices.search("heat", "", 9)["count"] == 1
     assert began.wait(DEADLINE_S)
-    assert devices.one("first")
+    assert devices.get_device("first")
     go_on.set()
-    monkeypatch.setattr(device_list, "OLD_S", 0.0)
+    monkeypatch.setattr(device_list, "STALE_MAX_S", 0.0)
     with pytest.raises(StopError, match="no stack"):
-        devices.all()
+        devices.list_devices()
 
 
 def test_device_returns_its_latest_values_or_404(page: TestClient) -> None:
@@ -217,7 +217,7 @@ def test_series_totals_are_equal_at_every_zoom_level(page: TestClient, points: i
     assert all(at % step == 0 for at in one["at"])
 
 
-def steps_are_those_of_the_rows(page: TestClient, here: lake.Lake) -> bool:
+def buckets_match_rows(page: TestClient, here: lake.Lake) -> bool:
     """Compare hourly buckets with the raw rows, for ranges with and without partial hours."""
     for start, end in ((0, 2 * DAY_S), (1234, 2 * DAY_S - 7200), (-840, 3 * 3600 - 840), (100, 2700), (70_000, 90_000)):
         between = [(START_S + at) // 60 * 60 for at in (start, end)]
@@ -243,19 +243,19 @@ def test_cached_buckets_match_the_rows_after_late_rows_maintenance_and_deletion(
     directory: Path, page: TestClient
 ) -> None:
     with lake.open(directory / "lake") as here:
-        assert steps_are_those_of_the_rows(page, here)
+        assert buckets_match_rows(page, here)
         for seq, late_s in enumerate((0, -DAY_S, 600, 2 * DAY_S - 3600, -1800, 3600), start=2):
             rows = readings(200, seq=seq, device="cellar", step_us=1_700_000_000 // seq)
             late = pc.add(rows["ts"], pa.scalar(late_s * 1_000_000, pa.duration("us")))
             rows = rows.set_column(0, "ts", late)
             here.commit({"readings": rows, "readings_1m": partials_from(rows)})
-            assert seq % 3 or steps_are_those_of_the_rows(page, here)
+            assert seq % 3 or buckets_match_rows(page, here)
         assert "readings_1m" in " ".join(here.maintain())
-        assert steps_are_those_of_the_rows(page, here)
+        assert buckets_match_rows(page, here)
         with here.transaction() as change:
             for table, time in (("readings", "ts"), ("readings_1m", "minute")):
                 change.delete(table, f"name = 'b' OR {time} >= ?", [REMOVED_FROM])
-        assert steps_are_those_of_the_rows(page, here)
+        assert buckets_match_rows(page, here)
 
 
 def test_series_falls_back_to_minutes_if_raw_rows_were_deleted(directory: Path, page: TestClient) -> None:
@@ -276,7 +276,7 @@ def test_series_rejects_an_invalid_time_range(page: TestClient, times: dict[str,
 
 
 def test_query_returns_the_first_rows_as_strings_and_counts_all(page: TestClient) -> None:
-    found = asked(page, "SELECT value, value, device FROM readings WHERE device = 'cellar' ORDER BY ts").json()
+    found = post_query(page, "SELECT value, value, device FROM readings WHERE device = 'cellar' ORDER BY ts").json()
     assert [column["name"] for column in found["columns"]][2] == "device"
     assert (len(found["rows"]), found["count"], found["more"]) == (100, 500, False)
     assert found["rows"][7] == ["7", "7", "cellar"]
@@ -284,7 +284,7 @@ def test_query_returns_the_first_rows_as_strings_and_counts_all(page: TestClient
 
 def test_query_with_time_and_numbers_returns_a_chart_in_time_order(page: TestClient) -> None:
     sql = "SELECT ts, seq, name, value, -value AS other FROM readings WHERE device = 'cellar' ORDER BY ts DESC"
-    chart = asked(page, sql).json()["chart"]
+    chart = post_query(page, sql).json()["chart"]
     assert [(plot["name"], [line["name"] for line in plot["lines"]]) for plot in chart["plots"]] == [
         ("value", ["b", "a"]),
         ("other", ["b", "a"]),
@@ -302,12 +302,12 @@ def test_query_with_time_and_numbers_returns_a_chart_in_time_order(page: TestCli
     ],
 )  # fmt: skip
 def test_query_without_a_time_series_returns_no_chart(page: TestClient, sql: str) -> None:
-    assert asked(page, sql).json()["chart"]["plots"] == []
+    assert post_query(page, sql).json()["chart"]["plots"] == []
 
 
 def test_query_chart_draws_twelve_lines_and_counts_the_rest(page: TestClient) -> None:
     sql = "SELECT ts, (value % 20)::VARCHAR AS kind, value FROM readings WHERE device = 'cellar'"
-    chart = asked(page, sql).json()["chart"]
+    chart = post_query(page, sql).json()["chart"]
     assert (len(chart["plots"][0]["lines"]), chart["left_out"]) == (12, 8)
 
 
@@ -321,14 +321,16 @@ def test_query_chart_draws_twelve_lines_and_counts_the_rest(page: TestClient) ->
     ],
 )
 def test_invalid_query_returns_the_command_line_error_message(page: TestClient, sql: str, words: str) -> None:
-    answer = asked(page, sql)
+    answer = post_query(page, sql)
     assert answer.status_code == 400
     assert words in answer.json()["error"]
 
 
 def test_slow_query_times_out_with_a_message(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(query_api, "TIMEOUT_S", 0.3)
-    answer = asked(page, "SELECT sum(a.value * b.value * c.value) FROM readings a, readings b, readings c, readings d")
+    answer = post_query(
+        page, "SELECT sum(a.value * b.value * c.value) FROM readings a, readings b, readings c, readings d"
+    )
     assert answer.status_code == 400
     assert "0.3 s" in answer.json()["error"]
 
@@ -336,12 +338,12 @@ def test_slow_query_times_out_with_a_message(page: TestClient, monkeypatch: pyte
 def test_csv_has_all_rows_escapes_formulas_and_is_rejected_if_too_long(
     page: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answer = asked(page, "SELECT device, value FROM readings ORDER BY device", "csv")
+    answer = post_query(page, "SELECT device, value FROM readings ORDER BY device", "csv")
     rows = pyarrow.csv.read_csv(io.BytesIO(answer.content))
     assert rows.num_rows == 1000
     assert rows["device"][0].as_py() == f"'{FORMULA}"
     monkeypatch.setattr(query_api, "CSV_ROWS_MAX", 999)
-    assert "edgewater query --output" in asked(page, "FROM readings", "csv").json()["error"]
+    assert "edgewater query --output" in post_query(page, "FROM readings", "csv").json()["error"]
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"sql": 5}', b"sql=FROM+readings", b"[" * 100_000])
@@ -354,7 +356,7 @@ def test_query_rejects_a_malformed_or_oversized_body(page: TestClient, body: byt
 
 def test_jobs_groups_dead_letters_by_reason_newest_first(tmp_path: Path) -> None:
     landed_lake(tmp_path / "lake")
-    with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1") as page:
+    with TestClient(ConsoleApp(StatusPoller(tmp_path)).app, base_url="http://127.0.0.1") as page:
         found = page.get("/api/jobs").json()["letters"]
         assert (found["count"], found["shown"], sum(one["count"] for one in found["groups"])) == (4, 4, 4)
         assert found["groups"][0]["newest"] == "pi6/3/1"

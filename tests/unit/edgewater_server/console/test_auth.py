@@ -17,13 +17,13 @@ from edgewater.cli.main import main
 from edgewater.errors import RejectError, StopError
 from edgewater_server.console import auth as access
 from edgewater_server.console import users
-from edgewater_server.console.app import Console
-from edgewater_server.console.auth import Access, role_needed
-from edgewater_server.console.security_middleware import HERE
-from edgewater_server.console.sessions import EACH_MAX, LIFE_S, UNUSED_S, Sessions
-from edgewater_server.console.status_poller import Watch
-from edgewater_server.console.users import FILE, User, Users, read_users, remove_user, set_password
-from edgewater_server.stack.console_service import line
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.auth import Authenticator, get_required_role
+from edgewater_server.console.security_middleware import LOOPBACK_NAMES
+from edgewater_server.console.sessions import IDLE_TIMEOUT_S, LIFETIME_S, SESSIONS_PER_USER_MAX, SessionStore
+from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.console.users import FILE, ConsoleUser, ConsoleUsers, read_users, remove_user, set_password
+from edgewater_server.stack.console_service import format_console_line
 
 WORDS = "plum kettle north"
 HOST = "pi4.local"
@@ -33,14 +33,14 @@ HOST = "pi4.local"
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make password hashing cheap, and remove the delay after a wrong password."""
     monkeypatch.setattr(users, "_COST", {"n": 2, "r": 1, "p": 1})
-    monkeypatch.setattr(access, "PAUSE_S", 0.0)
+    monkeypatch.setattr(access, "FAILURE_DELAY_S", 0.0)
 
 
-def page_of(directory: Path, url: str = f"https://{HOST}:8088") -> TestClient:
+def create_client(directory: Path, url: str = f"https://{HOST}:8088") -> TestClient:
     """Return an HTTP client for a console that is either reachable from other machines or local only."""
-    app = Console(Watch(directory)).app
-    app.names = (*HERE, HOST)
-    app.access = Access(Users(directory), elsewhere=url.startswith("https"))
+    app = ConsoleApp(StatusPoller(directory)).app
+    app.names = (*LOOPBACK_NAMES, HOST)
+    app.access = Authenticator(ConsoleUsers(directory), elsewhere=url.startswith("https"))
     return TestClient(app, base_url=url, follow_redirects=False)
 
 
@@ -49,7 +49,7 @@ def page(tmp_path: Path) -> Iterator[TestClient]:
     """Provide a client for a console with the editor anna and the viewer guest."""
     set_password(tmp_path, "anna", WORDS)
     set_password(tmp_path, "guest", WORDS, "look")
-    with page_of(tmp_path) as client:
+    with create_client(tmp_path) as client:
         yield client
 
 
@@ -92,15 +92,15 @@ def test_viewer_can_query_but_cannot_send_other_modifying_requests(page: TestCli
         assert (answer.status_code, answer.json()["error"]) == (403, "viewers cannot make changes; ask an editor")
     sign_in(page, "anna")
     assert page.post("/api/do/x").status_code in (404, 405)
-    assert role_needed("GET", "/signin.html/../index.html") == "look"
+    assert get_required_role("GET", "/signin.html/../index.html") == "look"
 
 
 def test_unknown_user_gets_the_same_response_and_hashing_as_a_wrong_password(
     page: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hashed: list[str] = []
-    real = users._scrypt
-    monkeypatch.setattr(users, "_scrypt", lambda *given: hashed.append("") or real(*given))
+    real = users._hash_password
+    monkeypatch.setattr(users, "_hash_password", lambda *given: hashed.append("") or real(*given))
     answers = [sign_in(page, name, "wrong") for name in ("anna", "nobody")]
     assert len(hashed) == 2
     assert [one.status_code for one in answers] == [401, 401]
@@ -113,7 +113,7 @@ def test_too_many_failures_block_sign_in_but_not_existing_sessions(
     sign_in(page, "anna")
     for _ in range(access.FAILURES_MAX):
         assert sign_in(page, "guest", "wrong").status_code == 401
-    monkeypatch.setattr(access, "fits", lambda *_: pytest.fail("this costs time"))
+    monkeypatch.setattr(access, "verify_password", lambda *_: pytest.fail("this costs time"))
     answer = sign_in(page, "guest")
     assert answer.status_code == 429
     assert "wait a minute" in answer.json()["error"]
@@ -147,7 +147,7 @@ def test_basic_auth_works_only_for_metrics_and_grafana_and_is_hashed_once(
     page: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hashed: list[str] = []
-    monkeypatch.setattr(access, "fits", lambda password, _: hashed.append(password) or password == WORDS)
+    monkeypatch.setattr(access, "verify_password", lambda password, _: hashed.append(password) or password == WORDS)
     for _ in range(3):
         assert "nothing was ever started" in page.get("/metrics", auth=("guest", WORDS)).text
         assert page.get("/grafana/alerts.yml", auth=("guest", WORDS)).status_code == 200
@@ -188,8 +188,8 @@ def test_event_stream_closes_when_its_session_ends(tmp_path: Path) -> None:
             await send({"type": "http.response.body", "body": b"after", "more_body": True})
 
     async def run() -> None:
-        door = Access(Users(tmp_path), elsewhere=True)
-        door._sessions.begin("token", "anna", read_users(tmp_path), asyncio.get_running_loop().time())
+        door = Authenticator(ConsoleUsers(tmp_path), elsewhere=True)
+        door._sessions.create("token", "anna", read_users(tmp_path), asyncio.get_running_loop().time())
         headers = [(b"cookie", b"other=1; edgewater-1=token")]
         scope = {"path": "/api/live", "method": "GET", "headers": headers, "server": ("", 1), "client": ("", 2)}
 
@@ -204,7 +204,7 @@ def test_event_stream_closes_when_its_session_ends(tmp_path: Path) -> None:
 
 
 def test_without_users_a_local_console_is_open_and_a_remote_one_is_locked(tmp_path: Path) -> None:
-    with page_of(tmp_path, "http://127.0.0.1:8088") as here, page_of(tmp_path) as elsewhere:
+    with create_client(tmp_path, "http://127.0.0.1:8088") as here, create_client(tmp_path) as elsewhere:
         assert here.get("/api/me").json() == {"user": None, "role": "change"}
         assert elsewhere.get("/api/me").status_code == 401
         set_password(tmp_path, "anna", WORDS)
@@ -218,11 +218,11 @@ def test_without_users_a_local_console_is_open_and_a_remote_one_is_locked(tmp_pa
 
 def test_malformed_users_file_prevents_start_and_keeps_the_previous_users(tmp_path: Path) -> None:
     set_password(tmp_path, "anna", WORDS)
-    known = Users(tmp_path)
+    known = ConsoleUsers(tmp_path)
     (tmp_path / FILE).write_text("anna admin x\n")
-    assert list(known.now()) == ["anna"]
+    assert list(known.get_current()) == ["anna"]
     with pytest.raises(StopError, match=f"{FILE}:1 is malformed"):
-        Users(tmp_path)
+        ConsoleUsers(tmp_path)
 
 
 def test_password_command_stores_a_private_hash_and_keeps_the_role(
@@ -248,7 +248,7 @@ def test_password_prompt_changes_nothing_if_the_entries_differ(tmp_path: Path, m
     assert main(command) == 1
     assert read_users(tmp_path) == {}
     assert main(command) == 0
-    assert users.fits(WORDS, read_users(tmp_path)["anna"])
+    assert users.verify_password(WORDS, read_users(tmp_path)["anna"])
 
 
 @pytest.mark.parametrize(
@@ -263,22 +263,24 @@ def test_invalid_name_or_password_is_rejected_and_nothing_is_written(tmp_path: P
 
 def test_password_matches_in_composed_and_decomposed_unicode(tmp_path: Path) -> None:
     user = set_password(tmp_path, "anna", "gr\u00fcne Wiese")
-    assert users.fits("gru\u0308ne Wiese", user)
-    assert not users.fits("grune Wiese", user)
+    assert users.verify_password("gru\u0308ne Wiese", user)
+    assert not users.verify_password("grune Wiese", user)
 
 
 def test_up_prints_a_remote_console_url_only_once_a_user_exists(tmp_path: Path) -> None:
-    assert line(8088, tmp_path, "127.0.0.1") == "console http://127.0.0.1:8088"
-    assert line(0, tmp_path, "127.0.0.1").endswith("pip install 'edgewater[console]'")
-    said = line(8088, tmp_path, HOST)
+    assert format_console_line(8088, tmp_path, "127.0.0.1") == "console http://127.0.0.1:8088"
+    assert format_console_line(0, tmp_path, "127.0.0.1").endswith("pip install 'edgewater[console]'")
+    said = format_console_line(8088, tmp_path, HOST)
     assert said.startswith("console http://127.0.0.1:8088   (this machine only; for others: edgewater console password")
     set_password(tmp_path, "anna", WORDS)
-    assert line(8088, tmp_path, HOST) == f"console https://{HOST}:8088"
+    assert format_console_line(8088, tmp_path, HOST) == f"console https://{HOST}:8088"
 
 
 steps = st.lists(
     st.tuples(
-        st.sampled_from(["begin", "find", "end", "password", "remove", "wait"]), st.integers(0, 3), st.floats(0, LIFE_S)
+        st.sampled_from(["begin", "find", "end", "password", "remove", "wait"]),
+        st.integers(0, 3),
+        st.floats(0, LIFETIME_S),
     ),
     max_size=60,
 )
@@ -286,13 +288,13 @@ steps = st.lists(
 
 @given(steps)
 def test_session_validity_matches_a_model_for_any_sequence_of_actions(taken: list[tuple[str, int, float]]) -> None:
-    sessions, now_s = Sessions(), 0.0
-    known = {"a": User("look", "0"), "b": User("change", "0")}
+    sessions, now_s = SessionStore(), 0.0
+    known = {"a": ConsoleUser("look", "0"), "b": ConsoleUser("change", "0")}
     good: dict[str, list[Any]] = {}
     for number, (step, which, seconds) in enumerate(taken):
         name, token = "ab"[which % 2], str(which)
         if step == "begin" and name in known:
-            sessions.begin(token, name, known, now_s)
+            sessions.create(token, name, known, now_s)
             good[token] = [name, now_s, now_s]
         elif step == "end":
             sessions.end(token)
@@ -300,11 +302,11 @@ def test_session_validity_matches_a_model_for_any_sequence_of_actions(taken: lis
         elif step in ("password", "remove"):
             known = {key: one for key, one in known.items() if key != name}
             if step == "password":
-                known[name] = User("look", str(number + 1))
+                known[name] = ConsoleUser("look", str(number + 1))
             good = {key: one for key, one in good.items() if one[0] != name}
         elif step == "wait":
             now_s += seconds / 10
-        good = {key: one for key, one in good.items() if now_s < min(one[1] + LIFE_S, one[2] + UNUSED_S)}
+        good = {key: one for key, one in good.items() if now_s < min(one[1] + LIFETIME_S, one[2] + IDLE_TIMEOUT_S)}
         found = sessions.find(token, known, now_s)
         assert (found and found.name) == (good[token][0] if token in good else None)
         if token in good:
@@ -312,14 +314,14 @@ def test_session_validity_matches_a_model_for_any_sequence_of_actions(taken: lis
 
 
 def test_session_limit_drops_that_users_least_recently_used_session() -> None:
-    sessions = Sessions()
-    known = {"a": User("look", "0"), "b": User("look", "0")}
-    sessions.begin("other", "b", known, 0)
-    for number in range(EACH_MAX):
-        sessions.begin(str(number), "a", known, number)
+    sessions = SessionStore()
+    known = {"a": ConsoleUser("look", "0"), "b": ConsoleUser("look", "0")}
+    sessions.create("other", "b", known, 0)
+    for number in range(SESSIONS_PER_USER_MAX):
+        sessions.create(str(number), "a", known, number)
     sessions.find("0", known, 100)
-    sessions.begin("new", "a", known, 101)
-    assert len(sessions) == EACH_MAX + 1
+    sessions.create("new", "a", known, 101)
+    assert len(sessions) == SESSIONS_PER_USER_MAX + 1
     assert sessions.find("1", known, 102) is None
     assert all(sessions.find(token, known, 102) for token in ("0", "2", "new", "other"))
 

@@ -14,9 +14,9 @@ from starlette.testclient import TestClient
 import lake
 from edgewater.system.status_file import StatusFile
 from edgewater_server.console import grafana
-from edgewater_server.console.app import Console
-from edgewater_server.console.grafana import Refreshes, chart_rows
-from edgewater_server.console.status_poller import Watch
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.grafana import RefreshSnapshots, build_chart_rows
+from edgewater_server.console.status_poller import StatusPoller
 from lake.tables.aggregate import partials_from
 from tests.kit.infinity import HEADERS, Dashboard, columns_of
 from tests.kit.lake_rows import START_US, readings
@@ -46,7 +46,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def client(directory: Path) -> Iterator[TestClient]:
     """Provide an HTTP client that stands in for Infinity."""
-    console = Console(Watch(directory)).app
+    console = ConsoleApp(StatusPoller(directory)).app
     with TestClient(console, base_url="http://127.0.0.1:8088", headers=HEADERS) as client:
         yield client
 
@@ -57,7 +57,7 @@ def board() -> Dashboard:
     return Dashboard(START_MS, START_MS + 600_000, {"device": DEVICES, "reading": ["a", "b"], "__interval_ms": "60000"})
 
 
-def rows_of(client: TestClient, address: str) -> list[dict[str, Any]]:
+def fetch_rows(client: TestClient, address: str) -> list[dict[str, Any]]:
     """Return the rows that a URL responds with."""
     answer = client.get(address)
     assert answer.status_code == 200, answer.text
@@ -71,12 +71,12 @@ def test_every_panel_query_returns_its_columns_with_the_declared_types(client: T
         (target,) = panel["targets"]
         address = board.address(target)
         assert "%24%7B" not in address
-        assert len(columns_of(rows_of(client, address), target)) == len(target["columns"]) > 0, title
+        assert len(columns_of(fetch_rows(client, address), target)) == len(target["columns"]) > 0, title
 
 
 def test_dashboard_variables_list_devices_and_their_readings(client: TestClient, board: Dashboard) -> None:
     found = {
-        one["name"]: columns_of(rows_of(client, board.address(query)), query)
+        one["name"]: columns_of(fetch_rows(client, board.address(query)), query)
         for one in DASHBOARD["templating"]["list"]
         if one["type"] == "query"
         for query in [one["query"]["infinityQuery"]]
@@ -89,7 +89,7 @@ def test_series_counts_every_value_once_in_time_order(client: TestClient, board:
     """Grafana's alerting requires time order."""
     board.variables["reading"] = "a"
     (target,) = PANELS["$reading"]["targets"]
-    rows = rows_of(client, board.address(target))
+    rows = fetch_rows(client, board.address(target))
     assert [row["time"] for row in rows] == sorted(row["time"] for row in rows)
     assert {row["device"] for row in rows} == set(DEVICES)
     assert {row["name"] for row in rows} == {"a"}
@@ -107,7 +107,7 @@ def test_series_accepts_an_unexpanded_interval_variable(client: TestClient, boar
     del board.variables["__interval_ms"]
     (target,) = PANELS["$reading"]["targets"]
     assert "__interval_ms" in board.address(target)
-    assert rows_of(client, board.address(target))
+    assert fetch_rows(client, board.address(target))
 
 
 def test_missing_values_produce_a_null_row_that_breaks_the_line(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,8 +116,8 @@ def test_missing_values_produce_a_null_row_that_breaks_the_line(monkeypatch: pyt
         one = {"name": "a", "at": [0, 20, 40, 200, 220], "count": [2] * 5, "sum": [3.0] * 4 + [None], "min": [1.0] * 5}
         return {"step": 10, "readings": [{**one, "max": [2.0] * 5}]}
 
-    monkeypatch.setattr("edgewater_server.console.device_history.series", series)
-    rows = chart_rows(None, ["d"], 0, 300, 30, [])  # type: ignore[arg-type]
+    monkeypatch.setattr("edgewater_server.console.device_history.query_series", series)
+    rows = build_chart_rows(None, ["d"], 0, 300, 30, [])  # type: ignore[arg-type]
     assert [(row["time"], row["mean"]) for row in rows] == [
         (0, 1.5), (20_000, 1.5), (40_000, 1.5), (50_000, None), (200_000, 1.5), (220_000, None),
     ]  # fmt: skip
@@ -125,7 +125,7 @@ def test_missing_values_produce_a_null_row_that_breaks_the_line(monkeypatch: pyt
 
 def test_query_returns_decimals_as_numbers_and_nan_as_null(client: TestClient) -> None:
     sql = "SELECT sum(seq) AS whole, 1.5 AS decimal, 'nan'::DOUBLE AS none, 'NaN' AS text, max(ts) AS at FROM readings"
-    (row,) = rows_of(client, f"/grafana/query?sql={sql}")
+    (row,) = fetch_rows(client, f"/grafana/query?sql={sql}")
     assert isinstance(row.pop("whole"), float)
     assert row.pop("at").endswith("Z")
     assert row == {"decimal": 1.5, "none": None, "text": "NaN"}
@@ -133,11 +133,11 @@ def test_query_returns_decimals_as_numbers_and_nan_as_null(client: TestClient) -
 
 def test_queries_with_the_same_refresh_id_read_the_same_snapshot(directory: Path, client: TestClient) -> None:
     count = "/grafana/query?sql=SELECT count(*) AS n FROM readings&refresh="
-    before = rows_of(client, f"{count}1")
+    before = fetch_rows(client, f"{count}1")
     with lake.open(directory / "lake") as here:
         here.commit({"readings": readings(10, device="later")})
-    assert rows_of(client, f"{count}1") == before
-    assert rows_of(client, f"{count}2")[0]["n"] == rows_of(client, count)[0]["n"] == before[0]["n"] + 10
+    assert fetch_rows(client, f"{count}1") == before
+    assert fetch_rows(client, f"{count}2")[0]["n"] == fetch_rows(client, count)[0]["n"] == before[0]["n"] + 10
 
 
 def test_snapshot_cache_is_limited_in_size_and_age(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,13 +145,13 @@ def test_snapshot_cache_is_limited_in_size_and_age(monkeypatch: pytest.MonkeyPat
     now_s = 0.0
     monkeypatch.setattr(grafana.time, "monotonic", lambda: now_s)
     made = iter(range(1000))
-    refreshes = Refreshes(lambda: next(made))  # type: ignore[arg-type, return-value]
-    assert [refreshes.snapshot(name) for name in ("a", "b", "a", "")] == [0, 1, 0, 2]
-    now_s = grafana.SNAPSHOT_KEPT_S
-    assert refreshes.snapshot("a") == 3
+    refreshes = RefreshSnapshots(lambda: next(made))  # type: ignore[arg-type, return-value]
+    assert [refreshes.get_snapshot(name) for name in ("a", "b", "a", "")] == [0, 1, 0, 2]
+    now_s = grafana.SNAPSHOT_TTL_S
+    assert refreshes.get_snapshot("a") == 3
     for number in range(grafana.SNAPSHOTS_MAX):
-        refreshes.snapshot(str(number))
-    assert refreshes.snapshot("a") == 4 + grafana.SNAPSHOTS_MAX
+        refreshes.get_snapshot(str(number))
+    assert refreshes.get_snapshot("a") == 4 + grafana.SNAPSHOTS_MAX
 
 
 @pytest.mark.parametrize(
@@ -177,7 +177,7 @@ def test_query_cannot_read_files(client: TestClient, tmp_path: Path) -> None:
 
 
 def test_oversized_query_result_is_rejected(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(grafana, "ANSWER_BYTES_MAX", 1000)
+    monkeypatch.setattr(grafana, "RESULT_BYTES_MAX", 1000)
     answer = client.get("/grafana/query?sql=FROM readings")
     assert answer.status_code == 400
     assert "LIMIT" in answer.json()["error"]
@@ -192,6 +192,6 @@ def test_metrics_dashboard_and_alert_rules_are_served(client: TestClient, tmp_pa
     assert 'edgewater_device_silent{device="attic"} 1\n' in client.get("/metrics?devices=all").text
     assert client.get("/grafana/dashboard.json").json() == DASHBOARD
     assert client.get("/grafana/alerts.yml").text == (FILES / "alerts.yml").read_text("utf-8")
-    with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1:8088") as nothing:
+    with TestClient(ConsoleApp(StatusPoller(tmp_path)).app, base_url="http://127.0.0.1:8088") as nothing:
         for address in ("/metrics", "/grafana/status"):
             assert nothing.get(address).status_code == 503

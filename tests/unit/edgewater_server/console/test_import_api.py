@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
-from edge_agent.cli.import_files import default_name
+from edge_agent.cli.import_files import default_device_name
 from edgewater_server.console import import_api, uploads
-from edgewater_server.console.app import Console
-from edgewater_server.console.import_preview import called
-from edgewater_server.console.status_poller import Watch
-from edgewater_server.console.uploads import Uploads
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.import_preview import derive_device_name
+from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.console.uploads import UploadFolders
 from tests.kit.wait import until
 
 CELLAR = """\
@@ -32,11 +32,11 @@ OPEN = b"time,t\n03/04/2024 10:00,1.5\n04/04/2024 10:00,1.6\n"
 def page(tmp_path: Path) -> Iterator[TestClient]:
     """Provide a client for the console of a directory in which nothing is running."""
     (tmp_path / "run").mkdir()
-    with TestClient(Console(Watch(tmp_path)).app, base_url="http://127.0.0.1") as client:
+    with TestClient(ConsoleApp(StatusPoller(tmp_path)).app, base_url="http://127.0.0.1") as client:
         yield client
 
 
-def come(page: TestClient, name: str, content: bytes) -> str:
+def upload_file(page: TestClient, name: str, content: bytes) -> str:
     """Upload a file and return its id."""
     announced = page.post("/api/do/file", json={"name": name, "bytes": len(content)})
     assert announced.status_code == 200, announced.text
@@ -45,7 +45,7 @@ def come(page: TestClient, name: str, content: bytes) -> str:
     return identifier
 
 
-def settled(page: TestClient, identifier: str) -> Any:
+def wait_until_idle(page: TestClient, identifier: str) -> Any:
     """Wait until the file's preview or import has finished, and return its progress."""
 
     def found() -> Any:
@@ -56,7 +56,7 @@ def settled(page: TestClient, identifier: str) -> Any:
 
 
 def test_preview_shows_raw_and_imported_values_and_unreadable_lines(page: TestClient, tmp_path: Path) -> None:
-    now = settled(page, come(page, "Keller 7.csv", CELLAR))
+    now = wait_until_idle(page, upload_file(page, "Keller 7.csv", CELLAR))
     found = now["found"]
     assert [(one["first"], one["meaning"], one["lands"], one["unit"]) for one in found["columns"]] == [
         ("25.10.2026 01:30", "time", 1792891800.0, ""),
@@ -71,30 +71,30 @@ def test_preview_shows_raw_and_imported_values_and_unreadable_lines(page: TestCl
 
 
 def test_device_column_option_updates_the_preview_and_the_command(page: TestClient) -> None:
-    identifier = come(page, "keller.csv", CELLAR)
-    settled(page, identifier)
+    identifier = upload_file(page, "keller.csv", CELLAR)
+    wait_until_idle(page, identifier)
     said = {"device_column": "Anlage", "timezone": "Europe/Berlin", "columns": ["Temperatur (°C)"]}
     assert page.post(f"/api/do/plan/{identifier}", json={"options": said}).status_code == 200
-    now = settled(page, identifier)
+    now = wait_until_idle(page, identifier)
     assert [one["meaning"] for one in now["found"]["columns"]] == ["time", "device", "reading", "left out", "left out"]
     assert now["found"]["columns"][0]["lands"] == 1792891800.0 - 7200
     assert "--device-column=Anlage --timezone=Europe/Berlin '--columns=Temperatur (°C)'" in now["command"]
 
 
 def test_ambiguous_date_format_must_be_answered_before_the_import(page: TestClient) -> None:
-    identifier = come(page, "a.csv", OPEN)
-    question = settled(page, identifier)["found"]["question"]
+    identifier = upload_file(page, "a.csv", OPEN)
+    question = wait_until_idle(page, identifier)["found"]["question"]
     assert "no row says which is day and month" in question["subject"]
     assert [one["rows"][0][0] for one in question["answers"]] == ["2024-04-03 10:00:00", "2024-03-04 10:00:00"]
     assert page.post(f"/api/do/import/{identifier}", json={}).status_code == 400
     answer = question["answers"][1]
     page.post(f"/api/do/plan/{identifier}", json={"options": {answer["field"]: answer["value"]}})
-    assert settled(page, identifier)["found"]["columns"][0]["lands"] == 1709546400.0
+    assert wait_until_idle(page, identifier)["found"]["columns"][0]["lands"] == 1709546400.0
 
 
 @pytest.mark.parametrize("content", [b"", b"\x00\x01\x02", b"hello\n", b"PK\x03\x04broken"])
 def test_file_without_a_table_fails_with_the_command_line_message(page: TestClient, content: bytes) -> None:
-    now = settled(page, come(page, "-x.csv", content))
+    now = wait_until_idle(page, upload_file(page, "-x.csv", content))
     assert now["state"] == "failed"
     assert "-x.csv" in now["said"]
     assert "/" not in now["said"].replace("-x.csv", "")
@@ -102,11 +102,11 @@ def test_file_without_a_table_fails_with_the_command_line_message(page: TestClie
 
 @pytest.mark.slow
 def test_import_without_a_running_stack_suggests_up_and_keeps_the_file(page: TestClient) -> None:
-    identifier = come(page, "-keller.csv", CELLAR)
-    settled(page, identifier)
+    identifier = upload_file(page, "-keller.csv", CELLAR)
+    wait_until_idle(page, identifier)
     for _ in range(2):
         assert page.post(f"/api/do/import/{identifier}", json={}).status_code == 200
-        now = settled(page, identifier)
+        now = wait_until_idle(page, identifier)
         assert now["state"] == "failed"
         assert "does not run; start it in another terminal: edgewater up" in now["said"]
 
@@ -123,7 +123,7 @@ def test_upload_is_rejected_in_advance_if_too_large_or_the_disk_is_full(
 ) -> None:
     large = {"name": "a.csv", "bytes": uploads.BYTES_MAX + 1}
     assert "limit is 4,000 MB; use `edgewater import`" in page.post("/api/do/file", json=large).json()["error"]
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=uploads.BYTES_LEFT + 2_000_000))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=uploads.FREE_BYTES_MIN + 2_000_000))
     assert page.post("/api/do/file", json={"name": "a.csv", "bytes": 2_000_000}).status_code == 200
     answer = page.post("/api/do/file", json={"name": "a.csv", "bytes": 1_000_000})
     assert "has room for 0 MB" in answer.json()["error"]
@@ -141,9 +141,9 @@ def test_upload_with_the_wrong_size_is_deleted(page: TestClient, tmp_path: Path)
 def test_least_recently_used_and_idle_uploads_are_deleted(
     page: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = [come(page, f"{number}.csv", CELLAR) for number in range(uploads.FILES_MAX + 1)]
+    found = [upload_file(page, f"{number}.csv", CELLAR) for number in range(uploads.FILES_MAX + 1)]
     assert "upload has expired" in page.get(f"/api/import/{found[0]}").json()["error"]
-    assert settled(page, found[1])["state"] == "read"
+    assert wait_until_idle(page, found[1])["state"] == "read"
     assert len(list((tmp_path / "uploads").rglob("*.csv"))) == uploads.FILES_MAX
     monkeypatch.setattr(import_api, "IDLE_S", -1.0)
     page.post("/api/do/file", json={"name": "last.csv", "bytes": 1})
@@ -153,18 +153,18 @@ def test_least_recently_used_and_idle_uploads_are_deleted(
 @pytest.mark.parametrize("name", ["a.csv", "a.b.csv.gz", "a.ZIP", "a.xlsx", ".csv", "a"])
 def test_default_device_name_matches_the_import_command(name: str) -> None:
     """The console may not import the agent's code, so it has its own copy of this rule."""
-    assert called(Path(name)) == default_name(Path(name))
+    assert derive_device_name(Path(name)) == default_device_name(Path(name))
 
 
 def test_uploads_of_a_killed_console_are_deleted_but_not_those_in_use(tmp_path: Path) -> None:
     left = tmp_path / "uploads" / "left"
     left.mkdir(parents=True)
     (left / "a.csv").touch()
-    first = Uploads(tmp_path)
-    place = first.place("b.csv", 1)
-    second = Uploads(tmp_path)
+    first = UploadFolders(tmp_path)
+    place = first.allocate("b.csv", 1)
+    second = UploadFolders(tmp_path)
     assert not left.exists()
     assert place.is_dir()
     del first
     assert not place.exists()
-    assert second.place("c.csv", 1).is_dir()
+    assert second.allocate("c.csv", 1).is_dir()

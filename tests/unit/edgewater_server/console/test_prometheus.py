@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import yaml
 
-from edgewater_server.console.prometheus import METRICS, Disk, metrics_text
-from edgewater_server.status.raw_values import Observed
-from edgewater_server.status.report import observe
+from edgewater_server.console.prometheus import METRICS, DiskUsage, format_metrics
+from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.report import build_status_report
 from tests.kit.wait import DEADLINE_S
 
 RULES = Path(__file__).parents[4] / "edgewater_server" / "console" / "files" / "alerts.yml"
@@ -25,7 +25,7 @@ _MEANT = {r"\\": "\\", r"\n": "\n", r"\"": '"'}
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
-def parsed(text: str) -> Samples:
+def parse_metrics(text: str) -> Samples:
     """Parse the text format strictly: each metric must follow its HELP and TYPE lines, and no sample may repeat."""
     found: Samples = {}
     known: dict[str, str] = {}
@@ -69,12 +69,12 @@ def document(**bridge: Any) -> dict[str, Any]:
         "log": {"pid": 4, "at": 100.0},
     }  # fmt: skip
     alive = {name: name != "log" for name in files if name != "bridge-devices"}
-    return observe(Observed("data", 101.0, files, alive, dict.fromkeys(alive, 1000), {}), None)
+    return build_status_report(StackObservation("data", 101.0, files, alive, dict.fromkeys(alive, 1000), {}), None)
 
 
 def test_metrics_match_the_status_document() -> None:
     said = document()
-    found = parsed(metrics_text(said, [Disk("stack", 5, 50)]))
+    found = parse_metrics(format_metrics(said, [DiskUsage("stack", 5, 50)]))
     assert found["edgewater_problems", frozenset()] == len(said["problems"]) > 0
     assert found["edgewater_parts", frozenset({("part", "log"), ("state", "down")})] == 1
     assert found["edgewater_bridge_rows_total", frozenset({("part", "bridge")})] == 100
@@ -86,17 +86,17 @@ def test_metrics_match_the_status_document() -> None:
 
 def test_device_labels_appear_only_on_request_and_are_escaped() -> None:
     """Each name would create a permanent time series."""
-    without, named = (metrics_text(document(), [], devices=devices) for devices in (False, True))
+    without, named = (format_metrics(document(), [], devices=devices) for devices in (False, True))
     assert "pi " not in without
-    assert parsed(without)["edgewater_devices_silent", frozenset()] == 1
-    found = parsed(named)
+    assert parse_metrics(without)["edgewater_devices_silent", frozenset()] == 1
+    found = parse_metrics(named)
     assert found["edgewater_device_seen_timestamp_seconds", frozenset({("device", DEVICE)})] == 90.5
     assert found["edgewater_function_calls_total", frozenset({("device", DEVICE), ("function", "boiler")})] == 5
 
 
 def test_restart_resets_only_that_services_counters() -> None:
     """Prometheus detects a reset only if no counter is a sum over several processes."""
-    before, after = (parsed(metrics_text(one, [])) for one in (document(), document(pid=9, durable_rows=0)))
+    before, after = (parse_metrics(format_metrics(one, [])) for one in (document(), document(pid=9, durable_rows=0)))
     less = {key for key in before if key[0].endswith("_total") and after[key] < before[key]}
     assert less == {("edgewater_bridge_rows_total", frozenset({("part", "bridge")}))}
     assert after[next(iter(less))] == 0
@@ -163,7 +163,7 @@ def test_promtool_fires_each_alert_for_its_own_case_only(tmp_path: Path) -> None
         done = subprocess.run([promtool, *command], capture_output=True, text=True, timeout=DEADLINE_S, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
     lint = subprocess.run(
-        [promtool, "check", "metrics"], input=metrics_text(document(), [], devices=True), capture_output=True,
+        [promtool, "check", "metrics"], input=format_metrics(document(), [], devices=True), capture_output=True,
         text=True, timeout=DEADLINE_S, check=False,
     )  # fmt: skip
     assert lint.returncode == 0, lint.stdout + lint.stderr

@@ -6,15 +6,15 @@ import io
 
 import pytest
 
-from edgewater_server.demo.display import Display, Progress
+from edgewater_server.demo.display import DemoDisplay, DemoProgress
 
 
 def test_display_without_a_terminal_prints_occasional_plain_lines() -> None:
     out = io.StringIO()
-    display = Display(out)
+    display = DemoDisplay(out)
     for n in range(50):
-        display.show(Progress(n, n, n, n, 0.5, 1.5))
-    display.show(Progress(60, 60, 60, 60, None, None, "done"), final=True)
+        display.show(DemoProgress(n, n, n, n, 0.5, 1.5))
+    display.show(DemoProgress(60, 60, 60, 60, None, None, "done"), final=True)
     lines = out.getvalue().splitlines()
     assert len(lines) == 2
     assert "\x1b" not in out.getvalue()
@@ -31,9 +31,9 @@ def test_display_on_a_terminal_redraws_in_place_and_respects_no_color(monkeypatc
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("NO_COLOR", "1")
     out = _Terminal()
-    display = Display(out)
-    display.show(Progress(10, 10, 5, 5, 0.5, 1.5))
-    display.show(Progress(20, 20, 15, 10, 0.5, 1.5))
+    display = DemoDisplay(out)
+    display.show(DemoProgress(10, 10, 5, 5, 0.5, 1.5))
+    display.show(DemoProgress(20, 20, 15, 10, 0.5, 1.5))
     text = out.getvalue()
     assert "\x1b[6A" in text
     assert "\x1b[32m" not in text

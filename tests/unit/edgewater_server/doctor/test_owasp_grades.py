@@ -13,28 +13,41 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.doctor import local_machine
-from edgewater_server.doctor.effective_settings import command_of, holds_password, plain_elsewhere, settings_of
-from edgewater_server.doctor.evidence import Evidence, Folder, Identity, Process, ServerPort
-from edgewater_server.doctor.owasp_grades import CATEGORIES, FAILED, OK, UNCHECKED, WEAK, grade, worst
-from edgewater_server.doctor.package_support import within
-from edgewater_server.doctor.tls_probe import probe
+from edgewater_server.doctor.effective_settings import (
+    contains_password,
+    find_unencrypted_remote_urls,
+    identify_service,
+    read_effective_settings,
+)
+from edgewater_server.doctor.evidence import (
+    CertificateEvidence,
+    DataFolderEvidence,
+    ProcessEvidence,
+    SecurityEvidence,
+    ServerPort,
+)
+from edgewater_server.doctor.owasp_grades import CATEGORIES, FAILED, OK, UNCHECKED, WEAK, grade_deployment, worst_grade
+from edgewater_server.doctor.package_support import is_within_bounds
+from edgewater_server.doctor.tls_probe import probe_server
 
 PORT = ServerPort(
     kind="mqtt", part="mqtt", address="10.0.0.1:8883", elsewhere=True, tls=True, admits=False, overhears=None
 )
-IDENTITY = Identity(path="id", key_mode=0o600, days_left=90, revocations=True, overhears=False)
-FOLDER = Folder(what="lake", path="lake", others=False, encrypted=True)
-PROCESS = Process(part="bridge", pid=7, root=False, restrained=True)
-GOOD = Evidence(
+IDENTITY = CertificateEvidence(path="id", key_mode=0o600, days_left=90, revocations=True, overhears=False)
+FOLDER = DataFolderEvidence(what="lake", path="lake", others=False, encrypted=True)
+PROCESS = ProcessEvidence(part="bridge", pid=7, root=False, restrained=True)
+GOOD = SecurityEvidence(
     processes=(PROCESS,), ports=(PORT,), identities=(IDENTITY,), folders=(FOLDER,), python="3.13",
     python_ends="2029-10", today="2026-12", devices_known=3, retention="readings=1y",
 )  # fmt: skip
 
 
-def grades(evidence: Evidence) -> dict[int, str]:
+def grades(evidence: SecurityEvidence) -> dict[int, str]:
     """Return the worst grade of each category, by category number."""
-    findings = grade(evidence)
-    return {number: worst(one for one in findings if one.check == name) for number, name in enumerate(CATEGORIES, 1)}
+    findings = grade_deployment(evidence)
+    return {
+        number: worst_grade(one for one in findings if one.check == name) for number, name in enumerate(CATEGORIES, 1)
+    }
 
 
 def test_secure_deployment_is_weak_only_for_unsigned_functions() -> None:
@@ -80,12 +93,16 @@ def test_each_weakness_changes_its_categorys_grade_and_has_a_fix(
 ) -> None:
     evidence = replace(GOOD, **change)
     assert grades(evidence)[category] == expected
-    bad = [one for one in grade(evidence) if one.check == CATEGORIES[category - 1] and one.status in (WEAK, FAILED)]
+    bad = [
+        one
+        for one in grade_deployment(evidence)
+        if one.check == CATEGORIES[category - 1] and one.status in (WEAK, FAILED)
+    ]
     assert all(one.fix for one in bad)
 
 
 def test_categories_without_evidence_are_never_ok() -> None:
-    findings = grade(Evidence(python="3.13", python_ends="2029-10", today="2026-12"))
+    findings = grade_deployment(SecurityEvidence(python="3.13", python_ends="2029-10", today="2026-12"))
     assert {one.check for one in findings} == set(CATEGORIES)
     assert {one.check for one in findings if one.status == OK} == {"outdated components"}
 
@@ -95,8 +112,8 @@ def test_listening_ipv4_and_ipv6_sockets_of_a_process_are_found() -> None:
     with six, socket.create_server(("127.0.0.3", 0)) as four:
         wanted = {("127.0.0.3", four.getsockname()[1]), ("::1", six.getsockname()[1])}
         with socket.create_connection(four.getsockname()):
-            assert wanted <= set(local_machine.listeners(os.getpid()))
-    assert not wanted & set(local_machine.listeners(os.getpid()))
+            assert wanted <= set(local_machine.listening_addresses(os.getpid()))
+    assert not wanted & set(local_machine.listening_addresses(os.getpid()))
 
 
 def test_file_below_a_private_folder_is_not_world_readable(tmp_path: Path) -> None:
@@ -112,17 +129,17 @@ def test_file_below_a_private_folder_is_not_world_readable(tmp_path: Path) -> No
 def test_effective_settings_apply_file_then_environment_then_command_line(tmp_path: Path) -> None:
     (tmp_path / "e.toml").write_text('[agent]\nidentity = "a"\nmqtt_urls = "mqtt://a"\ndir = "x"\n[log]\nport = 1\n')
     arguments = ["python", "edgewater", "agent", "run", "f.py", "--config", "e.toml", "--mqtt", "mqtts://c", "--dir=z"]
-    found = settings_of("agent", arguments, {"EDGEWATER_AGENT__IDENTITY": "b", "HOME": "/"}, tmp_path)
-    assert command_of(arguments) == "agent"
+    found = read_effective_settings("agent", arguments, {"EDGEWATER_AGENT__IDENTITY": "b", "HOME": "/"}, tmp_path)
+    assert identify_service(arguments) == "agent"
     assert found == {"identity": "b", "mqtt": "mqtts://c", "dir": "z", "config": str(tmp_path / "e.toml")}
 
 
 def test_unencrypted_remote_urls_and_passwords_in_urls_are_detected() -> None:
-    assert plain_elsewhere("mqtt://u:p@b.example;weight=2, mqtts://c, mqtt://127.0.0.1") == [
+    assert find_unencrypted_remote_urls("mqtt://u:p@b.example;weight=2, mqtts://c, mqtt://127.0.0.1") == [
         "mqtt://***@b.example;weight=2"
     ]
-    assert holds_password('url = "mqtt://u:p@b.example"')
-    assert not holds_password('url = "mqtt://u@b.example", other = "mqtt://c:1883"')
+    assert contains_password('url = "mqtt://u:p@b.example"')
+    assert not contains_password('url = "mqtt://u@b.example", other = "mqtt://c:1883"')
 
 
 @pytest.mark.parametrize(
@@ -130,7 +147,7 @@ def test_unencrypted_remote_urls_and_passwords_in_urls_are_detected() -> None:
     [("2.2.0", "<3,>=2.1", True), ("3.0", "<3,>=2.1", False), ("2.0.9", "<3,>=2.1", False), ("2.9.post0", "<3", True)],
 )
 def test_version_bounds_are_compared_numerically(version: str, bounds: str, inside: bool) -> None:
-    assert within(version, bounds) is inside
+    assert is_within_bounds(version, bounds) is inside
 
 
 def test_plain_doctor_without_a_stack_fails_and_suggests_next_commands(
@@ -157,5 +174,5 @@ def test_probe_detects_a_log_that_serves_anonymous_clients_without_tls() -> None
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=serve, args=(server,), daemon=True).start()
-        found = probe("log", "log", *server.getsockname(), elsewhere=False)
+        found = probe_server("log", "log", *server.getsockname(), elsewhere=False)
     assert (found.tls, found.admits) == (False, True)

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from edge_agent.functions.http_gateway_call import called
+from edge_agent.functions.http_gateway_call import call_wsgi_app
 from edgewater.protocol.call_messages import Call, Reply
-from edgewater_server.gateway.app import Gateway
-from edgewater_server.gateway.call_rules import Rule
-from edgewater_server.gateway.router import Wish
-from edgewater_server.gateway.sites import Sites
+from edgewater_server.gateway.app import GatewayApp
+from edgewater_server.gateway.call_rules import CallRule
+from edgewater_server.gateway.router import CallRequest
+from edgewater_server.gateway.sites import SiteDirectory
 from tests.kit.http import HttpCaller
 from tests.unit.edge_agent.functions.test_http_server import served
 
@@ -22,10 +22,10 @@ Lines = list[tuple[str, str]]
 class Exchange:
     """One request through a gateway whose router calls a WSGI app directly."""
 
-    def __init__(self, request: Lines, response: Lines | None = None, rule: Rule | None = None) -> None:
+    def __init__(self, request: Lines, response: Lines | None = None, rule: CallRule | None = None) -> None:
         self.environ: dict[str, Any] = {}
         self._response = response or []
-        gateway = Gateway(self, Sites(""), 10, certificates=False)  # type: ignore[arg-type]
+        gateway = GatewayApp(self, SiteDirectory(""), 10, certificates=False)  # type: ignore[arg-type]
         gateway.rules = [rule] if rule else []
         scope = {
             "method": "GET", "scheme": "http", "path": "/f/web/", "raw_path": b"/f/web/", "query_string": b"",
@@ -43,9 +43,9 @@ class Exchange:
         self.status = sent[0]["status"]
         self.headers = [(name.decode(), value.decode()) for name, value in sent[0]["headers"]]
 
-    async def call(self, wish: Wish) -> Reply:
+    async def call(self, wish: CallRequest) -> Reply:
         self.wish = wish
-        return called(self._app, wish.call)
+        return call_wsgi_app(self._app, wish.call)
 
     def _app(self, environ: dict[str, Any], start_response: Any) -> list[bytes]:
         self.environ = environ
@@ -100,7 +100,7 @@ def test_repeated_single_value_header_is_rejected(lines: Lines, status: int) -> 
 
 
 def test_repeated_hash_key_equals_the_joined_line() -> None:
-    assert Exchange([("X-Key", "a"), ("X-Key", "b")], rule=Rule(strategy="hash", key="X-Key")).wish.key == "a, b"
+    assert Exchange([("X-Key", "a"), ("X-Key", "b")], rule=CallRule(strategy="hash", key="X-Key")).wish.key == "a, b"
 
 
 def echo_cookies(environ: dict[str, Any], start_response: Any) -> list[bytes]:
@@ -110,7 +110,7 @@ def echo_cookies(environ: dict[str, Any], start_response: Any) -> list[bytes]:
 
 def test_device_joins_cookie_lines_from_an_older_gateway() -> None:
     call = Call("web", headers=[("cookie", "a=1"), ("cookie", ""), ("cookie", "b=2")])
-    assert called(echo_cookies, call).body == b"a=1; b=2"
+    assert call_wsgi_app(echo_cookies, call).body == b"a=1; b=2"
 
 
 def test_direct_request_joins_cookie_lines_with_semicolons() -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from edgewater.errors import SettingsError, StopError
 from edgewater_server.kafka import class_data_archive, cluster, jars
-from edgewater_server.kafka.cluster import Cluster, KafkaSettings
-from edgewater_server.kafka.server_properties import Node, node_properties, tls_properties
+from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka.server_properties import KafkaNode, node_properties, tls_properties
 from tests.kit.certificates import Authority
 
 
@@ -23,9 +23,9 @@ def pretended_java(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "class_path", lambda: "jars/*")
 
 
-def nodes(count: int) -> tuple[Node, ...]:
+def nodes(count: int) -> tuple[KafkaNode, ...]:
     """Return nodes with arbitrary ports."""
-    return tuple(Node(number=i + 1, port=9000 + i, controller_port=9100 + i) for i in range(count))
+    return tuple(KafkaNode(number=i + 1, port=9000 + i, controller_port=9100 + i) for i in range(count))
 
 
 def test_pom_and_code_pin_the_same_kafka_version() -> None:
@@ -51,39 +51,39 @@ def test_single_node_uses_one_replica_and_does_not_auto_create_topics() -> None:
 
 @pytest.mark.usefixtures("pretended_java")
 def test_reopened_directory_keeps_its_cluster_id_and_ports(tmp_path: Path) -> None:
-    first = Cluster(tmp_path, KafkaSettings())
-    second = Cluster(tmp_path, KafkaSettings())
+    first = KafkaCluster(tmp_path, KafkaSettings())
+    second = KafkaCluster(tmp_path, KafkaSettings())
     assert (first.cluster_id, first.nodes) == (second.cluster_id, second.nodes)
     assert len({first.nodes[0].port, first.nodes[0].controller_port}) == 2
 
 
 @pytest.mark.usefixtures("pretended_java")
 def test_directory_with_a_different_node_count_is_rejected_and_unchanged(tmp_path: Path) -> None:
-    Cluster(tmp_path, KafkaSettings())
+    KafkaCluster(tmp_path, KafkaSettings())
     before = json.loads((tmp_path / "cluster.json").read_text())
     with pytest.raises(SettingsError, match=r"cluster of 1 .* requested: 3"):
-        Cluster(tmp_path, KafkaSettings(nodes=3))
+        KafkaCluster(tmp_path, KafkaSettings(nodes=3))
     assert json.loads((tmp_path / "cluster.json").read_text()) == before
 
 
 def test_two_nodes_are_rejected(tmp_path: Path) -> None:
     """Two nodes cost twice as much as one and cannot survive a failure either."""
     with pytest.raises(SettingsError, match="use 1 or 3"):
-        Cluster(tmp_path, KafkaSettings(nodes=2))
+        KafkaCluster(tmp_path, KafkaSettings(nodes=2))
 
 
 @pytest.mark.usefixtures("pretended_java")
 def test_non_loopback_host_requires_a_matching_log_certificate(tmp_path: Path) -> None:
     for host in ("0.0.0.0", "10.0.0.5", "log.lan"):
         with pytest.raises(SettingsError, match=f"'{re.escape(host)}' can be reached from other machines.*--identity"):
-            Cluster(tmp_path, KafkaSettings(host=host))
+            KafkaCluster(tmp_path, KafkaSettings(host=host))
     ca = Authority()
     bridge = ca.identity(tmp_path / "bridge", "service:bridge")
     with pytest.raises(SettingsError, match="is that of 'service:bridge'; Kafka's nodes need that of service:log"):
-        Cluster(tmp_path, KafkaSettings(identity=str(bridge)))
+        KafkaCluster(tmp_path, KafkaSettings(identity=str(bridge)))
     log = ca.identity(tmp_path / "log", "service:log", hosts=["log.lan"])
     with pytest.raises(SettingsError, match="does not name this address"):
-        Cluster(tmp_path, KafkaSettings(identity=str(log)))
+        KafkaCluster(tmp_path, KafkaSettings(identity=str(log)))
     assert not (tmp_path / "cluster.json").exists()
 
 
@@ -103,7 +103,7 @@ def test_tls_properties_require_mutual_tls_and_acls_on_all_listeners() -> None:
 def test_missing_java_error_names_the_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "java_command", lambda: None)
     with pytest.raises(StopError, match="apt-get install openjdk"):
-        Cluster(tmp_path, KafkaSettings())
+        KafkaCluster(tmp_path, KafkaSettings())
 
 
 def test_prerequisites_list_java_and_list_maven_only_until_the_jars_are_cached(
@@ -112,9 +112,9 @@ def test_prerequisites_list_java_and_list_maven_only_until_the_jars_are_cached(
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.delenv("JAVA_HOME", raising=False)
     monkeypatch.setenv("EDGEWATER_CACHE_DIR", str(tmp_path / "cache"))
-    assert [part.split(" ")[0] for part in jars.missing_parts()] == ["Java", "Maven,"]
+    assert [part.split(" ")[0] for part in jars.missing_prerequisites()] == ["Java", "Maven,"]
     jars.jars_dir().mkdir(parents=True)
-    assert [part.split(" ")[0] for part in jars.missing_parts()] == ["Java"]
+    assert [part.split(" ")[0] for part in jars.missing_prerequisites()] == ["Java"]
 
 
 def test_fetching_without_maven_names_the_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,11 +128,11 @@ def test_changed_missing_and_extra_jars_fail_the_checksum_check(tmp_path: Path) 
     for name in ("kafka.jar", "log4j.jar"):
         (tmp_path / name).write_text(name)
     sums = "".join(f"{hashlib.sha256(name.encode()).hexdigest()}  {name}\n" for name in ("kafka.jar", "log4j.jar"))
-    jars.check_sums(tmp_path, sums)
+    jars.verify_checksums(tmp_path, sums)
     (tmp_path / "kafka.jar").write_text("another")
     (tmp_path / "log4j.jar").rename(tmp_path / "more.jar")
     with pytest.raises(StopError, match=r"kafka\.jar, log4j\.jar, more\.jar;"):
-        jars.check_sums(tmp_path, sums)
+        jars.verify_checksums(tmp_path, sums)
 
 
 def test_class_archive_is_created_once_per_java_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,12 +144,15 @@ def test_class_archive_is_created_once_per_java_version(tmp_path: Path, monkeypa
         trained.append(directory)
         made.write_bytes(b"classes")
 
-    found = [class_data_archive.class_archive(java, train) for java in ("java", "java", "other")]
+    found = [class_data_archive.ensure_class_archive(java, train) for java in ("java", "java", "other")]
     assert found[0] == found[1] != found[2]
     assert len(trained) == 2
     assert found[0] is not None
     assert found[0].read_bytes() == b"classes"
-    assert class_data_archive.shared_options(found[0]) == ["-Xshare:auto", f"-XX:SharedArchiveFile={found[0]}"]
+    assert class_data_archive.java_options_to_use_archive(found[0]) == [
+        "-Xshare:auto",
+        f"-XX:SharedArchiveFile={found[0]}",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -165,7 +168,7 @@ def test_failure_to_create_the_class_archive_is_only_a_warning(
         if error is not None:
             raise error
 
-    assert class_data_archive.class_archive("java", train) is None
+    assert class_data_archive.ensure_class_archive("java", train) is None
     assert "starts without its class archive" in caplog.text
-    assert class_data_archive.shared_options(None) == []
+    assert class_data_archive.java_options_to_use_archive(None) == []
     assert not list(tmp_path.iterdir())

@@ -12,9 +12,9 @@ import pytest
 from edgewater.errors import SettingsError, StopError
 from edgewater.system.status_file import StatusFile
 from edgewater_server.cli.brokers import add_kafka_commands
-from edgewater_server.kafka.cluster import KafkaSettings, Restarts
-from edgewater_server.kafka.daemon import down, running, up
-from edgewater_server.status.data_directory import holder
+from edgewater_server.kafka.cluster import KafkaSettings, NodeRestartSchedule
+from edgewater_server.kafka.daemon import read_cluster_status, start_cluster, stop_cluster
+from edgewater_server.status.data_directory import find_lock_holder
 from tests.kit.wait import DEADLINE_S, until
 
 PLAYED = """
@@ -37,61 +37,61 @@ while not ending:
 
 
 def test_restart_delay_doubles_up_to_30_s_and_resets_after_a_stable_minute() -> None:
-    restarts, now_s, pauses = Restarts(), 100.0, []
+    restarts, now_s, pauses = NodeRestartSchedule(), 100.0, []
     for _ in range(7):
         began_s = now_s
-        while not restarts.due([2], now_s):
+        while not restarts.pop_due_nodes([2], now_s):
             now_s += 0.5
         pauses.append(now_s - began_s)
     assert pauses == [1, 2, 4, 8, 16, 30, 30]
     assert restarts.ends == {2: 7}
     now_s += 61
-    assert restarts.due([2], now_s) == []
-    assert restarts.due([2], now_s + 1) == [2]
-    assert restarts.due([], now_s + 2) == []
+    assert restarts.pop_due_nodes([2], now_s) == []
+    assert restarts.pop_due_nodes([2], now_s + 1) == [2]
+    assert restarts.pop_due_nodes([], now_s + 2) == []
 
 
 def test_up_reuses_a_running_cluster_rejects_other_settings_and_down_stops_it(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "0.3"]
-    assert running(tmp_path) is None
-    assert down(tmp_path) is False
-    found, started = up(tmp_path, KafkaSettings(), command, {})
+    assert read_cluster_status(tmp_path) is None
+    assert stop_cluster(tmp_path) is False
+    found, started = start_cluster(tmp_path, KafkaSettings(), command, {})
     try:
         assert started
         assert found["bootstrap_servers"] == "h:9"
-        again, started = up(tmp_path, KafkaSettings(), ["false"], {"nodes": "1", "port": "0"})
+        again, started = start_cluster(tmp_path, KafkaSettings(), ["false"], {"nodes": "1", "port": "0"})
         assert (again["pid"], started) == (found["pid"], False)
         with pytest.raises(
             SettingsError, match=r"nodes 1 \(requested: 3\), heap_mib 384 \(requested: 512\).* edgewater kafka down"
         ):
-            up(tmp_path, KafkaSettings(nodes=3), command, {"nodes": 3, "heap_mib": "512"})
+            start_cluster(tmp_path, KafkaSettings(nodes=3), command, {"nodes": 3, "heap_mib": "512"})
     finally:
-        assert down(tmp_path) is True
+        assert stop_cluster(tmp_path) is True
         os.waitpid(found["pid"], 0)
-    assert running(tmp_path) is None
+    assert read_cluster_status(tmp_path) is None
 
 
 @pytest.mark.slow
 def test_starting_cluster_is_awaited_by_up_and_stopped_by_down(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "2"]
     with subprocess.Popen(command) as process:
-        until(lambda: holder(tmp_path) == process.pid, what="the lock")
-        assert running(tmp_path) is None
-        found, started = up(tmp_path, KafkaSettings(), ["false"], {})
+        until(lambda: find_lock_holder(tmp_path) == process.pid, what="the lock")
+        assert read_cluster_status(tmp_path) is None
+        found, started = start_cluster(tmp_path, KafkaSettings(), ["false"], {})
         assert (found["pid"], started) == (process.pid, False)
-        assert down(tmp_path) is True
+        assert stop_cluster(tmp_path) is True
         assert process.wait(DEADLINE_S) == 0
     command[-1] = "3600"
     with subprocess.Popen(command) as process:
-        until(lambda: holder(tmp_path) == process.pid, what="the lock")
-        assert down(tmp_path) is True
+        until(lambda: find_lock_holder(tmp_path) == process.pid, what="the lock")
+        assert stop_cluster(tmp_path) is True
         assert process.wait(DEADLINE_S) == -15
 
 
 def test_failed_start_reports_the_end_of_the_log(tmp_path: Path) -> None:
     command = [sys.executable, "-c", "print('the disk is full'); raise SystemExit(3)"]
     with pytest.raises(StopError, match=r"did not start.*kafka\.log:\nthe disk is full"):
-        up(tmp_path, KafkaSettings(), command, {})
+        start_cluster(tmp_path, KafkaSettings(), command, {})
 
 
 def test_stale_status_file_does_not_count_as_a_running_cluster(tmp_path: Path) -> None:
@@ -101,9 +101,9 @@ def test_stale_status_file_does_not_count_as_a_running_cluster(tmp_path: Path) -
     process = subprocess.Popen([sys.executable, "-c", ""])
     process.wait()
     path.write_text(path.read_text().replace(f'"pid":{os.getpid()}', f'"pid":{process.pid}'))
-    assert running(tmp_path) is None
+    assert read_cluster_status(tmp_path) is None
     path.write_text("nonsense")
-    assert running(tmp_path) is None
+    assert read_cluster_status(tmp_path) is None
 
 
 def test_kafka_up_accepts_the_options_of_kafka_run() -> None:

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from edgewater_server.log_server.batch_records import records_of
+from edgewater_server.log_server.batch_records import iter_records
 from edgewater_server.log_server.batches import HEADER_BYTES, parse_header
-from edgewater_server.log_server.compression import unpack
-from edgewater_server.log_server.group_commit import Durability
-from edgewater_server.log_server.maintenance import Upkeep
-from edgewater_server.log_server.partition import Partition
+from edgewater_server.log_server.compression import decompress_records
+from edgewater_server.log_server.group_commit import GroupCommitter
+from edgewater_server.log_server.maintenance import LogMaintenance
+from edgewater_server.log_server.partition import LogPartition
 from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import Store
+from edgewater_server.log_server.store import LogStore
 
 from .log_records import make_batch, sync
 
@@ -41,11 +41,11 @@ class Clock:
 class World:
     """A store with a single-partition topic `t`, and its maintenance."""
 
-    def __init__(self, store: Store, upkeep: Upkeep, loop: asyncio.AbstractEventLoop, clock: Clock) -> None:
+    def __init__(self, store: LogStore, upkeep: LogMaintenance, loop: asyncio.AbstractEventLoop, clock: Clock) -> None:
         self.store, self.upkeep, self.loop, self.clock = store, upkeep, loop, clock
 
     @property
-    def partition(self) -> Partition:
+    def partition(self) -> LogPartition:
         return self.store.topics["t"].partitions[0]
 
     def put(self, *records: tuple[bytes | None, bytes | None], attributes: int = 0, producer: int = -1) -> int:
@@ -74,7 +74,7 @@ class World:
 
     def look(self) -> None:
         """Run maintenance once."""
-        self.loop.run_until_complete(self.upkeep.look())
+        self.loop.run_until_complete(self.upkeep.run_once())
         sync(self.partition)
 
 
@@ -82,15 +82,15 @@ class World:
 def world_in(directory: Path, configs: dict[str, str] | None = None, **settings: object) -> Iterator[World]:
     """Open a store in `directory`, creating the topic if needed."""
     loop, clock = asyncio.new_event_loop(), Clock()
-    durability = Durability(loop)
+    durability = GroupCommitter(loop)
     known = LogSettings(dir=directory, **{"compaction_bytes_per_s": 1 << 40, **settings})  # type: ignore[arg-type]
     try:
-        with Store(known, durability) as store:
+        with LogStore(known, durability) as store:
             if "t" not in store.topics:
                 store.create_topic("t", 1, COMPACTED if configs is None else configs)
             for partition in store.topics["t"].partitions:
-                partition.mark = lambda _: None  # rounds are run by hand
-            upkeep = Upkeep(store, known, clock)
+                partition.mark_dirty = lambda _: None  # rounds are run by hand
+            upkeep = LogMaintenance(store, known, clock)
             yield World(store, upkeep, loop, clock)
             upkeep.close()
     finally:
@@ -98,7 +98,7 @@ def world_in(directory: Path, configs: dict[str, str] | None = None, **settings:
         loop.close()
 
 
-def read_all(partition: Partition, start: int = 0) -> Kept:
+def read_all(partition: LogPartition, start: int = 0) -> Kept:
     """Read all records from `start`, asserting that batches arrive in order and only once."""
     found: Kept = {}
     offset = max(start, partition.log_start_offset)
@@ -109,7 +109,9 @@ def read_all(partition: Partition, start: int = 0) -> Kept:
         while position < len(data):
             header = parse_header(data, position)
             batch = data[position : position + header.size]
-            for record in records_of(header.records, unpack(header.compression, batch[HEADER_BYTES:], 1 << 24)):
+            for record in iter_records(
+                header.records, decompress_records(header.compression, batch[HEADER_BYTES:], 1 << 24)
+            ):
                 at = header.base_offset + record.offset_delta
                 if at >= start:
                     assert at not in found
@@ -122,6 +124,6 @@ def read_all(partition: Partition, start: int = 0) -> Kept:
 
 def _value(batch: bytes, compression: int, record: object) -> bytes:
     """Extract the value of a record built by `make_batch`, which has no headers."""
-    payload = unpack(compression, batch[HEADER_BYTES:], 1 << 24)
+    payload = decompress_records(compression, batch[HEADER_BYTES:], 1 << 24)
     text = payload[record.start : record.end - 1]  # type: ignore[attr-defined]
     return text.rsplit(b"|", 1)[-1]

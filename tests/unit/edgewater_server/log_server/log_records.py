@@ -8,8 +8,8 @@ from pathlib import Path
 
 import crc32c
 
-from edgewater_server.log_server.compression import pack
-from edgewater_server.log_server.partition import Partition, SyncJob, Usage
+from edgewater_server.log_server.compression import compress_records
+from edgewater_server.log_server.partition import LogPartition, SegmentUsage, SyncJob
 
 __all__ = ["make_batch", "make_partition", "sync", "zigzag"]
 
@@ -51,7 +51,7 @@ def make_batch(
     records = b"".join(
         _record(i, times[i] - times[0], value, key) for i, (value, key) in enumerate(zip(values, names, strict=True))
     )
-    records = pack(attributes & 7, records)
+    records = compress_records(attributes & 7, records)
     covered = struct.pack(
         ">hiqqqhii", attributes, len(values) - 1, times[0], max(times), producer, epoch, sequence, len(values)
     )
@@ -60,12 +60,14 @@ def make_batch(
     return head + covered
 
 
-def make_partition(directory: Path, *, segment_bytes: int = 1 << 20, log_start_offset: int = 0) -> Partition:
+def make_partition(directory: Path, *, segment_bytes: int = 1 << 20, log_start_offset: int = 0) -> LogPartition:
     """Open a partition in `directory` as the store would."""
-    return Partition(directory, "t", 0, log_start_offset=log_start_offset, segment_bytes=segment_bytes, usage=Usage())
+    return LogPartition(
+        directory, "t", 0, log_start_offset=log_start_offset, segment_bytes=segment_bytes, usage=SegmentUsage()
+    )
 
 
-def sync(partition: Partition, error: OSError | None = None) -> SyncJob | None:
+def sync(partition: LogPartition, error: OSError | None = None) -> SyncJob | None:
     """Complete one sync round for the partition, without syncing to disk."""
     job = partition.begin_sync()
     if job is not None:

@@ -14,7 +14,7 @@ from edgewater.errors import DecodeError
 from edgewater_server.log_server import codec
 from edgewater_server.log_server.codec import (
     SUPPORTED,
-    Request,
+    KafkaRequest,
     UnsupportedRequestError,
     decode_request,
     encode_response,
@@ -52,7 +52,7 @@ def test_every_supported_request_has_a_handler() -> None:
 
 def test_advertised_versions_exclude_unsupported_features_and_start_produce_at_zero() -> None:
     """librdkafka needs Produce to start at version 0."""
-    versions = {key: (least, most) for key, least, most in codec.advertised()}
+    versions = {key: (least, most) for key, least, most in codec.list_advertised_versions()}
     assert versions[0][0] == 0
     assert versions[0][1] < 13
     assert versions[1][1] < 13
@@ -73,7 +73,7 @@ def test_decoding_leaves_produce_records_unchanged() -> None:
 def test_a_response_is_encoded_for_the_version_of_its_request() -> None:
     for version in (0, 5, 12):
         answer = codec.MetadataResponse(brokers=[], cluster_id="c", controller_id=0, topics=[])
-        request = Request(3, version, 5, "", "", None)
+        request = KafkaRequest(3, version, 5, "", "", None)
         data = bytes(encode_response(request, answer))
         found = codec.MetadataResponse.decode(data, version=version, header=True, framed=True)
         assert found.cluster_id == ("c" if version >= 2 else None)

@@ -10,9 +10,9 @@ import pytest
 
 from edgewater_server.log_server import compaction, compression
 from edgewater_server.log_server.batch_records import RECORDS_BYTES_MAX
-from edgewater_server.log_server.batches import DELETE_HORIZON, checksum, parse_header
+from edgewater_server.log_server.batches import DELETE_HORIZON, compute_checksum, parse_header
 from edgewater_server.log_server.compression import MissingCodecError
-from edgewater_server.log_server.error_codes import Code, ProtocolError
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
 from edgewater_server.log_server.topic_config import check_configs
 
 from .log_compacting import COMPACTED, World, read_all, world_in
@@ -141,7 +141,7 @@ def test_undecodable_batch_and_later_tombstones_are_kept(tmp_path: Path, monkeyp
             raise MissingCodecError("not here")
 
         with monkeypatch.context() as patched:
-            patched.setattr("edgewater_server.log_server.compression._arrow", missing)
+            patched.setattr("edgewater_server.log_server.compression._import_pyarrow", missing)
             world.look()
             assert world.upkeep.counts.batches_undecodable == 1
             world.clock.ms += 10
@@ -163,24 +163,24 @@ def test_compacted_topic_rejects_keyless_or_malformed_records(tmp_path: Path) ->
         for codec in range(5):
             with pytest.raises(ProtocolError, match="1 of 2 records have no key") as caught:
                 world.put((b"a", b"|1"), (None, b"|2"), attributes=codec)
-            assert caught.value.code is Code.INVALID_RECORD
+            assert caught.value.code is ErrorCode.INVALID_RECORD
         whole = make_batch([b"|x"], keys=[b"a"])
         nonsense = _with_checksum(whole[:61] + b"\x7f" * (len(whole) - 61))
         with pytest.raises(ProtocolError, match="is compacted, and") as caught:
             world.store.append("t", 0, nonsense, 0)
-        assert caught.value.code is Code.INVALID_RECORD
+        assert caught.value.code is ErrorCode.INVALID_RECORD
         assert world.partition.next_offset == 0
 
 
 def _with_checksum(batch: bytes) -> bytes:
-    return batch[:17] + checksum(batch, 0, len(batch)).to_bytes(4, "big") + batch[21:]
+    return batch[:17] + compute_checksum(batch, 0, len(batch)).to_bytes(4, "big") + batch[21:]
 
 
 def test_compacted_topic_rejects_a_decompression_bomb(tmp_path: Path) -> None:
     with world_in(tmp_path, {**COMPACTED, "max.message.bytes": "10000000"}) as world:
         with pytest.raises(ProtocolError, match=f"more than {RECORDS_BYTES_MAX} bytes") as caught:
             world.put((b"a", b"|" + b"\0" * RECORDS_BYTES_MAX), attributes=4)
-        assert caught.value.code is Code.INVALID_RECORD
+        assert caught.value.code is ErrorCode.INVALID_RECORD
 
 
 def test_keyless_records_from_before_compaction_was_enabled_are_kept(tmp_path: Path) -> None:
@@ -234,12 +234,12 @@ def test_full_disk_leaves_the_log_unchanged_and_alerts_until_compaction_succeeds
 
         monkeypatch.setattr(os, "fsync", full)
         world.look()
-        assert "No space left" in world.upkeep.alarms[0]
+        assert "No space left" in world.upkeep.alerts[0]
         assert read_all(world.partition) == before
         assert not list(tmp_path.glob("t-0/*.cleaned"))
         monkeypatch.setattr(os, "fsync", fsync)
         world.look()
-        assert world.upkeep.alarms == []
+        assert world.upkeep.alerts == []
         assert len(read_all(world.partition)) == 5
 
 
@@ -251,10 +251,10 @@ def test_compaction_does_not_start_without_space_for_a_copy(tmp_path: Path, monk
         with monkeypatch.context() as patched:
             patched.setattr(shutil, "disk_usage", lambda _: usage)
             world.look()
-        assert "bytes of disk space are needed and 1000 are free" in world.upkeep.alarms[0]
+        assert "bytes of disk space are needed and 1000 are free" in world.upkeep.alerts[0]
         assert read_all(world.partition) == before
         world.look()
-        assert world.upkeep.alarms == []
+        assert world.upkeep.alerts == []
 
 
 def test_tombstone_beyond_the_offset_map_gets_no_delete_horizon(tmp_path: Path) -> None:
@@ -265,7 +265,7 @@ def test_tombstone_beyond_the_offset_map_gets_no_delete_horizon(tmp_path: Path) 
         world.put((b"a", None))
         world.roll()
         topic = world.store.topics["t"]
-        assert world.loop.run_until_complete(world.upkeep._pass(topic, world.partition))
+        assert world.loop.run_until_complete(world.upkeep._run_compaction_pass(topic, world.partition))
         assert world.partition.clean_offset == 2
         assert not parse_header(world.partition.read(3, 1000, whole_first=True)).attributes & DELETE_HORIZON
         assert 0 in read_all(world.partition)
@@ -281,7 +281,7 @@ def test_corrupt_segment_is_left_in_place_and_raises_an_alert(tmp_path: Path) ->
         data = path.read_bytes()
         path.write_bytes(data[:-1] + b"?")
         world.look()
-        assert "is damaged at byte" in world.upkeep.alarms[0]
+        assert "is damaged at byte" in world.upkeep.alerts[0]
         assert path.exists()
 
 
@@ -320,11 +320,11 @@ def test_topic_deleted_during_a_pass_leaves_no_files(tmp_path: Path, monkeypatch
             return rewrite(*arguments)  # type: ignore[arg-type]
 
         monkeypatch.setattr(compaction, "rewrite", meanwhile)
-        world.loop.run_until_complete(world.upkeep.look())
+        world.loop.run_until_complete(world.upkeep.run_once())
         assert world.store.topics == {}
         assert not (tmp_path / "t-0").exists()
         assert world.store.usage.bytes == 0
-        assert world.store.catalog.doomed() == []
+        assert world.store.catalog.list_pending_removals() == []
 
 
 def test_delete_records_is_rejected_for_a_compact_only_topic(tmp_path: Path) -> None:
@@ -332,10 +332,10 @@ def test_delete_records_is_rejected_for_a_compact_only_topic(tmp_path: Path) -> 
         fill(world, 1)
         with pytest.raises(ProtocolError) as caught:
             world.store.delete_records("t", 0, 1)
-        assert caught.value.code is Code.POLICY_VIOLATION
+        assert caught.value.code is ErrorCode.POLICY_VIOLATION
 
 
 def test_min_compaction_lag_above_the_max_is_rejected() -> None:
     with pytest.raises(ProtocolError, match=r"exceeds max\.compaction\.lag\.ms") as caught:
         check_configs({"min.compaction.lag.ms": "2000", "max.compaction.lag.ms": "1000"})
-    assert caught.value.code is Code.INVALID_CONFIG
+    assert caught.value.code is ErrorCode.INVALID_CONFIG

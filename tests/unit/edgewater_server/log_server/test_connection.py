@@ -12,11 +12,11 @@ from kafka.protocol.metadata import ApiVersionsRequest, FindCoordinatorRequest
 from kafka.protocol.producer import ProduceRequest
 
 from edgewater_server.log_server import connection as module
-from edgewater_server.log_server.client_violations import Kind
+from edgewater_server.log_server.client_violations import ViolationKind
 from edgewater_server.log_server.codec import ApiVersionsResponse, FetchResponse, ProduceResponse
-from edgewater_server.log_server.connection import Connection
-from edgewater_server.log_server.connection_pool import Connections
-from edgewater_server.log_server.handlers import Broker, Large
+from edgewater_server.log_server.connection import KafkaConnection
+from edgewater_server.log_server.connection_pool import ConnectionPool
+from edgewater_server.log_server.handlers import BrokerContext, BudgetedResponse
 from edgewater_server.log_server.settings import LogSettings
 
 FETCHED = 700_000
@@ -72,32 +72,32 @@ class Desk:
         monkeypatch.setitem(module.HANDLERS, 0, self._produce)
         monkeypatch.setitem(module.HANDLERS, 1, self._fetch)
         self.settings = LogSettings(**settings)
-        self.connections = Connections(self.settings)
+        self.connections = ConnectionPool(self.settings)
         nothing = cast("Any", None)
-        self.broker = Broker(
+        self.broker = BrokerContext(
             self.settings, nothing, nothing, nothing, self.loop, "h", 1, unsent=self.connections.unsent
         )
-        self.connection = Connection(self.broker, self.connections)
+        self.connection = KafkaConnection(self.broker, self.connections)
         self.wire = Wire()
         self.connection.connection_made(self.wire)
 
-    def _produce(self, _: Broker, __: Any) -> asyncio.Future[Any]:
+    def _produce(self, _: BrokerContext, __: Any) -> asyncio.Future[Any]:
         self.futures.append(self.loop.create_future())
         return self.futures[-1]
 
-    def _fetch(self, broker: Broker, __: Any) -> asyncio.Future[Any]:
-        broker.unsent.hold(FETCHED)
+    def _fetch(self, broker: BrokerContext, __: Any) -> asyncio.Future[Any]:
+        broker.unsent.force_acquire(FETCHED)
         self.futures.append(self.loop.create_future())
-        self.futures[-1].set_result(Large(FetchResponse(responses=[]), FETCHED))
+        self.futures[-1].set_result(BudgetedResponse(FetchResponse(responses=[]), FETCHED))
         return self.futures[-1]
 
-    def another(self) -> tuple[Connection, Wire]:
+    def another(self) -> tuple[KafkaConnection, Wire]:
         """Open another connection to the same server."""
-        connection, wire = Connection(self.broker, self.connections), Wire()
+        connection, wire = KafkaConnection(self.broker, self.connections), Wire()
         connection.connection_made(wire)
         return connection, wire
 
-    def feed(self, data: bytes, connection: Connection | None = None, wire: Wire | None = None) -> bytes:
+    def feed(self, data: bytes, connection: KafkaConnection | None = None, wire: Wire | None = None) -> bytes:
         """Deliver bytes while the connection is reading, and return those that it did not accept."""
         connection, wire = connection or self.connection, wire or self.wire
         while data and wire.reading and not wire.closed:
@@ -116,8 +116,8 @@ class Desk:
 
     def overdue(self, after_s: float, stall_s: float = 10, idle_s: float = 100) -> Any:
         """Return the result of the connection's timeout check `after_s` from now."""
-        self.connection.overdue(self.loop.time(), stall_s, idle_s)
-        return self.connection.overdue(self.loop.time() + after_s, stall_s, idle_s)
+        self.connection.check_timeouts(self.loop.time(), stall_s, idle_s)
+        return self.connection.check_timeouts(self.loop.time() + after_s, stall_s, idle_s)
 
     def resolve(self, number: int) -> None:
         """Complete the produce request with this number."""
@@ -235,36 +235,36 @@ def test_large_frame_that_cannot_be_handled_yet_pauses_reading(desk: Desk) -> No
 def test_malformed_bytes_close_the_connection_and_are_counted(desk: Desk, data: bytes) -> None:
     desk.feed(data)
     assert desk.wire.closed
-    assert desk.connections.complaints.counts()["requests_malformed"] == 1
-    assert desk.connections.incoming.held == desk.connections.unproven.held == 0
+    assert desk.connections.violations.counts()["requests_malformed"] == 1
+    assert desk.connections.incoming.used == desk.connections.unvalidated.used == 0
 
 
 @pytest.mark.parametrize(("key", "version"), [(3, 13), (999, 0), (0, 0), (0, 13), (26, 0)])
 def test_unsupported_request_closes_the_connection_and_is_counted(desk: Desk, key: int, version: int) -> None:
     desk.feed(struct.pack(">ihhih", 10, key, version, 1, -1))
     assert desk.wire.closed
-    assert desk.connections.complaints.counts()["requests_unsupported"] == 1
+    assert desk.connections.violations.counts()["requests_unsupported"] == 1
 
 
 def test_first_request_has_a_lower_size_limit_unless_it_is_produce(desk: Desk) -> None:
     large = struct.pack(">ihh", 100_000, 11, 5)
     desk.feed(ask(1) + large)
     assert not desk.wire.closed
-    assert desk.connections.incoming.held == 100_000
+    assert desk.connections.incoming.used == 100_000
     connection, wire = desk.another()
     desk.feed(large, connection, wire)
     assert wire.closed
     connection, wire = desk.another()
     desk.feed(struct.pack(">ihh", 100_000, 0, 8), connection, wire)
-    assert (wire.closed, desk.connections.unproven.held) == (False, 100_000)
+    assert (wire.closed, desk.connections.unvalidated.used) == (False, 100_000)
 
 
 def test_handler_error_closes_only_its_own_connection(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
 
-    def broken(_: Broker, __: Any) -> Any:
+    def broken(_: BrokerContext, __: Any) -> Any:
         raise ZeroDivisionError("mistake")
 
-    async def broken_later(_: Broker, __: Any) -> Any:
+    async def broken_later(_: BrokerContext, __: Any) -> Any:
         raise ZeroDivisionError("mistake")
 
     _, wire = desk.another()
@@ -276,7 +276,7 @@ def test_handler_error_closes_only_its_own_connection(desk: Desk, monkeypatch: p
     desk.feed(frame(FindCoordinatorRequest(key="g", key_type=0), 2, 3), third, third_wire)
     assert third_wire.closed
     assert not wire.closed
-    assert desk.connections.complaints.counts()["requests_failed"] == 2
+    assert desk.connections.violations.counts()["requests_failed"] == 2
 
 
 def test_unknown_api_versions_version_gets_a_version_0_response(desk: Desk) -> None:
@@ -299,7 +299,7 @@ def test_connection_beyond_connections_max_is_closed(monkeypatch: pytest.MonkeyP
     desk = Desk(monkeypatch, connections_max=1)
     _, wire = desk.another()
     assert wire.closed
-    assert desk.connections.complaints.counts()["connections_refused"] == 1
+    assert desk.connections.violations.counts()["connections_refused"] == 1
     desk.feed(frame(FindCoordinatorRequest(key="g", key_type=0), 2, 3))
     assert desk.wire.correlations() == [3]
     desk.loop.close()
@@ -335,7 +335,7 @@ def test_large_request_waits_for_the_shared_memory_budget(monkeypatch: pytest.Mo
     assert wire.reading
     desk.feed(left, second, wire)
     assert len(desk.futures) == 2
-    assert desk.connections.incoming.held == 0
+    assert desk.connections.incoming.used == 0
     desk.feed(large[:1000])
     left = desk.feed(large, second, wire)
     assert not wire.reading
@@ -350,7 +350,7 @@ def test_exhausted_unsent_budget_delays_all_requests_but_produce(monkeypatch: py
     desk.wire.clogged = desk.connection.pause_writing
     desk.wire.unread = 1 << 20
     desk.feed(fetch(1))
-    assert desk.connections.unsent.left == 0
+    assert desk.connections.unsent.available == 0
     second, wire = desk.another()
     desk.feed(send(1), second, wire)
     assert len(desk.futures) == 2
@@ -362,7 +362,7 @@ def test_exhausted_unsent_budget_delays_all_requests_but_produce(monkeypatch: py
     desk.connection.resume_writing()
     desk.turn()
     assert wire.correlations() == [1, 2]
-    assert desk.connections.unsent.held == 0
+    assert desk.connections.unsent.used == 0
     desk.loop.close()
 
 
@@ -371,41 +371,41 @@ def test_lost_connection_releases_its_unsent_budget(desk: Desk) -> None:
     desk.feed(ask(1))
     desk.connection.resume_writing()
     desk.feed(send(1) + b"")
-    desk.connections.unsent.hold(FETCHED)
+    desk.connections.unsent.force_acquire(FETCHED)
     late: asyncio.Future[Any] = desk.loop.create_future()
-    late.set_result(Large(FetchResponse(responses=[]), FETCHED))
+    late.set_result(BudgetedResponse(FetchResponse(responses=[]), FETCHED))
     desk.connection._pending.append((cast("Any", None), late))
     desk.wire.unread = 5
     desk.connection.pause_writing()
-    assert desk.connections.unsent.held == FETCHED + 5
+    assert desk.connections.unsent.used == FETCHED + 5
     desk.connection.connection_lost(None)
-    assert desk.connections.unsent.held == 0
+    assert desk.connections.unsent.used == 0
 
 
 def test_stalled_client_times_out_after_client_stall_ms(desk: Desk) -> None:
     assert desk.overdue(9) is None
-    assert desk.overdue(11)[0] is Kind.STALLED
+    assert desk.overdue(11)[0] is ViolationKind.STALLED
     desk.feed(ask(1) + ask(2)[:7])
     assert desk.overdue(9) is None
-    assert desk.overdue(11)[0] is Kind.STALLED
+    assert desk.overdue(11)[0] is ViolationKind.STALLED
     desk.feed(ask(2)[7:])
     assert desk.overdue(11) is None
     desk.wire.unread = 100
     assert desk.overdue(9) is None
-    assert desk.overdue(11)[0] is Kind.STALLED
+    assert desk.overdue(11)[0] is ViolationKind.STALLED
 
 
 def test_client_does_not_time_out_while_the_server_delays_it(desk: Desk) -> None:
-    desk.connections.unsent.hold(desk.settings.unsent_bytes_max)
+    desk.connections.unsent.force_acquire(desk.settings.unsent_bytes_max)
     desk.feed(ask(0))
     assert desk.wire.written == []
     assert desk.overdue(11) is None
-    desk.connections.unsent.give(desk.settings.unsent_bytes_max)
+    desk.connections.unsent.release(desk.settings.unsent_bytes_max)
     desk.turn()
     assert desk.wire.correlations() == [0]
     desk.feed(ask(0) + send(1) + ask(2))
     assert desk.overdue(11) is None
-    desk.connections.incoming.hold(desk.connections.incoming.left)
+    desk.connections.incoming.force_acquire(desk.connections.incoming.available)
     desk.feed(send(3, 300_000))
     assert not desk.wire.reading
     assert desk.overdue(11) is None
@@ -423,10 +423,10 @@ def test_idle_connection_times_out_unless_a_request_is_in_flight(desk: Desk) -> 
 def test_client_that_holds_a_contended_budget_times_out_sooner(desk: Desk) -> None:
     desk.feed(ask(1) + send(2, 300_000)[:1000])
     now_s = desk.loop.time()
-    desk.connections.sweep(now_s)
-    desk.connections.sweep(now_s + 2)
+    desk.connections.close_timed_out(now_s)
+    desk.connections.close_timed_out(now_s + 2)
     assert not desk.wire.closed
     desk.connections.incoming.waiters[desk.turn] = None
-    desk.connections.sweep(now_s + 2)
+    desk.connections.close_timed_out(now_s + 2)
     assert desk.wire.closed
-    assert desk.connections.complaints.counts()["connections_stalled"] == 1
+    assert desk.connections.violations.counts()["connections_stalled"] == 1

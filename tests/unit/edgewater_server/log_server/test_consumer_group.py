@@ -9,18 +9,27 @@ from typing import Any
 import pytest
 from kafka.protocol.consumer import OffsetCommitRequest
 
-from edgewater_server.log_server.codec import Request
-from edgewater_server.log_server.consumer_group import Group, Joining, JoinReply, Replies, State, SyncReply
-from edgewater_server.log_server.error_codes import Code
-from edgewater_server.log_server.group_member import subscription
+from edgewater_server.log_server.codec import KafkaRequest
+from edgewater_server.log_server.consumer_group import (
+    ConsumerGroup,
+    GroupState,
+    JoinReply,
+    JoinRequest,
+    Replies,
+    SyncReply,
+)
+from edgewater_server.log_server.error_codes import ErrorCode
+from edgewater_server.log_server.group_member import parse_subscription
 from edgewater_server.log_server.handlers.groups import offset_commit
 
 SESSION_S, REBALANCE_S = 10.0, 30.0
 
 
-def joining(member_id: str = "", instance_id: str | None = None, *, protocols: tuple[str, ...] = ("range",)) -> Joining:
+def joining(
+    member_id: str = "", instance_id: str | None = None, *, protocols: tuple[str, ...] = ("range",)
+) -> JoinRequest:
     """Build a join request."""
-    return Joining(
+    return JoinRequest(
         member_id=member_id,
         instance_id=instance_id,
         client_id="c",
@@ -32,9 +41,9 @@ def joining(member_id: str = "", instance_id: str | None = None, *, protocols: t
     )
 
 
-def new_group(delay_s: float = 0.0) -> Group:
+def new_group(delay_s: float = 0.0) -> ConsumerGroup:
     """Create an empty group."""
-    return Group("g", delay_s, 10)
+    return ConsumerGroup("g", delay_s, 10)
 
 
 def joins(replies: Replies) -> dict[int, JoinReply]:
@@ -47,7 +56,7 @@ def syncs(replies: Replies) -> dict[int, SyncReply]:
     return {ticket: reply for ticket, reply in replies if isinstance(reply, SyncReply)}
 
 
-def stable(*instances: str | None) -> tuple[Group, list[str]]:
+def stable(*instances: str | None) -> tuple[ConsumerGroup, list[str]]:
     """Create a stable group of members m0, m1 ... with assignments a0, a1 ..., led by m0."""
     group = new_group(1.0)
     for number, instance in enumerate(instances):
@@ -56,7 +65,7 @@ def stable(*instances: str | None) -> tuple[Group, list[str]]:
     given = {member: f"a{number}".encode() for number, member in enumerate(members)}
     for number, member in reversed(list(enumerate(members))):
         group.sync(100 + number, member, instances[number], generation=1, given=given if number == 0 else {}, now_s=1.0)
-    assert group.state is State.STABLE
+    assert group.state is GroupState.STABLE
     return group, members
 
 
@@ -64,12 +73,12 @@ def test_first_member_becomes_leader_and_gets_its_assignment() -> None:
     group = new_group()
     reply = joins(group.join(1, joining(), "m0", 0.0))[1]
     assert (reply.code, reply.member_id, reply.leader, reply.generation, reply.protocol) == (
-        Code.NONE, "m0", "m0", 1, "range",
+        ErrorCode.NONE, "m0", "m0", 1, "range",
     )  # fmt: skip
     assert reply.members == (("m0", None, b"range of None"),)
     answer = syncs(group.sync(2, "m0", None, generation=1, given={"m0": b"all"}, now_s=0.0))[2]
-    assert answer == SyncReply(Code.NONE, b"all")
-    assert group.state is State.STABLE
+    assert answer == SyncReply(ErrorCode.NONE, b"all")
+    assert group.state is GroupState.STABLE
 
 
 def test_members_joining_within_the_initial_delay_share_the_first_generation() -> None:
@@ -91,16 +100,18 @@ def test_follower_sync_completes_when_the_leader_syncs() -> None:
     group.tick(1.0)
     assert group.sync(3, "m1", None, generation=1, given={}, now_s=1.0) == []
     answers = syncs(group.sync(4, "m0", None, generation=1, given={"m0": b"x", "m1": b"y"}, now_s=1.0))
-    assert answers == {3: SyncReply(Code.NONE, b"y"), 4: SyncReply(Code.NONE, b"x")}
+    assert answers == {3: SyncReply(ErrorCode.NONE, b"y"), 4: SyncReply(ErrorCode.NONE, b"x")}
 
 
 def test_new_member_triggers_a_rebalance() -> None:
     group, (first,) = stable(None)
     assert group.join(1, joining(), "new", 2.0) == []
-    assert group.heartbeat(first, None, 1, 2.5) is Code.REBALANCE_IN_PROGRESS
+    assert group.heartbeat(first, None, 1, 2.5) is ErrorCode.REBALANCE_IN_PROGRESS
     answers = joins(group.join(2, joining(first), "", 3.0))
     assert {reply.generation for reply in answers.values()} == {2}
-    assert group.sync(3, first, None, generation=1, given={}, now_s=3.0) == [(3, SyncReply(Code.ILLEGAL_GENERATION))]
+    assert group.sync(3, first, None, generation=1, given={}, now_s=3.0) == [
+        (3, SyncReply(ErrorCode.ILLEGAL_GENERATION))
+    ]
 
 
 def test_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout() -> None:
@@ -109,13 +120,13 @@ def test_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout() -> No
     group.join(2, joining(second), "", 2.0)
     now_s = 2.0
     while now_s < 2.0 + REBALANCE_S:
-        assert group.heartbeat(first, None, 1, now_s) is Code.REBALANCE_IN_PROGRESS
+        assert group.heartbeat(first, None, 1, now_s) is ErrorCode.REBALANCE_IN_PROGRESS
         assert group.tick(now_s) == []
         now_s += SESSION_S / 2
     answers = joins(group.tick(2.0 + REBALANCE_S))
     assert set(answers) == {1, 2}
     assert first not in group.members
-    assert group.heartbeat(first, None, 1, now_s) is Code.UNKNOWN_MEMBER_ID
+    assert group.heartbeat(first, None, 1, now_s) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_silent_member_is_removed_at_its_session_timeout() -> None:
@@ -124,7 +135,7 @@ def test_silent_member_is_removed_at_its_session_timeout() -> None:
     assert group.next_deadline_s() == 1.0 + SESSION_S
     assert group.tick(1.0 + SESSION_S) == []
     assert first not in group.members
-    assert group.heartbeat(second, None, 1, 11.5) is Code.REBALANCE_IN_PROGRESS
+    assert group.heartbeat(second, None, 1, 11.5) is ErrorCode.REBALANCE_IN_PROGRESS
     reply = joins(group.join(5, joining(second), "", 12.0))[5]
     assert (reply.leader, reply.generation) == (second, 2)
 
@@ -132,21 +143,23 @@ def test_silent_member_is_removed_at_its_session_timeout() -> None:
 def test_leaving_starts_a_rebalance_or_empties_the_group() -> None:
     group, (first, second) = stable(None, None)
     code, _ = group.leave(first, None, 2.0)
-    assert code is Code.NONE
-    assert group.state is State.PREPARING
-    assert group.leave(second, None, 2.0)[0] is Code.NONE
-    assert group.state is State.EMPTY
-    assert group.leave(second, None, 2.0)[0] is Code.UNKNOWN_MEMBER_ID
+    assert code is ErrorCode.NONE
+    assert group.state is GroupState.PREPARING
+    assert group.leave(second, None, 2.0)[0] is ErrorCode.NONE
+    assert group.state is GroupState.EMPTY
+    assert group.leave(second, None, 2.0)[0] is ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_returning_static_member_keeps_its_assignment_and_fences_its_old_id() -> None:
     group, (first, second) = stable("i0", "i1")
     reply = joins(group.join(1, joining("", "i1"), "back", 3.0))[1]
-    assert (reply.code, reply.member_id, reply.generation) == (Code.NONE, "back", 1)
-    assert syncs(group.sync(2, "back", "i1", generation=1, given={}, now_s=3.0)) == {2: SyncReply(Code.NONE, b"a1")}
-    assert group.state is State.STABLE
-    assert group.heartbeat(first, "i0", 1, 3.0) is Code.NONE
-    assert group.heartbeat(second, "i1", 1, 3.0) is Code.FENCED_INSTANCE_ID
+    assert (reply.code, reply.member_id, reply.generation) == (ErrorCode.NONE, "back", 1)
+    assert syncs(group.sync(2, "back", "i1", generation=1, given={}, now_s=3.0)) == {
+        2: SyncReply(ErrorCode.NONE, b"a1")
+    }
+    assert group.state is GroupState.STABLE
+    assert group.heartbeat(first, "i0", 1, 3.0) is ErrorCode.NONE
+    assert group.heartbeat(second, "i1", 1, 3.0) is ErrorCode.FENCED_INSTANCE_ID
 
 
 def test_returning_static_leader_keeps_its_assignment_without_reassigning() -> None:
@@ -154,14 +167,16 @@ def test_returning_static_leader_keeps_its_assignment_without_reassigning() -> N
     reply = joins(group.join(1, joining("", "i0"), "back", 3.0))[1]
     assert reply.leader == first != reply.member_id
     assert reply.members == ()
-    assert syncs(group.sync(2, "back", "i0", generation=1, given={}, now_s=3.0)) == {2: SyncReply(Code.NONE, b"a0")}
+    assert syncs(group.sync(2, "back", "i0", generation=1, given={}, now_s=3.0)) == {
+        2: SyncReply(ErrorCode.NONE, b"a0")
+    }
     assert group.leader == "back"
 
 
 def test_absent_static_member_stays_until_its_session_timeout() -> None:
     group, (first, second) = stable("i0", "i1")
     group.join(1, joining(first, "i0", protocols=("range", "other")), "", 2.0)
-    assert group.state is State.PREPARING
+    assert group.state is GroupState.PREPARING
     assert second in group.members
     answers = joins(group.tick(1.0 + SESSION_S))
     assert second not in group.members
@@ -170,16 +185,16 @@ def test_absent_static_member_stays_until_its_session_timeout() -> None:
 
 def test_static_member_can_be_removed_by_instance_id() -> None:
     group, _ = stable("i0", "i1")
-    assert group.leave("", "i1", 2.0)[0] is Code.NONE
+    assert group.leave("", "i1", 2.0)[0] is ErrorCode.NONE
     assert len(group.members) == 1
 
 
 def test_unchanged_rejoin_triggers_a_rebalance_only_for_the_leader() -> None:
     group, (first, second) = stable(None, None)
     reply = joins(group.join(1, group.members[second].joining, "", 2.0))[1]
-    assert (reply.generation, group.state) == (1, State.STABLE)
+    assert (reply.generation, group.state) == (1, GroupState.STABLE)
     assert joins(group.join(2, group.members[first].joining, "", 2.0)) == {}
-    assert group.state is State.PREPARING
+    assert group.state is GroupState.PREPARING
 
 
 def test_group_chooses_the_most_preferred_common_protocol() -> None:
@@ -192,36 +207,36 @@ def test_group_chooses_the_most_preferred_common_protocol() -> None:
 def test_member_without_a_common_protocol_is_rejected() -> None:
     group, _ = stable(None)
     reply = joins(group.join(1, joining("", None, protocols=("sticky",)), "m1", 2.0))[1]
-    assert reply.code is Code.INCONSISTENT_GROUP_PROTOCOL
-    assert group.state is State.STABLE
+    assert reply.code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    assert group.state is GroupState.STABLE
 
 
 def test_invited_member_id_is_valid_until_the_session_timeout() -> None:
     group = new_group()
-    assert group.invite("m0", SESSION_S, 0.0) == JoinReply(code=Code.MEMBER_ID_REQUIRED, member_id="m0")
-    assert joins(group.join(1, joining("m0"), "", 1.0))[1].code is Code.NONE
+    assert group.invite("m0", SESSION_S, 0.0) == JoinReply(code=ErrorCode.MEMBER_ID_REQUIRED, member_id="m0")
+    assert joins(group.join(1, joining("m0"), "", 1.0))[1].code is ErrorCode.NONE
     group.invite("late", SESSION_S, 2.0)
     group.tick(2.0 + SESSION_S)
-    assert joins(group.join(2, joining("late"), "", 13.0))[2].code is Code.UNKNOWN_MEMBER_ID
+    assert joins(group.join(2, joining("late"), "", 13.0))[2].code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_member_beyond_the_group_limit_is_rejected() -> None:
-    group = Group("g", 0.0, 1)
+    group = ConsumerGroup("g", 0.0, 1)
     group.join(1, joining(), "m0", 0.0)
-    assert joins(group.join(2, joining(), "m1", 0.0))[2].code is Code.GROUP_MAX_SIZE_REACHED
-    assert group.invite("m2", SESSION_S, 0.0).code is Code.GROUP_MAX_SIZE_REACHED
+    assert joins(group.join(2, joining(), "m1", 0.0))[2].code is ErrorCode.GROUP_MAX_SIZE_REACHED
+    assert group.invite("m2", SESSION_S, 0.0).code is ErrorCode.GROUP_MAX_SIZE_REACHED
 
 
 def test_only_assigned_members_of_the_current_generation_may_commit() -> None:
     group, (first,) = stable(None)
-    assert group.check_commit(first, None, 1, 2.0) is Code.NONE
-    assert group.check_commit(first, None, 7, 2.0) is Code.ILLEGAL_GENERATION
-    assert group.check_commit("other", None, 1, 2.0) is Code.UNKNOWN_MEMBER_ID
-    assert group.check_commit("", None, -1, 2.0) is Code.UNKNOWN_MEMBER_ID
-    assert new_group().check_commit("", None, -1, 2.0) is Code.NONE
+    assert group.check_commit(first, None, 1, 2.0) is ErrorCode.NONE
+    assert group.check_commit(first, None, 7, 2.0) is ErrorCode.ILLEGAL_GENERATION
+    assert group.check_commit("other", None, 1, 2.0) is ErrorCode.UNKNOWN_MEMBER_ID
+    assert group.check_commit("", None, -1, 2.0) is ErrorCode.UNKNOWN_MEMBER_ID
+    assert new_group().check_commit("", None, -1, 2.0) is ErrorCode.NONE
     group.join(1, joining(first), "", 3.0)
-    assert group.state is State.COMPLETING
-    assert group.check_commit(first, None, 2, 3.0) is Code.REBALANCE_IN_PROGRESS
+    assert group.state is GroupState.COMPLETING
+    assert group.check_commit(first, None, 2, 3.0) is ErrorCode.REBALANCE_IN_PROGRESS
 
 
 def test_leader_that_never_syncs_is_removed_at_the_rebalance_timeout() -> None:
@@ -235,7 +250,7 @@ def test_leader_that_never_syncs_is_removed_at_the_rebalance_timeout() -> None:
         group.heartbeat("m0", None, 1, now_s)
         assert group.tick(now_s) == []
         now_s += SESSION_S / 2
-    assert syncs(group.tick(1.0 + REBALANCE_S)) == {3: SyncReply(Code.REBALANCE_IN_PROGRESS)}
+    assert syncs(group.tick(1.0 + REBALANCE_S)) == {3: SyncReply(ErrorCode.REBALANCE_IN_PROGRESS)}
     assert list(group.members) == ["m1"]
 
 
@@ -250,7 +265,7 @@ def test_leader_that_never_syncs_is_removed_at_the_rebalance_timeout() -> None:
     ],
 )
 def test_subscription_is_parsed_only_from_valid_consumer_metadata(metadata: bytes, topics: set[str] | None) -> None:
-    assert subscription(metadata) == topics
+    assert parse_subscription(metadata) == topics
 
 
 def test_offset_commit_that_cannot_be_stored_returns_a_retriable_error() -> None:
@@ -258,7 +273,7 @@ def test_offset_commit_that_cannot_be_stored_returns_a_retriable_error() -> None
     def full(*_: object) -> None:
         raise sqlite3.OperationalError("database or disk is full")
 
-    coordinator = SimpleNamespace(check_commit=lambda *_: Code.NONE, commit=full)
+    coordinator = SimpleNamespace(check_commit=lambda *_: ErrorCode.NONE, commit=full)
     broker: Any = SimpleNamespace(store=SimpleNamespace(partition=lambda *_: None), coordinator=coordinator)
     body = OffsetCommitRequest(
         version=2, group_id="g", generation_id_or_member_epoch=-1, member_id="", topics=[],
@@ -267,5 +282,5 @@ def test_offset_commit_that_cannot_be_stored_returns_a_retriable_error() -> None
         partition_index=0, committed_offset=7, committed_metadata=""
     )
     body.topics = [OffsetCommitRequest.OffsetCommitRequestTopic(name="t", partitions=[partition])]
-    answer = offset_commit(broker, Request(8, 2, 1, "c", "h", body))
-    assert answer.topics[0].partitions[0].error_code == Code.COORDINATOR_NOT_AVAILABLE
+    answer = offset_commit(broker, KafkaRequest(8, 2, 1, "c", "h", body))
+    assert answer.topics[0].partitions[0].error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE

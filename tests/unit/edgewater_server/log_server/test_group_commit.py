@@ -9,10 +9,10 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from edgewater_server.log_server.batches import validate
-from edgewater_server.log_server.error_codes import Code
-from edgewater_server.log_server.group_commit import Durability, sync_job
-from edgewater_server.log_server.partition import Partition, SyncJob
+from edgewater_server.log_server.batches import validate_batch
+from edgewater_server.log_server.error_codes import ErrorCode
+from edgewater_server.log_server.group_commit import GroupCommitter, run_sync_job
+from edgewater_server.log_server.partition import LogPartition, SyncJob
 from tests.kit.wait import DEADLINE_S
 
 from .log_records import make_batch, make_partition
@@ -33,15 +33,15 @@ class HeldSync:
         self.jobs.append(job)
         self.begun.release()
         assert self.go.acquire(timeout=DEADLINE_S)
-        return self.error or sync_job(job)
+        return self.error or run_sync_job(job)
 
 
-def run(story: Callable[[Durability, HeldSync], Coroutine[Any, Any, None]]) -> None:
+def run(story: Callable[[GroupCommitter, HeldSync], Coroutine[Any, Any, None]]) -> None:
     """Run `story` in an event loop, with a group committer whose syncs block."""
 
     async def main() -> None:
         held = HeldSync()
-        durability = Durability(asyncio.get_running_loop(), held)
+        durability = GroupCommitter(asyncio.get_running_loop(), held)
         try:
             await story(durability, held)
         finally:
@@ -52,10 +52,10 @@ def run(story: Callable[[Durability, HeldSync], Coroutine[Any, Any, None]]) -> N
     asyncio.run(main())
 
 
-def partition_of(directory: Path, durability: Durability) -> Partition:
+def partition_of(directory: Path, durability: GroupCommitter) -> LogPartition:
     """Create a partition whose appends are synced by `durability`."""
     partition = make_partition(directory)
-    partition.mark = durability.mark
+    partition.mark_dirty = durability.mark_dirty
     return partition
 
 
@@ -64,16 +64,16 @@ async def begun(held: HeldSync) -> None:
     assert await asyncio.to_thread(held.begun.acquire, timeout=DEADLINE_S)
 
 
-def append(partition: Partition, told: list[Code]) -> None:
+def append(partition: LogPartition, told: list[ErrorCode]) -> None:
     """Append one batch with acks=all."""
-    partition.when_synced(partition.append(validate(BATCH), BATCH, None).next_offset, told.append)
+    partition.when_synced(partition.append(validate_batch(BATCH), BATCH, None).next_offset, told.append)
 
 
 def test_appends_are_not_acknowledged_or_readable_before_their_sync(tmp_path: Path) -> None:
 
-    async def story(durability: Durability, held: HeldSync) -> None:
+    async def story(durability: GroupCommitter, held: HeldSync) -> None:
         partition = partition_of(tmp_path / "t-0", durability)
-        told: list[Code] = []
+        told: list[ErrorCode] = []
         for _ in range(3):
             append(partition, told)
         await begun(held)
@@ -82,11 +82,11 @@ def test_appends_are_not_acknowledged_or_readable_before_their_sync(tmp_path: Pa
         assert partition.read(0, 1000, whole_first=True) == b""
         held.go.release()
         await begun(held)
-        assert told == [Code.NONE] * 3
+        assert told == [ErrorCode.NONE] * 3
         assert len(partition.read(0, 1000, whole_first=True)) == 3 * len(BATCH)
         held.go.release()
         await durability.drain()
-        assert told == [Code.NONE] * 4
+        assert told == [ErrorCode.NONE] * 4
         assert durability.counters.rounds == len(held.jobs) == 2
 
     run(story)
@@ -94,22 +94,22 @@ def test_appends_are_not_acknowledged_or_readable_before_their_sync(tmp_path: Pa
 
 def test_failed_sync_is_not_retried_and_fails_only_its_partition(tmp_path: Path) -> None:
 
-    async def story(durability: Durability, held: HeldSync) -> None:
+    async def story(durability: GroupCommitter, held: HeldSync) -> None:
         bad, good = (partition_of(tmp_path / f"t-{number}", durability) for number in range(2))
-        told_bad: list[Code] = []
-        told_good: list[Code] = []
+        told_bad: list[ErrorCode] = []
+        told_good: list[ErrorCode] = []
         append(bad, told_bad)
         await begun(held)
         held.error = OSError(errno.EIO, "Input/output error")
         held.go.release()
         await durability.drain()
-        assert told_bad == [Code.KAFKA_STORAGE_ERROR]
+        assert told_bad == [ErrorCode.KAFKA_STORAGE_ERROR]
         held.error = None
         append(good, told_good)
         await begun(held)
         held.go.release()
         await durability.drain()
-        assert told_good == [Code.NONE]
+        assert told_good == [ErrorCode.NONE]
         assert len(held.jobs) == 2
         assert durability.counters.failures == 1
 
@@ -118,7 +118,7 @@ def test_failed_sync_is_not_retried_and_fails_only_its_partition(tmp_path: Path)
 
 def test_drain_returns_immediately_when_idle() -> None:
 
-    async def story(durability: Durability, held: HeldSync) -> None:
+    async def story(durability: GroupCommitter, held: HeldSync) -> None:
         await durability.drain()
         assert durability.round_s == 0.0
         assert held.jobs == []
@@ -129,6 +129,6 @@ def test_drain_returns_immediately_when_idle() -> None:
 def test_sync_job_returns_the_error_instead_of_raising(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     job = SyncJob(partition, 1, (10_000,), None, ())
-    error = sync_job(job)
+    error = run_sync_job(job)
     assert error is not None
     assert error.errno == errno.EBADF

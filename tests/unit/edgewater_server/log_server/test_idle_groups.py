@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from edgewater_server.log_server.catalog import CommittedOffset, Offsets
-from edgewater_server.log_server.group_coordinator import IDLE_KEPT_S, Coordinator
-from edgewater_server.log_server.group_member import Joining
+from edgewater_server.log_server.catalog import CommittedOffset, OffsetStore
+from edgewater_server.log_server.group_coordinator import OFFSETS_RETENTION_S, GroupCoordinator
+from edgewater_server.log_server.group_member import JoinRequest
 from edgewater_server.log_server.settings import LogSettings
 
 DAY_S = 24 * 3600
-READER = Joining(
+READER = JoinRequest(
     member_id="", instance_id=None, client_id="c", client_host="h", session_timeout_s=60.0, rebalance_timeout_s=60.0,
     protocol_type="consumer", protocols=(("range", b""),),
 )  # fmt: skip
@@ -21,8 +21,8 @@ def days(directory: Path, count: int, *, reads: str = "", commits: str = "") -> 
     """Simulate a run of the log over several days with a group's member or commits, and return the remaining groups."""
 
     async def run() -> list[str]:
-        offsets = Offsets(directory)
-        coordinator = Coordinator(LogSettings(), offsets, asyncio.get_running_loop())
+        offsets = OffsetStore(directory)
+        coordinator = GroupCoordinator(LogSettings(), offsets, asyncio.get_running_loop())
         if reads:
             coordinator.join(reads, READER, invite=False)
         for _ in range(count):
@@ -31,8 +31,8 @@ def days(directory: Path, count: int, *, reads: str = "", commits: str = "") -> 
             coordinator.expire(DAY_S)
         coordinator.close()
         offsets.close()
-        offsets = Offsets(directory)
-        left = sorted(offsets.groups())
+        offsets = OffsetStore(directory)
+        left = sorted(offsets.list_groups())
         offsets.close()
         return left
 
@@ -44,18 +44,18 @@ def test_idle_group_expires_after_seven_days_across_restarts(tmp_path: Path) -> 
     assert days(tmp_path, 1, commits="job") == ["console", "job"]
     assert days(tmp_path, 5, commits="job") == ["console", "job"]
     assert days(tmp_path, 1, reads="job") == ["job"]
-    assert days(tmp_path, IDLE_KEPT_S // DAY_S - 1) == ["job"]
+    assert days(tmp_path, OFFSETS_RETENTION_S // DAY_S - 1) == ["job"]
     assert days(tmp_path, 1) == []
 
 
 def test_unchanged_commit_writes_nothing(tmp_path):
     """An idle stack keeps committing the same offsets."""
-    offsets, log = Offsets(tmp_path), tmp_path / "offsets.sqlite-wal"
+    offsets, log = OffsetStore(tmp_path), tmp_path / "offsets.sqlite-wal"
     offsets.commit("g", [CommittedOffset("t", 0, 5, -1, "")])
     before = log.stat().st_size
     offsets.commit("g", [CommittedOffset("t", 0, 5, -1, "")])
     offsets.expire([], 60, 600)
     assert log.stat().st_size == before
     offsets.commit("g", [changed := CommittedOffset("t", 0, 6, 2, "note")])
-    assert offsets.committed("g") == {("t", 0): changed}
+    assert offsets.load_committed("g") == {("t", 0): changed}
     offsets.close()

@@ -10,10 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from edgewater_server.log_server.batches import validate
-from edgewater_server.log_server.maintenance import expired_below
-from edgewater_server.log_server.partition import SEAL_EVERY_BYTES
-from edgewater_server.log_server.segment import Segment
+from edgewater_server.log_server.batches import validate_batch
+from edgewater_server.log_server.maintenance import find_retention_cutoff
+from edgewater_server.log_server.partition import SUMMARY_INTERVAL_BYTES
+from edgewater_server.log_server.segment import LogSegment
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.topic_config import TopicConfig
 
@@ -24,11 +24,11 @@ MIB = 1 << 20
 LARGE_BYTES = 200 * MIB
 
 
-def segments(directory: Path, *sizes_and_times: tuple[int, int]) -> list[Segment]:
+def segments(directory: Path, *sizes_and_times: tuple[int, int]) -> list[LogSegment]:
     """Build segments of ten offsets each."""
     found = []
     for number, (size, time_ms) in enumerate(sizes_and_times):
-        segment = Segment(directory, number * 10)
+        segment = LogSegment(directory, number * 10)
         segment.size = segment.synced_size = size
         segment.next_offset = number * 10 + 10
         segment.max_timestamp = time_ms
@@ -38,7 +38,7 @@ def segments(directory: Path, *sizes_and_times: tuple[int, int]) -> list[Segment
 
 def config(**limits: int) -> TopicConfig:
     """Build a topic configuration with these limits."""
-    return replace(TopicConfig.of({}, LogSettings()), **limits)  # type: ignore[arg-type]
+    return replace(TopicConfig.from_configs({}, LogSettings()), **limits)  # type: ignore[arg-type]
 
 
 def test_retention_cutoff_follows_age_and_size_limits(tmp_path: Path) -> None:
@@ -56,16 +56,21 @@ def test_retention_cutoff_follows_age_and_size_limits(tmp_path: Path) -> None:
         ({"retention_bytes": 0}, 0, 30),
         ({"retention_bytes": 200, "retention_ms": 1000}, 2001, 20),
     ):
-        assert expired_below(found, config(**limits), synced_offset=40, now_ms=now_ms) == expected, (limits, now_ms)
-    assert expired_below(found, config(retention_ms=0), synced_offset=39, now_ms=9999) == 30, "unsynced records stay"
+        assert find_retention_cutoff(found, config(**limits), synced_offset=40, now_ms=now_ms) == expected, (
+            limits,
+            now_ms,
+        )
+    assert find_retention_cutoff(found, config(retention_ms=0), synced_offset=39, now_ms=9999) == 30, (
+        "unsynced records stay"
+    )
 
 
 def test_records_without_timestamps_expire_by_file_modification_time(tmp_path: Path) -> None:
     (segment,) = segments(tmp_path, (100, -1))
     segment.path.write_bytes(b"x")
     os.utime(segment.path, (5, 5))
-    assert expired_below([segment], config(retention_ms=1000), synced_offset=10, now_ms=6000) == 0
-    assert expired_below([segment], config(retention_ms=1000), synced_offset=10, now_ms=6001) == 10
+    assert find_retention_cutoff([segment], config(retention_ms=1000), synced_offset=10, now_ms=6000) == 0
+    assert find_retention_cutoff([segment], config(retention_ms=1000), synced_offset=10, now_ms=6001) == 10
 
 
 def test_retention_is_counted_and_survives_a_restart(tmp_path: Path) -> None:
@@ -132,7 +137,7 @@ def test_recovery_of_a_large_log_reads_only_past_the_last_summary(
     number = 0
     while partition.bytes_stored < LARGE_BYTES:
         batch = make_batch([value], producer=5, epoch=0, sequence=number)
-        partition.append(validate(batch), batch, None)
+        partition.append(validate_batch(batch), batch, None)
         number += 1
         if number % 8 == 0:
             sync(partition)
@@ -150,10 +155,10 @@ def test_recovery_of_a_large_log_reads_only_past_the_last_summary(
     monkeypatch.setattr(os, "pread", counted)
     again = make_partition(tmp_path / "t-0", segment_bytes=64 * MIB)
     assert again.next_offset == number
-    assert again.bytes_scanned <= SEAL_EVERY_BYTES + MIB
-    assert read <= SEAL_EVERY_BYTES + 3 * MIB
+    assert again.bytes_scanned <= SUMMARY_INTERVAL_BYTES + MIB
+    assert read <= SUMMARY_INTERVAL_BYTES + 3 * MIB
     seals = sum(path.stat().st_size for path in (tmp_path / "t-0").glob("*.seal"))
     assert seals < LARGE_BYTES / 500
     repeated = make_batch([value], producer=5, epoch=0, sequence=number - 1)
-    assert again.append(validate(repeated), repeated, None).base_offset == number - 1, "producers are known"
+    assert again.append(validate_batch(repeated), repeated, None).base_offset == number - 1, "producers are known"
     again.close()

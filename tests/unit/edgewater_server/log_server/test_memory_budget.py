@@ -4,37 +4,37 @@ from __future__ import annotations
 
 import pytest
 
-from edgewater_server.log_server.memory_budget import Room
+from edgewater_server.log_server.memory_budget import MemoryBudget
 
 
 def test_acquire_takes_all_requested_bytes_or_none() -> None:
-    room = Room(10)
-    assert room.take(7)
-    assert not room.take(4)
-    assert room.left == 3
-    room.hold(5)
-    assert (room.held, room.left) == (12, 0)
-    room.give(12)
-    assert room.left == 10
+    room = MemoryBudget(10)
+    assert room.try_acquire(7)
+    assert not room.try_acquire(4)
+    assert room.available == 3
+    room.force_acquire(5)
+    assert (room.used, room.available) == (12, 0)
+    room.release(12)
+    assert room.available == 10
 
 
 def test_release_wakes_each_waiter_once_in_order() -> None:
-    room = Room(1)
+    room = MemoryBudget(1)
     woken: list[int] = []
     first, second = (lambda: woken.append(1)), (lambda: woken.append(2))
-    room.take(1)
+    room.try_acquire(1)
     room.waiters[first] = None
     room.waiters[second] = None
-    room.give(0)
+    room.release(0)
     assert woken == []
-    room.give(1)
-    room.hold(1)
-    room.give(1)
+    room.release(1)
+    room.force_acquire(1)
+    room.release(1)
     assert woken == [1, 2]
 
 
 def test_releasing_more_than_is_used_fails_an_assertion() -> None:
-    room = Room(5)
-    room.hold(1)
+    room = MemoryBudget(5)
+    room.force_acquire(1)
     with pytest.raises(AssertionError, match="2 bytes given back of 1"):
-        room.give(2)
+        room.release(2)

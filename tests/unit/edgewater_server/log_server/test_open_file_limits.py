@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.log_server.open_file_limits import SPARE, check_partitions, fitted
+from edgewater_server.log_server.open_file_limits import RESERVED_FILES, check_partitions, fit_settings_to_file_limit
 from edgewater_server.log_server.settings import LogSettings
 
 
 def test_sufficient_file_limit_leaves_settings_unchanged() -> None:
     settings = LogSettings(partitions_max=900, connections_max=60)
-    assert fitted(settings, 1024) == (settings, "")
+    assert fit_settings_to_file_limit(settings, 1024) == (settings, "")
 
 
 @pytest.mark.parametrize("files", [68, 100, 1024, 4096])
@@ -19,8 +19,10 @@ def test_sufficient_file_limit_leaves_settings_unchanged() -> None:
 def test_low_file_limit_lowers_partitions_and_connections_with_an_alert(
     files: int, partitions: int, connections: int
 ) -> None:
-    lowered, alarm = fitted(LogSettings(partitions_max=partitions, connections_max=connections), files)
-    assert lowered.partitions_max + lowered.connections_max + SPARE == files
+    lowered, alarm = fit_settings_to_file_limit(
+        LogSettings(partitions_max=partitions, connections_max=connections), files
+    )
+    assert lowered.partitions_max + lowered.connections_max + RESERVED_FILES == files
     assert 1 <= lowered.partitions_max <= partitions
     assert 1 <= lowered.connections_max <= connections
     assert f"open files of {files}" in alarm
@@ -28,7 +30,7 @@ def test_low_file_limit_lowers_partitions_and_connections_with_an_alert(
 
 def test_unusable_file_limit_raises_stop_error() -> None:
     with pytest.raises(StopError, match="limit on open files is 64"):
-        fitted(LogSettings(), 64)
+        fit_settings_to_file_limit(LogSettings(), 64)
 
 
 def test_more_partitions_than_the_file_limit_raises_stop_error() -> None:

@@ -8,18 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.log_server.batches import parse_header, validate
-from edgewater_server.log_server.error_codes import Code, ProtocolError
-from edgewater_server.log_server.partition import Partition
-from edgewater_server.log_server.producers import Appended
-from edgewater_server.log_server.segment import Segment
+from edgewater_server.log_server.batches import parse_header, validate_batch
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
+from edgewater_server.log_server.partition import LogPartition
+from edgewater_server.log_server.producers import AppendedBatch
+from edgewater_server.log_server.segment import LogSegment
 
 from .log_records import make_batch, make_partition, sync
 
 
-def append(partition: Partition, batch: bytes, time_ms: int | None = None) -> Appended:
+def append(partition: LogPartition, batch: bytes, time_ms: int | None = None) -> AppendedBatch:
     """Append one batch as the store does."""
-    return partition.append(validate(batch), batch, time_ms)
+    return partition.append(validate_batch(batch), batch, time_ms)
 
 
 def offsets(data: bytes) -> list[int]:
@@ -57,16 +57,16 @@ def test_read_returns_only_synced_records(tmp_path: Path) -> None:
 
 def test_waiter_is_notified_by_the_round_that_covers_its_append(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
-    told: list[tuple[str, Code]] = []
+    told: list[tuple[str, ErrorCode]] = []
     partition.when_synced(append(partition, make_batch([b"a"])).next_offset, lambda code: told.append(("a", code)))
     held = partition.begin_sync()
     assert held is not None
     partition.when_synced(append(partition, make_batch([b"b"])).next_offset, lambda code: told.append(("b", code)))
     assert partition.begin_sync() is None
     partition.finish_sync(held, None)
-    assert told == [("a", Code.NONE)]
+    assert told == [("a", ErrorCode.NONE)]
     sync(partition)
-    assert told == [("a", Code.NONE), ("b", Code.NONE)]
+    assert told == [("a", ErrorCode.NONE), ("b", ErrorCode.NONE)]
 
 
 def test_duplicate_is_not_acknowledged_before_the_original_is_synced(tmp_path: Path) -> None:
@@ -75,27 +75,27 @@ def test_duplicate_is_not_acknowledged_before_the_original_is_synced(tmp_path: P
     first, second = append(partition, batch), append(partition, batch)
     assert first == second
     assert partition.next_offset == 1
-    told: list[Code] = []
+    told: list[ErrorCode] = []
     partition.when_synced(second.next_offset, told.append)
     assert told == []
     sync(partition)
-    assert told == [Code.NONE]
+    assert told == [ErrorCode.NONE]
 
 
 def test_failed_sync_rejects_appends_but_still_serves_synced_records(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     append(partition, make_batch([b"a"]))
     sync(partition)
-    told: list[Code] = []
+    told: list[ErrorCode] = []
     partition.when_synced(append(partition, make_batch([b"b"])).next_offset, told.append)
     sync(partition, OSError(errno.EIO, "Input/output error"))
-    assert told == [Code.KAFKA_STORAGE_ERROR]
+    assert told == [ErrorCode.KAFKA_STORAGE_ERROR]
     with pytest.raises(ProtocolError) as caught:
         append(partition, make_batch([b"c"]))
-    assert caught.value.code is Code.KAFKA_STORAGE_ERROR
+    assert caught.value.code is ErrorCode.KAFKA_STORAGE_ERROR
     assert "fdatasync of t-0 failed" in partition.failure
     partition.when_synced(2, told.append)
-    assert told == [Code.KAFKA_STORAGE_ERROR] * 2
+    assert told == [ErrorCode.KAFKA_STORAGE_ERROR] * 2
     assert partition.begin_sync() is None
     assert offsets(partition.read(0, 1000, whole_first=True)) == [0]
 
@@ -115,7 +115,7 @@ def test_append_that_fails_on_a_full_disk_is_rolled_back_and_can_be_retried(
     monkeypatch.setattr(os, "pwritev", half)
     with pytest.raises(ProtocolError) as caught:
         append(partition, batch)
-    assert caught.value.code is Code.KAFKA_STORAGE_ERROR
+    assert caught.value.code is ErrorCode.KAFKA_STORAGE_ERROR
     assert not partition.failure
     monkeypatch.setattr(os, "pwritev", write)
     assert append(partition, batch).base_offset == 1
@@ -159,7 +159,7 @@ def test_rolled_segments_are_summarized_closed_and_readable(tmp_path: Path) -> N
         append(partition, make_batch([b"%d" % number * 1000]))
         sync(partition)
     assert len(partition.segments) > 3
-    assert all(each.seal_path.exists() for each in partition.segments[:-1])
+    assert all(each.summary_path.exists() for each in partition.segments[:-1])
     assert [each.descriptor >= 0 for each in partition.segments] == [False] * (len(partition.segments) - 1) + [True]
     seen: list[int] = []
     while len(seen) < 20:
@@ -197,7 +197,7 @@ def test_read_outside_the_log_raises_offset_out_of_range(tmp_path: Path) -> None
     for offset in (4, 7, -1):
         with pytest.raises(ProtocolError) as caught:
             partition.read(offset, 100, whole_first=True)
-        assert caught.value.code is Code.OFFSET_OUT_OF_RANGE
+        assert caught.value.code is ErrorCode.OFFSET_OUT_OF_RANGE
     assert partition.read(6, 100, whole_first=True) == b""
 
 
@@ -244,12 +244,12 @@ def test_deleting_all_records_preserves_the_next_offset(tmp_path: Path) -> None:
 
 def test_close_keeps_files_open_until_the_running_sync_finishes(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
-    told: list[Code] = []
+    told: list[ErrorCode] = []
     partition.when_synced(append(partition, make_batch([b"x"])).next_offset, told.append)
     job = partition.begin_sync()
     assert job is not None
     partition.close()
-    assert told == [Code.KAFKA_STORAGE_ERROR]
+    assert told == [ErrorCode.KAFKA_STORAGE_ERROR]
     os.fdatasync(job.files[0])
     partition.finish_sync(job, None)
     assert partition.segments[-1].descriptor == -1
@@ -260,10 +260,10 @@ def test_search_by_time_finds_the_first_record_across_segments(tmp_path: Path) -
     for number in range(20):
         append(partition, make_batch([b"x" * 1000]), 1000 + number * 10)
     sync(partition)
-    assert partition.offset_at(0) == (0, 1000)
-    assert partition.offset_at(1101) == (11, 1110)
-    assert partition.offset_at(1190) == (19, 1190)
-    assert partition.offset_at(1191) is None
+    assert partition.find_offset_by_time(0) == (0, 1000)
+    assert partition.find_offset_by_time(1101) == (11, 1110)
+    assert partition.find_offset_by_time(1190) == (19, 1190)
+    assert partition.find_offset_by_time(1191) is None
 
 
 def test_dropped_index_is_reloaded_from_the_summary_or_by_a_scan(tmp_path: Path) -> None:
@@ -271,12 +271,12 @@ def test_dropped_index_is_reloaded_from_the_summary_or_by_a_scan(tmp_path: Path)
     for _ in range(250):
         append(partition, make_batch([b"x" * 1000]))
     sync(partition)
-    segment: Segment = partition.segments[0]
+    segment: LogSegment = partition.segments[0]
     expected = partition.read(100, 5000, whole_first=True)
     segment.drop_index()
     assert partition.read(100, 5000, whole_first=True) == expected
     segment.drop_index()
-    segment.seal_path.unlink()
+    segment.summary_path.unlink()
     assert partition.read(100, 5000, whole_first=True) == expected
 
 

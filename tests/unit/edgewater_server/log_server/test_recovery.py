@@ -6,22 +6,22 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.log_server.batches import validate
-from edgewater_server.log_server.partition import Partition
-from edgewater_server.log_server.segment import AHEAD_BYTES, segment_path
+from edgewater_server.log_server.batches import validate_batch
+from edgewater_server.log_server.partition import LogPartition
+from edgewater_server.log_server.segment import PREALLOCATE_BYTES, segment_path
 
 from .log_records import make_batch, make_partition, sync
 
 
-def fill(partition: Partition, count: int, *, size: int = 100) -> None:
+def fill(partition: LogPartition, count: int, *, size: int = 100) -> None:
     """Append and sync `count` batches of one record."""
     for _ in range(count):
         batch = make_batch([b"x" * size], producer=1, epoch=0, sequence=partition.next_offset)
-        partition.append(validate(batch), batch, None)
+        partition.append(validate_batch(batch), batch, None)
     sync(partition)
 
 
-def crash(partition: Partition) -> None:
+def crash(partition: LogPartition) -> None:
     """Simulate kill -9 by closing the files without writing a summary of the active segment."""
     partition.close()
 
@@ -63,7 +63,7 @@ def test_last_batch_with_a_flipped_bit_is_truncated(tmp_path: Path) -> None:
 def test_complete_unsynced_batch_is_recovered_and_served(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0")
     batch = make_batch([b"x"])
-    partition.append(validate(batch), batch, None)
+    partition.append(validate_batch(batch), batch, None)
     crash(partition)
     again = make_partition(tmp_path / "t-0")
     assert again.synced_offset == 1
@@ -80,7 +80,7 @@ def test_duplicate_gets_its_original_offset_after_a_restart(tmp_path: Path) -> N
                 path.unlink()
         again = make_partition(tmp_path / "t-0", segment_bytes=4096)
         repeated = make_batch([b"x" * 500], producer=1, epoch=0, sequence=29)
-        assert again.append(validate(repeated), repeated, None).base_offset == 29
+        assert again.append(validate_batch(repeated), repeated, None).base_offset == 29
         assert again.next_offset == 30
         crash(again)
 
@@ -92,7 +92,8 @@ def test_checkpoint_spares_the_next_start_its_scan(tmp_path: Path, monkeypatch: 
     partition.close()
     scanned: list[int] = []
     monkeypatch.setattr(
-        "edgewater_server.log_server.segment.scan", lambda *arguments, gaps: scanned.append(arguments[1]) or iter(())
+        "edgewater_server.log_server.segment.scan_batches",
+        lambda *arguments, gaps: scanned.append(arguments[1]) or iter(()),
     )
     again = make_partition(tmp_path / "t-0")
     assert (again.next_offset, scanned) == (10, [])
@@ -153,13 +154,13 @@ def test_new_segment_does_not_inherit_a_stale_summary(tmp_path: Path) -> None:
     partition = make_partition(tmp_path / "t-0", segment_bytes=4096)
     fill(partition, 30, size=500)
     second = partition.segments[1]
-    stale = second.seal_path.read_bytes()
+    stale = second.summary_path.read_bytes()
     crash(partition)
     for path in (tmp_path / "t-0").glob("*"):
         if path.stem != f"{0:020d}":
             path.unlink()
     again = make_partition(tmp_path / "t-0", segment_bytes=4096)
-    second.seal_path.write_bytes(stale)
+    second.summary_path.write_bytes(stale)
     fill(again, 4, size=700)
     end = again.next_offset
     crash(again)
@@ -172,7 +173,7 @@ def test_deleted_segments_that_reappear_after_a_power_loss_are_removed(tmp_path:
     partition = make_partition(tmp_path / "t-0", segment_bytes=100)
     for number in range(5):
         batch = make_batch([b"%d" % number * 50])
-        partition.append(validate(batch), batch, None)
+        partition.append(validate_batch(batch), batch, None)
         sync(partition)
     brought_back = partition.segments[0].path.read_bytes()
     partition.delete_before(3)
@@ -189,7 +190,7 @@ def test_preallocated_zeros_are_trimmed_and_not_counted_as_damage(tmp_path: Path
     partition = make_partition(tmp_path / "t-0")
     fill(partition, 2)
     path, size = segment_path(tmp_path / "t-0", 0), partition.segments[-1].size
-    assert path.stat().st_size == size // 2 + AHEAD_BYTES
+    assert path.stat().st_size == size // 2 + PREALLOCATE_BYTES
     crash(partition)
     again = make_partition(tmp_path / "t-0")
     assert (again.next_offset, again.bytes_cut, path.stat().st_size) == (2, 0, size)

@@ -11,17 +11,24 @@ from edgewater_server.log_server import request_validation
 from edgewater_server.log_server.request_validation import (
     ELEMENTS_MAX,
     TAGGED_MAX,
-    Array,
-    Plan,
-    Tags,
-    Text,
-    check_shape,
-    joined,
+    ArrayField,
+    RequestLayout,
+    StringField,
+    TaggedFields,
+    merge_fixed_fields,
+    validate_layout,
 )
 
-STRING = Text(wide=False, compact=False, nullable=False)
-PLAN: Plan = (4, STRING, Array(compact=False, nullable=True, element=(STRING, Array(False, False, (4,)))))
-COMPACT: Plan = (Array(compact=True, nullable=False, element=(Text(False, True, False), Tags())), Tags())
+STRING = StringField(wide=False, compact=False, nullable=False)
+PLAN: RequestLayout = (
+    4,
+    STRING,
+    ArrayField(compact=False, nullable=True, element=(STRING, ArrayField(False, False, (4,)))),
+)
+COMPACT: RequestLayout = (
+    ArrayField(compact=True, nullable=False, element=(StringField(False, True, False), TaggedFields())),
+    TaggedFields(),
+)
 
 
 def body(count: int, rest: bytes = b"") -> bytes:
@@ -32,9 +39,9 @@ def body(count: int, rest: bytes = b"") -> bytes:
 def test_valid_request_is_accepted() -> None:
     one = struct.pack(">h1sii", 1, b"x", 1, 7)
     for data in (body(2, one * 2), body(-1), body(0), body(0, b"more")):
-        assert check_shape(PLAN, memoryview(data), 0) == 0
+        assert validate_layout(PLAN, memoryview(data), 0) == 0
     compact = b"\x02\x02a\x00" + b"\x01\x05\x02xx"
-    check_shape(COMPACT, memoryview(compact), 0)
+    validate_layout(COMPACT, memoryview(compact), 0)
 
 
 @pytest.mark.parametrize(
@@ -58,27 +65,27 @@ def test_valid_request_is_accepted() -> None:
         (COMPACT, bytes([TAGGED_MAX + 2]) + b"\x01\x01\x05\x00" * (TAGGED_MAX + 1), f"more than {TAGGED_MAX} places"),
     ],
 )
-def test_malformed_request_is_rejected_with_the_reason(plan: Plan, data: bytes, reason: str) -> None:
+def test_malformed_request_is_rejected_with_the_reason(plan: RequestLayout, data: bytes, reason: str) -> None:
     with pytest.raises(DecodeError, match=reason):
-        check_shape(plan, memoryview(data), 0)
+        validate_layout(plan, memoryview(data), 0)
 
 
 def test_validation_reads_each_element_once_and_rejects_too_many_upfront(monkeypatch: pytest.MonkeyPatch) -> None:
     data = memoryview(struct.pack(">ih2si", 1, 2, b"ab", ELEMENTS_MAX) + struct.pack(">hi", 0, 0) * ELEMENTS_MAX)
-    read_size, positions = request_validation._Walk._size, []
+    read_size, positions = request_validation._LayoutValidator._size, []
 
     def counting(walk, step, position):
         positions.append(position)
         return read_size(walk, step, position)
 
-    monkeypatch.setattr(request_validation._Walk, "_size", counting)
-    check_shape(PLAN, data, 0)
+    monkeypatch.setattr(request_validation._LayoutValidator, "_size", counting)
+    validate_layout(PLAN, data, 0)
     assert ELEMENTS_MAX <= len(positions) == len(set(positions))
     positions.clear()
     with pytest.raises(DecodeError, match="ask for fewer"):
-        check_shape(PLAN, memoryview(body(ELEMENTS_MAX + 1)), 0)
+        validate_layout(PLAN, memoryview(body(ELEMENTS_MAX + 1)), 0)
     assert len(positions) < 10
 
 
 def test_adjacent_fixed_size_fields_are_merged() -> None:
-    assert joined([2, 4, STRING, 1, 8]) == (6, STRING, 9)
+    assert merge_fixed_fields([2, 4, STRING, 1, 8]) == (6, STRING, 9)

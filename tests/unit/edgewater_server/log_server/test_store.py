@@ -13,30 +13,30 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.log_server.catalog import Catalog, CommittedOffset, Offsets
-from edgewater_server.log_server.error_codes import Code, ProtocolError
-from edgewater_server.log_server.group_commit import Durability
+from edgewater_server.log_server.catalog import CommittedOffset, OffsetStore, TopicCatalog
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
+from edgewater_server.log_server.group_commit import GroupCommitter
 from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import Store
-from edgewater_server.log_server.topic_config import CONFIG_TYPES, TopicConfig, check_configs, defaults
+from edgewater_server.log_server.store import LogStore
+from edgewater_server.log_server.topic_config import CONFIG_TYPES, TopicConfig, check_configs, get_topic_defaults
 
 from .log_records import make_batch, sync
 
 
 @contextmanager
-def store_in(directory: Path, **settings: object) -> Iterator[Store]:
+def store_in(directory: Path, **settings: object) -> Iterator[LogStore]:
     """Open a store whose sync rounds the test runs by hand."""
     loop = asyncio.new_event_loop()
-    durability = Durability(loop)
+    durability = GroupCommitter(loop)
     try:
-        with Store(LogSettings(dir=directory, **settings), durability) as store:  # type: ignore[arg-type]
+        with LogStore(LogSettings(dir=directory, **settings), durability) as store:  # type: ignore[arg-type]
             yield store
     finally:
         durability.stop()
         loop.close()
 
 
-def code_of(error: pytest.ExceptionInfo[ProtocolError]) -> Code:
+def code_of(error: pytest.ExceptionInfo[ProtocolError]) -> ErrorCode:
     """Return the Kafka error code of the caught exception."""
     return error.value.code
 
@@ -65,7 +65,7 @@ def test_recreated_topic_has_a_new_id_and_no_records_or_offsets(tmp_path: Path) 
         store.delete_topic("t")
         assert not (tmp_path / "t-0").exists()
         assert store.usage.bytes == 0
-        assert store.offsets.committed("g") == {}
+        assert store.offsets.load_committed("g") == {}
         again = store.create_topic("t", 1, {})
         assert again.id != first
         assert again.partitions[0].next_offset == 0
@@ -74,20 +74,20 @@ def test_recreated_topic_has_a_new_id_and_no_records_or_offsets(tmp_path: Path) 
 def test_directories_of_a_deleted_topic_are_removed_after_a_crash(tmp_path: Path) -> None:
     with store_in(tmp_path) as store:
         store.create_topic("t", 2, {})
-    catalog = Catalog(tmp_path)
+    catalog = TopicCatalog(tmp_path)
     catalog.delete_topic("t", ["t-0", "t-1"])
     catalog.close()
     with store_in(tmp_path) as store:
         assert store.topics == {}
         assert not list(tmp_path.glob("t-*"))
-        assert store.catalog.doomed() == []
+        assert store.catalog.list_pending_removals() == []
 
 
 def test_unknown_directory_is_neither_reused_nor_removed(tmp_path: Path) -> None:
     (tmp_path / "t-0").mkdir()
     with store_in(tmp_path) as store, pytest.raises(ProtocolError) as caught:
         store.create_topic("t", 1, {})
-    assert code_of(caught) is Code.KAFKA_STORAGE_ERROR
+    assert code_of(caught) is ErrorCode.KAFKA_STORAGE_ERROR
     assert (tmp_path / "t-0").exists()
 
 
@@ -95,22 +95,22 @@ def test_unknown_directory_is_neither_reused_nor_removed(tmp_path: Path) -> None
 def test_invalid_topic_name_is_rejected(tmp_path: Path, name: str) -> None:
     with store_in(tmp_path) as store, pytest.raises(ProtocolError) as caught:
         store.create_topic(name, 1, {})
-    assert code_of(caught) is Code.INVALID_TOPIC_EXCEPTION
+    assert code_of(caught) is ErrorCode.INVALID_TOPIC_EXCEPTION
 
 
 def test_each_limit_rejects_with_its_own_error_code(tmp_path: Path) -> None:
     with store_in(tmp_path, partitions_max=3, bytes_max=400, message_bytes_max=1024) as store:
         store.create_topic("t", 2, {})
         for call, code in (
-            (lambda: store.create_topic("u", 2, {}), Code.POLICY_VIOLATION),
-            (lambda: store.create_partitions("t", 4), Code.POLICY_VIOLATION),
-            (lambda: store.create_partitions("t", 2), Code.INVALID_PARTITIONS),
-            (lambda: store.create_topic("u", 0, {}), Code.INVALID_PARTITIONS),
-            (lambda: store.create_topic("t", 1, {}), Code.TOPIC_ALREADY_EXISTS),
-            (lambda: store.append("t", 0, make_batch([b"x" * 1024]), 0), Code.MESSAGE_TOO_LARGE),
-            (lambda: store.append("t", 2, make_batch([b"x"]), 0), Code.UNKNOWN_TOPIC_OR_PARTITION),
-            (lambda: store.append("u", 0, make_batch([b"x"]), 0), Code.UNKNOWN_TOPIC_OR_PARTITION),
-            (lambda: store.delete_records("t", 0, 1), Code.OFFSET_OUT_OF_RANGE),
+            (lambda: store.create_topic("u", 2, {}), ErrorCode.POLICY_VIOLATION),
+            (lambda: store.create_partitions("t", 4), ErrorCode.POLICY_VIOLATION),
+            (lambda: store.create_partitions("t", 2), ErrorCode.INVALID_PARTITIONS),
+            (lambda: store.create_topic("u", 0, {}), ErrorCode.INVALID_PARTITIONS),
+            (lambda: store.create_topic("t", 1, {}), ErrorCode.TOPIC_ALREADY_EXISTS),
+            (lambda: store.append("t", 0, make_batch([b"x" * 1024]), 0), ErrorCode.MESSAGE_TOO_LARGE),
+            (lambda: store.append("t", 2, make_batch([b"x"]), 0), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+            (lambda: store.append("u", 0, make_batch([b"x"]), 0), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+            (lambda: store.delete_records("t", 0, 1), ErrorCode.OFFSET_OUT_OF_RANGE),
         ):
             with pytest.raises(ProtocolError) as caught:
                 call()
@@ -119,7 +119,7 @@ def test_each_limit_rejects_with_its_own_error_code(tmp_path: Path) -> None:
         assert store.full
         with pytest.raises(ProtocolError, match="bytes_max of 400") as caught:
             store.append("t", 1, make_batch([b"x"]), 0)
-        assert code_of(caught) is Code.KAFKA_STORAGE_ERROR
+        assert code_of(caught) is ErrorCode.KAFKA_STORAGE_ERROR
 
 
 def test_full_log_accepts_appends_again_after_records_are_deleted(tmp_path: Path) -> None:
@@ -176,7 +176,7 @@ def test_partly_deleted_topic_rejects_appends(tmp_path: Path, monkeypatch: pytes
                 store.delete_topic("t")
         with pytest.raises(ProtocolError) as caught:
             store.append("t", 0, make_batch([b"x"]), 0)
-        assert code_of(caught) is Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert code_of(caught) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         store.remove_doomed()
         assert not [*tmp_path.glob("t-*")]
 
@@ -187,7 +187,7 @@ def test_changed_topic_settings_apply_to_the_next_append(tmp_path: Path) -> None
         store.set_configs("t", {"max.message.bytes": "100", "message.timestamp.type": "LogAppendTime"})
         with pytest.raises(ProtocolError) as caught:
             store.append("t", 0, make_batch([b"x" * 100]), 0)
-        assert code_of(caught) is Code.MESSAGE_TOO_LARGE
+        assert code_of(caught) is ErrorCode.MESSAGE_TOO_LARGE
         _, appended = store.append("t", 0, make_batch([b"x"]), 777)
         assert appended.append_time_ms == 777
         sync(store.topics["t"].partitions[0])
@@ -205,8 +205,8 @@ def test_second_store_on_a_directory_is_rejected_with_the_holders_pid(tmp_path: 
 def test_producer_ids_are_unique_across_restarts(tmp_path: Path) -> None:
     given: list[int] = []
     for _ in range(3):
-        catalog = Catalog(tmp_path)
-        given += [catalog.producer_id() for _ in range(1500)]
+        catalog = TopicCatalog(tmp_path)
+        given += [catalog.allocate_producer_id() for _ in range(1500)]
         catalog.close()
     assert len(set(given)) == len(given)
 
@@ -240,16 +240,16 @@ def test_catalog_change_on_a_full_disk_is_rolled_back_and_alerted(tmp_path: Path
 
 
 def test_producer_ids_are_not_issued_if_their_reservation_fails(tmp_path: Path) -> None:
-    catalog = Catalog(tmp_path)
+    catalog = TopicCatalog(tmp_path)
     catalog._connection.execute("PRAGMA query_only = 1")
     for _ in range(2):
         with pytest.raises(sqlite3.OperationalError):
-            catalog.producer_id()
+            catalog.allocate_producer_id()
     catalog._connection.execute("PRAGMA query_only = 0")
-    first = catalog.producer_id()
+    first = catalog.allocate_producer_id()
     catalog.close()
-    catalog = Catalog(tmp_path)
-    assert catalog.producer_id() > first
+    catalog = TopicCatalog(tmp_path)
+    assert catalog.allocate_producer_id() > first
     catalog.close()
 
 
@@ -285,7 +285,7 @@ def test_append_on_a_full_disk_alerts_until_the_next_success(tmp_path: Path, mon
                 patched.setattr(os, refused, full)
                 with pytest.raises(ProtocolError, match="free some space") as caught:
                     store.append("t", 0, make_batch([b"y" * 4000]), 0)
-            assert code_of(caught) is Code.KAFKA_STORAGE_ERROR
+            assert code_of(caught) is ErrorCode.KAFKA_STORAGE_ERROR
             assert "No space left" in store.failures[0]
             _, appended = store.append("t", 0, make_batch([b"y" * 4000]), 0)
             assert appended.base_offset == 1
@@ -296,22 +296,22 @@ def test_append_on_a_full_disk_alerts_until_the_next_success(tmp_path: Path, mon
 def test_corrupt_or_newer_catalog_raises_stop_error(tmp_path: Path) -> None:
     (tmp_path / "catalog.sqlite").write_bytes(b"not a database" * 100)
     with pytest.raises(StopError, match="restore it"):
-        Catalog(tmp_path)
+        TopicCatalog(tmp_path)
 
 
 def test_committed_offsets_are_replaced_and_deleted_per_group(tmp_path: Path) -> None:
-    offsets = Offsets(tmp_path)
+    offsets = OffsetStore(tmp_path)
     offsets.commit("g", [CommittedOffset("t", 0, 5), CommittedOffset("t", 1, 6, 0, "note")])
     offsets.commit("g", [CommittedOffset("t", 0, 7)])
     offsets.commit("h", [CommittedOffset("t", 0, 1)])
     offsets.close()
-    offsets = Offsets(tmp_path)
-    committed = offsets.committed("g")
+    offsets = OffsetStore(tmp_path)
+    committed = offsets.load_committed("g")
     assert committed["t", 0].offset == 7
     assert committed["t", 1] == CommittedOffset("t", 1, 6, 0, "note")
-    assert sorted(offsets.groups()) == ["g", "h"]
+    assert sorted(offsets.list_groups()) == ["g", "h"]
     offsets.delete_group("g")
-    assert offsets.groups() == ["h"]
+    assert offsets.list_groups() == ["h"]
     offsets.close()
 
 
@@ -332,11 +332,11 @@ def test_invalid_topic_setting_is_rejected_by_name() -> None:
     ):
         with pytest.raises(ProtocolError, match=name) as caught:
             check_configs({name: value})
-        assert code_of(caught) is Code.INVALID_CONFIG
+        assert code_of(caught) is ErrorCode.INVALID_CONFIG
 
 
 def test_topic_defaults_are_valid_settings_with_known_types() -> None:
-    values = defaults(LogSettings())
+    values = get_topic_defaults(LogSettings())
     assert check_configs(values) == values
     assert values.keys() <= CONFIG_TYPES.keys()
-    assert TopicConfig.of(values, LogSettings()) == TopicConfig.of({}, LogSettings())
+    assert TopicConfig.from_configs(values, LogSettings()) == TopicConfig.from_configs({}, LogSettings())

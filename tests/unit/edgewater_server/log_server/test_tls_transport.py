@@ -12,11 +12,11 @@ import pytest
 
 from edgewater.errors import SettingsError
 from edgewater.tls.identity import client_context
-from edgewater_server.log_server.client_violations import Kind
-from edgewater_server.log_server.connection_pool import Connections
+from edgewater_server.log_server.client_violations import ViolationKind
+from edgewater_server.log_server.connection_pool import ConnectionPool
 from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.tls_admission import Gate
-from edgewater_server.log_server.tls_transport import HANDSHAKE_S, Guard
+from edgewater_server.log_server.tls_admission import TlsAdmission
+from edgewater_server.log_server.tls_transport import HANDSHAKE_S, TlsServerProtocol
 from tests.kit.certificates import Authority
 
 PLACES = 2
@@ -78,9 +78,9 @@ class Echo:
 class Client:
     """A TLS client wired directly to the server's protocol object, without a network."""
 
-    def __init__(self, gate: Gate, context: ssl.SSLContext | None) -> None:
+    def __init__(self, gate: TlsAdmission, context: ssl.SSLContext | None) -> None:
         self.wire, self.echo = Wire(), Echo()
-        self.guard = Guard(gate, lambda: cast("Any", self.echo))
+        self.guard = TlsServerProtocol(gate, lambda: cast("Any", self.echo))
         self.guard.connection_made(self.wire)
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         if context is not None:
@@ -130,23 +130,23 @@ def ca() -> Authority:
 
 
 @pytest.fixture
-def gate(ca: Authority, tmp_path: Path) -> Iterator[Gate]:
+def gate(ca: Authority, tmp_path: Path) -> Iterator[TlsAdmission]:
     """The TLS admission of a log that allows two connections."""
     loop = asyncio.new_event_loop()
-    connections = Connections(LogSettings(connections_max=PLACES))
-    yield Gate(ca.identity(tmp_path / "log", "service:log"), "127.0.0.1", connections, loop)
+    connections = ConnectionPool(LogSettings(connections_max=PLACES))
+    yield TlsAdmission(ca.identity(tmp_path / "log", "service:log"), "127.0.0.1", connections, loop)
     loop.close()
 
 
-def counted(gate: Gate, kind: Kind) -> int:
+def counted(gate: TlsAdmission, kind: ViolationKind) -> int:
     """Return the number of violations of this kind."""
-    return gate.connections.complaints.counts()[kind.counter]
+    return gate.connections.violations.counts()[kind.counter]
 
 
-def test_service_data_passes_through_unchanged_across_pauses(ca: Authority, gate: Gate, tmp_path: Path) -> None:
+def test_service_data_passes_through_unchanged_across_pauses(ca: Authority, gate: TlsAdmission, tmp_path: Path) -> None:
     client = Client(gate, client_context(ca.identity(tmp_path / "bridge", "service:bridge")))
     client.connect()
-    assert not gate.arriving
+    assert not gate.handshakes
     data = bytes(range(256)) * 700
     assert client.ask(data) == data
     client.echo.room = 1500
@@ -158,7 +158,7 @@ def test_service_data_passes_through_unchanged_across_pauses(ca: Authority, gate
     assert client.echo.taken == data + b"x" * 5000
 
 
-def test_data_that_arrives_with_the_tls_close_is_delivered(ca: Authority, gate: Gate, tmp_path: Path) -> None:
+def test_data_that_arrives_with_the_tls_close_is_delivered(ca: Authority, gate: TlsAdmission, tmp_path: Path) -> None:
     """A producer with acks=0 may send its last batch and close in one packet."""
     client = Client(gate, client_context(ca.identity(tmp_path / "bridge", "service:bridge")))
     client.connect()
@@ -171,7 +171,7 @@ def test_data_that_arrives_with_the_tls_close_is_delivered(ca: Authority, gate: 
 
 
 def test_device_certificate_is_rejected_with_its_name(
-    ca: Authority, gate: Gate, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    ca: Authority, gate: TlsAdmission, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = Client(gate, client_context(ca.identity(tmp_path / "pump", "pump")))
     client.connect()
@@ -190,7 +190,7 @@ def test_device_certificate_is_rejected_with_its_name(
     ],
 )
 def test_invalid_certificate_is_logged_and_gets_a_tls_alert(
-    who: str, told: str, said: str, ca: Authority, gate: Gate, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    who: str, told: str, said: str, ca: Authority, gate: TlsAdmission, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     signer = Authority("other") if who == "stranger" else ca
     identity = signer.identity(tmp_path / who, "service:bridge", expired=who == "expired", trusts=ca)
@@ -206,10 +206,10 @@ def test_invalid_certificate_is_logged_and_gets_a_tls_alert(
         client.ask(b"hello")
     assert client.wire.closed
     assert said in caplog.text
-    assert counted(gate, Kind.UNIDENTIFIED) == 1
+    assert counted(gate, ViolationKind.UNIDENTIFIED) == 1
 
 
-def test_plain_text_client_is_rejected_with_a_hint(gate: Gate, caplog: pytest.LogCaptureFixture) -> None:
+def test_plain_text_client_is_rejected_with_a_hint(gate: TlsAdmission, caplog: pytest.LogCaptureFixture) -> None:
     client = Client(gate, None)
     client.send(bytes.fromhex("0000000a001200000000"))
     assert client.wire.closed
@@ -217,7 +217,7 @@ def test_plain_text_client_is_rejected_with_a_hint(gate: Gate, caplog: pytest.Lo
 
 
 def test_oldest_handshake_is_evicted_at_the_connection_limit(
-    ca: Authority, gate: Gate, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    ca: Authority, gate: TlsAdmission, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     silent = [Client(gate, None) for _ in range(PLACES)]
     client = Client(gate, client_context(ca.identity(tmp_path / "bridge", "service:bridge")))
@@ -227,7 +227,7 @@ def test_oldest_handshake_is_evicted_at_the_connection_limit(
     assert "handshake was evicted" in caplog.text
 
 
-def test_unfinished_handshake_times_out(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfinished_handshake_times_out(gate: TlsAdmission, monkeypatch: pytest.MonkeyPatch) -> None:
     due: list[tuple[float, Any]] = []
     monkeypatch.setattr(gate.loop, "call_later", lambda s, call, *words: due.append((s, lambda: call(*words))))
     client = Client(gate, None)
@@ -235,12 +235,12 @@ def test_unfinished_handshake_times_out(gate: Gate, monkeypatch: pytest.MonkeyPa
     assert after_s == HANDSHAKE_S < 10
     ends()
     assert client.wire.closed
-    assert not gate.arriving
-    assert counted(gate, Kind.STALLED) == 1
+    assert not gate.handshakes
+    assert counted(gate, ViolationKind.STALLED) == 1
 
 
 def test_renewed_certificate_is_reloaded_and_a_broken_one_raises_an_alert(
-    ca: Authority, gate: Gate, tmp_path: Path
+    ca: Authority, gate: TlsAdmission, tmp_path: Path
 ) -> None:
     first = gate.context
     ca.identity(tmp_path / "log", "service:log")
@@ -250,7 +250,7 @@ def test_renewed_certificate_is_reloaded_and_a_broken_one_raises_an_alert(
     (tmp_path / "log" / "certificate.pem").write_text("half a certif")
     gate.refresh()
     assert gate.context is renewed
-    assert "certificate.pem" in gate.alarm
+    assert "certificate.pem" in gate.alert
     client = Client(gate, client_context(ca.identity(tmp_path / "bridge", "service:bridge")))
     client.connect()
     assert client.ask(b"hello") == b"hello"
@@ -258,6 +258,6 @@ def test_renewed_certificate_is_reloaded_and_a_broken_one_raises_an_alert(
 
 def test_certificate_for_another_host_is_rejected_at_startup(ca: Authority, tmp_path: Path) -> None:
     identity = ca.identity(tmp_path / "log", "service:log", hosts=["log.lan"])
-    connections = Connections(LogSettings())
+    connections = ConnectionPool(LogSettings())
     with pytest.raises(SettingsError, match=r"at 127\.0\.0\.1: its certificate does not name this address"):
-        Gate(identity, "127.0.0.1", connections, cast("Any", None))
+        TlsAdmission(identity, "127.0.0.1", connections, cast("Any", None))

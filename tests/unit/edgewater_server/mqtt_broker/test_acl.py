@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import SettingsError
-from edgewater_server.mqtt_broker.acl import Access, Action, granted, rules
-from edgewater_server.mqtt_broker.denied_publishes import NAMES_MAX, Refusals
+from edgewater_server.mqtt_broker.acl import AccessControlList, Action, build_rules, parse_grants
+from edgewater_server.mqtt_broker.denied_publishes import NAMES_MAX, DenialTracker
 from edgewater_server.mqtt_broker.service import run
 from edgewater_server.mqtt_broker.settings import MqttSettings
 
@@ -43,17 +43,19 @@ from edgewater_server.mqtt_broker.settings import MqttSettings
 )
 def test_default_rules_give_each_user_only_its_own_topics(name: str, action: Action, topic: str, refused: bool) -> None:
     """This holds even for a device that is called `bridge`, and when a mapping subscribes to `#`."""
-    assert Access(rules(mapped=["tele/#", "#"])).refuses(name, action, topic) is refused
+    assert AccessControlList(build_rules(mapped=["tele/#", "#"])).denies(name, action, topic) is refused
 
 
 def test_grants_apply_to_one_user_or_all_devices_and_deny_wins() -> None:
-    access = Access(rules(grants=granted("%u read plant/%u/#; lamp write home/#;lamp deny home/secret;")))
-    assert not access.refuses("boiler", "read", "plant/boiler/set")
-    assert access.refuses("boiler", "read", "plant/pump/set")
-    assert not access.refuses("lamp", "publish to", "home/x")
-    assert access.refuses("lamp", "publish to", "home/secret")
-    assert "user lamp\ntopic write home/#\ntopic deny home/secret\n" in access.text()
-    assert "pattern read plant/%u/#\n" in access.text()
+    access = AccessControlList(
+        build_rules(grants=parse_grants("%u read plant/%u/#; lamp write home/#;lamp deny home/secret;"))
+    )
+    assert not access.denies("boiler", "read", "plant/boiler/set")
+    assert access.denies("boiler", "read", "plant/pump/set")
+    assert not access.denies("lamp", "publish to", "home/x")
+    assert access.denies("lamp", "publish to", "home/secret")
+    assert "user lamp\ntopic write home/#\ntopic deny home/secret\n" in access.render_acl_file()
+    assert "pattern read plant/%u/#\n" in access.render_acl_file()
 
 
 @pytest.mark.parametrize(
@@ -62,30 +64,30 @@ def test_grants_apply_to_one_user_or_all_devices_and_deny_wins() -> None:
 def test_invalid_grant_is_rejected_with_the_expected_form(wrong: str) -> None:
     """Mosquitto would exit on such a line."""
     with pytest.raises(SettingsError, match="write NAME read"):
-        granted(f"x read y; {wrong}")
+        parse_grants(f"x read y; {wrong}")
 
 
 def test_decisions_for_long_topics_are_not_cached() -> None:
     """Otherwise a device could fill the broker's memory with topics that it is denied."""
-    access = Access(rules())
+    access = AccessControlList(build_rules())
     for number in range(10):
-        assert access.refuses("boiler", "publish to", f"edgewater/batch/{number}" + "x" * 60_000)
-        assert not access.refuses("boiler", "publish to", f"edgewater/batch/{'x' * 300}{number}/boiler")
-    assert access._remembered.cache_info().currsize == 0
+        assert access.denies("boiler", "publish to", f"edgewater/batch/{number}" + "x" * 60_000)
+        assert not access.denies("boiler", "publish to", f"edgewater/batch/{'x' * 300}{number}/boiler")
+    assert access._cached_denies.cache_info().currsize == 0
 
 
 def test_denial_alerts_are_rate_limited_and_the_list_of_users_is_bounded() -> None:
-    refusals = Refusals()
+    refusals = DenialTracker()
     for second in range(130):
-        refusals.add("boiler", "publish to", "edgewater/batch/7/pump", now_s=second, time_s=1000 + second)
-    fields = refusals.fields()
+        refusals.record_denial("boiler", "publish to", "edgewater/batch/7/pump", now_s=second, time_s=1000 + second)
+    fields = refusals.status_fields()
     assert (fields["refused"], fields["alarm_count"]) == (130, 3)
     assert fields["refused_names"] == [
         {"name": "boiler", "count": 130, "last": "publish to edgewater/batch/7/pump", "at": 1129}
     ]
     for number in range(1000):
-        refusals.add(f"thief-{number}", "read", "x" * 10_000, now_s=200.0, time_s=2000.0)
-    fields = refusals.fields()
+        refusals.record_denial(f"thief-{number}", "read", "x" * 10_000, now_s=200.0, time_s=2000.0)
+    fields = refusals.status_fields()
     assert (len(fields["refused_names"]), fields["alarm_count"]) == (NAMES_MAX, 13)
     assert len(str(fields)) < 20_000
 

@@ -14,10 +14,10 @@ import pytest
 
 from edgewater_server.ca.sensor_passwords import add_sensor
 from edgewater_server.mqtt_broker import connection as mqtt_connection
-from edgewater_server.mqtt_broker.acl import Access
+from edgewater_server.mqtt_broker.acl import AccessControlList
 from edgewater_server.mqtt_broker.broker import EmbeddedBroker
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.mqtt_broker.tls_listener import IdentityPort
+from edgewater_server.mqtt_broker.tls_listener import TlsListener
 from tests.kit.certificates import Authority
 from tests.kit.ports import free_port
 from tests.kit.wait import DEADLINE_S
@@ -42,7 +42,7 @@ CONNECT = _packet(0x10, _text("MQTT") + b"\x04\x02\x00\x00" + _text("c"))
 @contextlib.asynccontextmanager
 async def _broker(**settings: int) -> AsyncIterator[tuple[EmbeddedBroker, asyncio.StreamReader, asyncio.StreamWriter]]:
     """Provide a broker and one connected client."""
-    broker = EmbeddedBroker(MqttSettings(port=0, **settings), Access(()))  # type: ignore[arg-type]
+    broker = EmbeddedBroker(MqttSettings(port=0, **settings), AccessControlList(()))  # type: ignore[arg-type]
     await broker.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", broker.port)
     try:
@@ -89,7 +89,7 @@ def test_long_topics_count_against_memory_limits_and_long_filters_are_rejected()
                 writer.write(_packet(0x33, _text(f"{number}" + "x" * 60_000) + struct.pack("!H", 1 + number) + b"1"))
                 assert (await reader.readexactly(4))[:2] == b"\x40\x02"
             assert len(broker._retained_messages) == 4
-            assert broker._cache._found == {}
+            assert broker._cache._subscribers_by_topic == {}
             writer.write(_packet(0x33, _text("0" + "x" * 60_000) + struct.pack("!H", 20)))
             await reader.readexactly(4)
             assert (len(broker._retained_messages), broker._retained_bytes < 190_000) == (3, True)
@@ -103,9 +103,9 @@ def test_reload_without_changed_certificates_keeps_the_server_and_its_clients(tm
     Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
 
     async def story() -> None:
-        port = IdentityPort(tmp_path, lambda *_: None, lambda *_: None, certified=True)
+        port = TlsListener(tmp_path, lambda *_: None, lambda *_: None, certified=True)
         server = await port.open("127.0.0.1", 0)
-        assert await port.follow(server) is server
+        assert await port.reload(server) is server
         assert port.trust == 0
         server.close()
 
@@ -127,7 +127,7 @@ def test_missing_and_wrong_passwords_get_different_connack_codes(tmp_path: Path)
         return answer[3]
 
     async def story() -> list[int]:
-        broker = EmbeddedBroker(settings, Access(()))
+        broker = EmbeddedBroker(settings, AccessControlList(()))
         await broker.start()
         try:
             right, wrong = (_text("plug") + _text(word) for word in (password, "guess"))

@@ -6,7 +6,7 @@ import ssl
 
 import pytest
 
-from edgewater_server.mqtt_broker.handshake_errors import reason_of
+from edgewater_server.mqtt_broker.handshake_errors import explain_client_handshake_error
 
 
 @pytest.mark.parametrize(
@@ -16,4 +16,4 @@ from edgewater_server.mqtt_broker.handshake_errors import reason_of
 def test_openssl_verification_codes_are_explained(code: int, words: str) -> None:
     error = ssl.SSLCertVerificationError(1, "certificate verify failed")
     error.verify_code = code
-    assert words in reason_of(error)
+    assert words in explain_client_handshake_error(error)

@@ -9,13 +9,13 @@ import pytest
 
 from edgewater.errors import SettingsError
 from edgewater.limits import BATCH_BYTES_MAX, HEADER_BYTES_MAX
-from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, mosquitto_configuration
+from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
 from tests.kit.certificates import Authority
 
 
 def lines(settings: MosquittoSettings) -> dict[str, str]:
     """Return the generated configuration as a dict of options and values."""
-    text = mosquitto_configuration(settings)
+    text = render_mosquitto_config(settings)
     return dict(line.split(" ", 1) for line in text.splitlines() if not line.startswith("#"))
 
 
@@ -40,27 +40,27 @@ def test_user_setting_is_written_when_given() -> None:
 
 def test_anonymous_or_plain_text_access_from_other_machines_is_rejected() -> None:
     with pytest.raises(SettingsError, match=r"allow_anonymous .* 0\.0\.0\.0 .* 127\.0\.0\.1"):
-        mosquitto_configuration(MosquittoSettings(host="0.0.0.0"))
+        render_mosquitto_config(MosquittoSettings(host="0.0.0.0"))
     named = {"host": "0.0.0.0", "allow_anonymous": False, "password_file": "p"}
     with pytest.raises(SettingsError, match=r"without TLS would show .* identity"):
-        mosquitto_configuration(MosquittoSettings(**named))  # type: ignore[arg-type]
+        render_mosquitto_config(MosquittoSettings(**named))  # type: ignore[arg-type]
     found = lines(MosquittoSettings(**named, cert_file="c", key_file="k"))  # type: ignore[arg-type]
     assert (found["allow_anonymous"], found["password_file"], found["tls_version"]) == ("false", "p", "tlsv1.2")
 
 
 def test_acl_without_a_password_file_gets_an_empty_one() -> None:
     """Without a password_file, Mosquitto would accept any user name that a client claims."""
-    assert "\npassword_file /dev/null\n" in mosquitto_configuration(MosquittoSettings(acl_file="a"))
+    assert "\npassword_file /dev/null\n" in render_mosquitto_config(MosquittoSettings(acl_file="a"))
     assert "password_file" not in lines(MosquittoSettings())
 
 
 def test_identity_enables_mutual_tls_and_the_acl_and_is_validated(tmp_path: Path) -> None:
     folder = Authority().identity(tmp_path, "service:mqtt")
     with pytest.raises(SettingsError, match=rf"edgewater mqtt acl > {tmp_path}/acl"):
-        mosquitto_configuration(MosquittoSettings(identity=str(folder)))
+        render_mosquitto_config(MosquittoSettings(identity=str(folder)))
     (folder / "acl").write_text("")
     settings = MosquittoSettings(identity=str(folder), host="0.0.0.0", port=8883, local_port=1883)
-    text = mosquitto_configuration(settings)
+    text = render_mosquitto_config(settings)
     tls, plain = text.split("listener ")[1:]
     assert tls.startswith("8883 0.0.0.0\n")
     assert plain.startswith("1883 127.0.0.1\n")
@@ -69,7 +69,7 @@ def test_identity_enables_mutual_tls_and_the_acl_and_is_validated(tmp_path: Path
         assert line not in plain
     assert "crlfile" not in text
     (folder / "revoked.pem").touch()
-    assert f"crlfile {folder}/revoked.pem" in mosquitto_configuration(settings)
+    assert f"crlfile {folder}/revoked.pem" in render_mosquitto_config(settings)
     (folder / "key.pem").unlink()
     for wrong, words in (
         ({}, r"no key\.pem"),
@@ -77,7 +77,7 @@ def test_identity_enables_mutual_tls_and_the_acl_and_is_validated(tmp_path: Path
         ({"port": 1883}, "both 1883"),
     ):
         with pytest.raises(SettingsError, match=words):
-            mosquitto_configuration(dataclasses.replace(settings, **wrong))  # type: ignore[arg-type]
+            render_mosquitto_config(dataclasses.replace(settings, **wrong))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -94,4 +94,4 @@ def test_identity_enables_mutual_tls_and_the_acl_and_is_validated(tmp_path: Path
 )
 def test_incomplete_settings_are_rejected(wrong: dict[str, object], words: str) -> None:
     with pytest.raises(SettingsError, match=words):
-        mosquitto_configuration(MosquittoSettings(**wrong))  # type: ignore[arg-type]
+        render_mosquitto_config(MosquittoSettings(**wrong))  # type: ignore[arg-type]

@@ -29,8 +29,8 @@ def test_service_reloads_certificates_and_passwords_and_writes_its_status_until_
             os.kill(os.getpid(), signal.SIGTERM)
 
     monkeypatch.setattr(service, "_STATUS_INTERVAL_S", 0.01)
-    monkeypatch.setattr(EmbeddedBroker, EmbeddedBroker.follow_identity.__name__, follow_identity)
-    monkeypatch.setattr(EmbeddedBroker, EmbeddedBroker.follow_passwords.__name__, follow_passwords)
+    monkeypatch.setattr(EmbeddedBroker, EmbeddedBroker.reload_certificates.__name__, follow_identity)
+    monkeypatch.setattr(EmbeddedBroker, EmbeddedBroker.reload_passwords.__name__, follow_passwords)
     assert service.run(tmp_path, MqttSettings(port=0)) == 0
     assert looks["identity"] >= 3
     status = read_status(tmp_path, "mqtt")

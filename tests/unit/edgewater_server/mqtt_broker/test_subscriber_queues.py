@@ -9,7 +9,12 @@ from typing import Any, TypeVar
 import pytest
 
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.mqtt_broker.subscriber_queues import Outbox, TopicCache, matches, publish_head
+from edgewater_server.mqtt_broker.subscriber_queues import (
+    SubscriberCache,
+    SubscriberQueue,
+    encode_publish_header,
+    topic_matches,
+)
 from tests.kit.wait import DEADLINE_S
 
 T = TypeVar("T")
@@ -78,7 +83,7 @@ def packet_ids(stream: Stream) -> list[int]:
     ],
 )
 def test_topic_matching_follows_mqtt_3_1_1_section_4_7(topic: str, topic_filter: str, expected: bool) -> None:
-    assert matches(topic, topic_filter) is expected
+    assert topic_matches(topic, topic_filter) is expected
 
 
 @pytest.mark.parametrize(
@@ -86,33 +91,33 @@ def test_topic_matching_follows_mqtt_3_1_1_section_4_7(topic: str, topic_filter:
     [(0, b"\x32\x05\x00\x01t\x00\x07"), (122, b"\x32\x7f\x00\x01t\x00\x07"), (123, b"\x32\x80\x01\x00\x01t\x00\x07")],
 )
 def test_publish_header_uses_two_length_bytes_from_128(payload_bytes: int, expected: bytes) -> None:
-    assert publish_head(TOPIC, payload_bytes, 1, 7, False) == expected
+    assert encode_publish_header(TOPIC, payload_bytes, 1, 7, False) == expected
 
 
 def test_publish_header_for_qos_0_has_no_packet_id_and_sets_the_retain_flag() -> None:
-    assert publish_head(TOPIC, 1, 0, 0, True) == b"\x31\x04\x00\x01t"
+    assert encode_publish_header(TOPIC, 1, 0, 0, True) == b"\x31\x04\x00\x01t"
 
 
 def test_overlapping_filters_give_one_delivery_with_the_highest_qos() -> None:
-    cache: TopicCache[str] = TopicCache()
+    cache: SubscriberCache[str] = SubscriberCache()
     one, two = "one", "two"
     subscriptions = {"a/+": [(one, 0), (two, 1)], "#": [(one, 1)], "c": [(two, 1)]}
     for topic_filter in subscriptions:
-        cache.changed(topic_filter, subscribed=True)
+        cache.on_subscription_changed(topic_filter, subscribed=True)
     assert sorted(cache.subscribers("a/b", subscriptions)) == [("one", 1), ("two", 1)]
 
 
 def test_cached_subscribers_are_used_until_a_matching_subscription_changes() -> None:
-    cache: TopicCache[str] = TopicCache()
+    cache: SubscriberCache[str] = SubscriberCache()
     subscriptions = {"a": [("one", 1)], "#": [("two", 1)]}
     assert cache.subscribers("a", {}) == ()
-    cache.changed("b", subscribed=True)
+    cache.on_subscription_changed("b", subscribed=True)
     assert cache.subscribers("a", subscriptions) == ()
-    cache.changed("a", subscribed=True)
+    cache.on_subscription_changed("a", subscribed=True)
     assert cache.subscribers("a", subscriptions) == (("one", 1),)
-    cache.changed("#", subscribed=True)
+    cache.on_subscription_changed("#", subscribed=True)
     assert cache.subscribers("a", subscriptions) == (("one", 1), ("two", 1))
-    cache.changed("#", subscribed=False)
+    cache.on_subscription_changed("#", subscribed=False)
     assert cache.subscribers("a", subscriptions) == (("one", 1),)
 
 
@@ -120,7 +125,7 @@ def test_subscriber_that_keeps_up_gets_messages_without_queueing() -> None:
 
     async def story() -> None:
         stream = Stream()
-        outbox = Outbox(stream, MqttSettings(), Time())
+        outbox = SubscriberQueue(stream, MqttSettings(), Time())
         for number in range(3):
             outbox.offer(TOPIC, bytes([number]), 1)
         assert packet_ids(stream) == [1, 2, 3]
@@ -133,14 +138,14 @@ def test_messages_beyond_the_in_flight_limit_wait_in_order() -> None:
 
     async def story() -> None:
         stream = Stream()
-        outbox = Outbox(stream, MqttSettings(in_flight_max=2), Time())
+        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=2), Time())
         sender = asyncio.ensure_future(outbox.run())
         for number in range(4):
             outbox.offer(TOPIC, bytes([number]), 0 if number == 3 else 1)
         await asyncio.sleep(0)
         assert [packet[-1] for packet in stream.packets] == [0, 1]
-        outbox.acknowledged(99)
-        outbox.acknowledged(1)
+        outbox.on_puback(99)
+        outbox.on_puback(1)
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         assert [packet[-1] for packet in stream.packets] == [0, 1, 2, 3]
@@ -154,11 +159,11 @@ def test_packet_ids_wrap_around_and_skip_those_in_flight() -> None:
 
     async def story() -> None:
         stream = Stream()
-        outbox = Outbox(stream, MqttSettings(), Time())
+        outbox = SubscriberQueue(stream, MqttSettings(), Time())
         outbox.offer(TOPIC, b"x", 1)
         for packet_id in range(2, 65536):
             outbox.offer(TOPIC, b"x", 1)
-            outbox.acknowledged(packet_id)
+            outbox.on_puback(packet_id)
         outbox.offer(TOPIC, b"x", 1)
         assert packet_ids(stream)[-2:] == [65535, 2]
 
@@ -169,7 +174,7 @@ def test_full_queue_releases_its_publisher_once_there_is_space() -> None:
 
     async def story() -> None:
         stream = Stream()
-        outbox = Outbox(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
+        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
         sender = asyncio.ensure_future(outbox.run())
         outbox.offer(TOPIC, b"1", 1)
         outbox.offer(TOPIC, b"2", 1)
@@ -177,7 +182,7 @@ def test_full_queue_releases_its_publisher_once_there_is_space() -> None:
         publisher = asyncio.ensure_future(outbox.space())
         await asyncio.sleep(0)
         assert not publisher.done()
-        outbox.acknowledged(1)
+        outbox.on_puback(1)
         assert await publisher
         assert not outbox.full
         outbox.close()
@@ -198,9 +203,9 @@ def test_matching_a_topic_with_many_levels_against_many_filters_is_fast() -> Non
             return parts
 
     topic = Topic("/" * 65_535)
-    assert not any(matches(topic, f"edgewater/batch/{shard}/+") for shard in range(1000))
-    assert not any(matches(topic, f"+/+/{shard}") for shard in range(1000))
-    assert matches(topic, "+/+/#")
+    assert not any(topic_matches(topic, f"edgewater/batch/{shard}/+") for shard in range(1000))
+    assert not any(topic_matches(topic, f"+/+/{shard}") for shard in range(1000))
+    assert topic_matches(topic, "+/+/#")
     assert max(levels) <= 5
 
 
@@ -209,7 +214,7 @@ def test_queue_is_full_at_its_byte_limit() -> None:
     async def story() -> None:
         stream = Stream()
         stream.buffered = 1 << 20
-        outbox = Outbox(stream, MqttSettings(queue_bytes_max=65536), Time())
+        outbox = SubscriberQueue(stream, MqttSettings(queue_bytes_max=65536), Time())
         outbox.offer(TOPIC, bytes(65535 - len(TOPIC)), 1)
         assert not outbox.full
         outbox.offer(TOPIC, bytes(1), 1)
@@ -223,7 +228,7 @@ def test_stalled_subscriber_times_out_counting_from_its_last_progress() -> None:
 
     async def story() -> None:
         stream, clock = Stream(), Time()
-        outbox = Outbox(stream, MqttSettings(in_flight_max=1, queue_messages_max=1, stall_timeout_s=5), clock)
+        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1, stall_timeout_s=5), clock)
         outbox.offer(TOPIC, b"1", 1)
         clock.now = 1000.0
         outbox.offer(TOPIC, b"2", 1)
@@ -241,7 +246,7 @@ def test_close_discards_messages_and_releases_waiting_publishers() -> None:
 
     async def story() -> None:
         stream = Stream()
-        outbox = Outbox(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
+        outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
         sender = asyncio.ensure_future(outbox.run())
         outbox.offer(TOPIC, b"1", 1)
         outbox.offer(TOPIC, b"2", 1)

@@ -19,11 +19,11 @@ from edgewater.errors import SettingsError, StopError
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system import last_good_files
 from edgewater.system.last_good_files import version_of
-from edgewater_server.alarms.config import Rules
-from edgewater_server.gateway.call_rules import read_rules
+from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.stack import watched_files
-from edgewater_server.stack.auto_reload import SavedFiles
-from edgewater_server.stack.configuration import Configuration
+from edgewater_server.stack.auto_reload import AutoReloader
+from edgewater_server.stack.configuration import StackConfig
 from edgewater_server.stack.settings_check import check_file
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.supervisor import Service, Supervisor
@@ -61,7 +61,7 @@ class FakeSupervisor(Supervisor):
     def status(self, name: str) -> dict[str, Any]:
         return {"functions": self.functions if name == "agent" else []}
 
-    def has_run_well(self, name: str) -> bool:
+    def is_stable(self, name: str) -> bool:
         return self.runs_well and not self.services[name].failure
 
 
@@ -71,7 +71,7 @@ class World:
         self.monkeypatch = monkeypatch
         self.lines: list[str] = []
         self.supervisor = FakeSupervisor(folder / "run")
-        self.files = SavedFiles(self.supervisor, self.lines.append)
+        self.files = AutoReloader(self.supervisor, self.lines.append)
 
     def watch(self, name: str, text: str, service: str = "", *, checked: bool = False) -> Path:
         """Write and watch a file. Unless it is `checked` by the real, slow check, every version passes."""
@@ -86,7 +86,7 @@ class World:
         return path
 
     def wait(self, words: str) -> None:
-        until(lambda: (self.files.look(), any(words in line for line in self.lines))[1], what=words)
+        until(lambda: (self.files.poll(), any(words in line for line in self.lines))[1], what=words)
         self.lines.clear()
 
     def become(self, service: str) -> None:
@@ -105,9 +105,9 @@ class World:
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    monkeypatch.setattr("edgewater_server.stack.auto_reload.LOOK_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.auto_reload.POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr("edgewater_server.stack.auto_reload.RETRY_S", 0.0)
-    monkeypatch.setattr("edgewater_server.stack.auto_reload.RAN_WELL_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.auto_reload.STABLE_AFTER_S", 0.0)
     monkeypatch.setattr(sys, "path", [*sys.path])
     world = World(tmp_path, monkeypatch)
     yield world
@@ -139,7 +139,7 @@ def test_deleted_files_are_still_loaded_and_restoring_one_restarts_nothing(world
     assert world.measure(function) == 1
     assert may_have_app(str(function))
     assert world.table(job) == "first"
-    assert [*Rules(settings).alarms] == ["hot"]
+    assert [*AlarmConfig(settings).alarms] == ["hot"]
     assert [mapping.name for mapping in load_mappings(settings)] == ["house"]
     job.write_text(JOB.format("first"))
     world.wait("saved_job.py was saved, and matches the running version again")
@@ -178,7 +178,7 @@ def test_job_that_passes_its_check_but_keeps_failing_is_rolled_back_to_the_last_
     job.write_text(JOB.format("second"))
     world.wait("loaded again")
     world.supervisor.runs_well = True
-    world.files.look()
+    world.files.poll()
     world.supervisor.runs_well = False
     job.write_text(JOB.format("third"))
     world.wait("loaded again")
@@ -195,7 +195,7 @@ def test_function_that_the_agent_rejects_is_rolled_back_but_not_for_another_file
     world.wait("loaded again")
     other = {"name": "/srv/other.py", "last_error": "ImportError"}
     world.supervisor.functions = [other, {"name": "measure", "version": version_of(path.read_bytes()).hex()}]
-    world.files.look()
+    world.files.poll()
     path.write_text(FUNCTION.format(3))
     world.wait("loaded again")
     world.supervisor.functions = [other, {"name": str(path), "last_error": "OSError: port busy"}]
@@ -239,9 +239,9 @@ def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World)
     world.wait(f"{path} was saved; {advice}")
     assert world.files.warnings == {str(path): f"{path} was changed: {advice}"}
     world.become("alarms")
-    assert [*Rules(path).alarms] == ["hotter"]
+    assert [*AlarmConfig(path).alarms] == ["hotter"]
     world.become("gateway")
-    assert read_rules(path)[0].function == ("b",)
+    assert read_call_rules(path)[0].function == ("b",)
     world.become("mapping")
     assert TomlFile.read(path).text == first
     path.write_text(f"# only a comment is new\n{first}")
@@ -267,7 +267,7 @@ def test_failing_gateway_does_not_roll_back_settings_saved_later(world: World) -
     world.supervisor.services["gateway"].failure = "ended with exit status 1: the port is in use"
     path.write_text(ALARM.format("hotter"))
     world.wait("loaded again")
-    world.files.look()
+    world.files.poll()
     assert world.lines == []
 
 
@@ -281,7 +281,7 @@ def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World
     path.write_text("[[alarms\n")
     world.wait("plant.toml:1: this is not TOML")
     world.become("alarms")
-    assert Rules(path).functions["mine"]([]) == 1
+    assert AlarmConfig(path).functions["mine"]([]) == 1
 
 
 @pytest.mark.parametrize(
@@ -310,7 +310,7 @@ def test_copies_are_private_and_last_for_one_run_only(tmp_path: Path) -> None:
     watched_files.write_copies(copies / "alarms", {settings: b"left by a killed run"})
     with stack:
         assert not copies.exists()
-        SavedFiles(stack.supervisor, print).watch(SettingsFile(settings, stack.supervisor))
+        AutoReloader(stack.supervisor, print).watch(SettingsFile(settings, stack.supervisor))
         with pytest.raises(StopError, match="in use"), Stack(tmp_path):
             pass
         assert [stat.S_IMODE(path.stat().st_mode) for path in (copies, *copies.iterdir())] == [0o700, 0o600]
@@ -320,14 +320,14 @@ def test_copies_are_private_and_last_for_one_run_only(tmp_path: Path) -> None:
 def test_settings_file_that_up_was_not_given_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     data = Path("data")
-    assert Configuration().unused_files(data) == []
+    assert StackConfig().unused_files(data) == []
     data.mkdir()
     for name in ("edgewater.toml", "other.toml"):
         Path(name).touch()
     warning = "edgewater.toml is not used; to apply it, start `edgewater up` with --config edgewater.toml"
-    assert Configuration().unused_files(data) == Configuration().unused_files(tmp_path) == [warning]
-    assert Configuration(Path("other.toml")).unused_files(data) == [warning]
+    assert StackConfig().unused_files(data) == StackConfig().unused_files(tmp_path) == [warning]
+    assert StackConfig(Path("other.toml")).unused_files(data) == [warning]
     (data / "edgewater.toml").touch()
-    assert [line.split()[0] for line in Configuration(tmp_path / "edgewater.toml").unused_files(data)] == [
+    assert [line.split()[0] for line in StackConfig(tmp_path / "edgewater.toml").unused_files(data)] == [
         "data/edgewater.toml"
     ]

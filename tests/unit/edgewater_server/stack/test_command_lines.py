@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater.settings.loading import load
-from edgewater.settings.sections import declaration
+from edgewater.settings.loading import load_settings
+from edgewater.settings.sections import import_settings_class
 from edgewater_server.stack.supervisor import Service
-from edgewater_server.stack.up import Up, UpOptions
+from edgewater_server.stack.up import UpCommand, UpOptions
 
 URL = "mqtt://plant:Sesame4711@127.0.0.1:2"
 OTHER_SERVICES = """
@@ -35,7 +35,7 @@ def services_of_up(folder: Path, settings: str, monkeypatch: pytest.MonkeyPatch)
     (folder / "means.sql").write_text("SELECT 1")
     files = (folder / "boiler.py", folder / "means.sql")
     options = UpOptions(directory=folder, files=files, config=folder / "plant.toml", mqtt_port=0, http_port=0)
-    up = Up(options, io.StringIO())
+    up = UpCommand(options, io.StringIO())
     supervisor = up._stack.supervisor
     monkeypatch.setattr(supervisor, "_spawn", lambda _service: None)
     monkeypatch.setattr(supervisor, "wait_ready", lambda *_: {"host": "127.0.0.1", "port": 1})
@@ -61,7 +61,9 @@ def test_a_broker_password_reaches_its_service_and_no_command_line(
     for user in ("bridge", "gateway") if section == "bridge" else (section,):
         service = next(service for service in services.values() if service.name.startswith(user))
         environment = {**os.environ, **service.environment}
-        settings = load(declaration(user), user, file=tmp_path / "plant.toml", environment=environment)
+        settings = load_settings(
+            import_settings_class(user), user, file=tmp_path / "plant.toml", environment=environment
+        )
         assert "--mqtt" not in service.command
         assert settings.mqtt == (f"mqtt://127.0.0.1:1,{URL}" if section == "bridge" else URL)
 

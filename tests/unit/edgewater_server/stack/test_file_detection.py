@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.stack.file_detection import kinds_of
-from edgewater_server.stack.up import Up, UpOptions
-from edgewater_server.stack.up_options import sorted_files
+from edgewater_server.stack.file_detection import detect_file_kinds
+from edgewater_server.stack.up import UpCommand, UpOptions
+from edgewater_server.stack.up_options import classify_files
 
 FUNCTION = "from edgewater import every\n\n@every(1)\ndef boiler():\n    return 71.5\n"
 JOB = "from edgewater import Job\n\njob = Job('alerts')\n"
@@ -38,13 +38,13 @@ JOB = "from edgewater import Job\n\njob = Job('alerts')\n"
 def test_file_kind_is_detected_from_imports_and_wsgi_names(tmp_path: Path, source: str, kinds: set[str]) -> None:
     file = tmp_path / "mine.py"
     file.write_text(source)
-    assert kinds_of(file) == kinds
+    assert detect_file_kinds(file) == kinds
 
 
 def test_sql_file_is_a_job(tmp_path: Path) -> None:
     (file := tmp_path / "means.sql").write_text("SELECT avg(value) FROM readings")
-    assert sorted_files(UpOptions(directory=tmp_path, files=(file,))).jobs == (file,)
-    assert sorted_files(UpOptions(directory=tmp_path, jobs=(file,))).jobs == (file,)
+    assert classify_files(UpOptions(directory=tmp_path, files=(file,))).jobs == (file,)
+    assert classify_files(UpOptions(directory=tmp_path, jobs=(file,))).jobs == (file,)
 
 
 @pytest.mark.parametrize(
@@ -62,13 +62,13 @@ def test_file_with_nothing_to_run_is_rejected_with_what_was_expected(tmp_path: P
     file = tmp_path / "mine.py"
     file.write_text(source + "\nraise SystemExit('this was run')")
     with pytest.raises(StopError, match=r"(?s)mine\.py has nothing to run.*@every.*@on_topic.*WSGI.*Job.*--jobs"):
-        Up(UpOptions(directory=tmp_path, files=(file,)))
+        UpCommand(UpOptions(directory=tmp_path, files=(file,)))
 
 
 def test_classified_files_are_merged_with_explicit_options_without_duplicates(tmp_path: Path) -> None:
     boiler, alerts, both = (tmp_path / name for name in ("boiler.py", "alerts.py", "both.py"))
     for file, source in ((boiler, FUNCTION), (alerts, JOB), (both, FUNCTION + JOB)):
         file.write_text(source)
-    options = Up(UpOptions(directory=tmp_path, files=(boiler, alerts, both), functions=(boiler,))).options
+    options = UpCommand(UpOptions(directory=tmp_path, files=(boiler, alerts, both), functions=(boiler,))).options
     assert options.functions == (boiler, both)
     assert options.jobs == (alerts, both)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from edgewater_server.stack.live_alerts import QUIET_S, TroubleWatch
-from edgewater_server.status.raw_values import Observed
-from edgewater_server.status.report import observe
+from edgewater_server.stack.live_alerts import QUIET_S, ProblemWatch
+from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.report import build_status_report
 
 NOW_S = 1_700_000_000.0
 
@@ -21,15 +21,15 @@ def _document(
         "agent-a": {"pid": pid, "at": NOW_S, "spool_batches": 0, "connected": "x", "functions": [function]},
         "worker": {"pid": 6, "at": NOW_S, "waiting_for": waiting_for, "state": "running"},
     }
-    return observe(Observed("data", NOW_S, files, dict.fromkeys(files, True), {}, {}), None)
+    return build_status_report(StackObservation("data", NOW_S, files, dict.fromkeys(files, True), {}, {}), None)
 
 
 def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> None:
-    watch = TroubleWatch()
+    watch = ProblemWatch()
     said: list[tuple[int, str]] = []
     for second in range(3600):
         document = _document("ZeroDivisionError (boiler.py:6)", failed=second + 1, calls=second + 1)
-        said += [(second, line) for line in watch.new(document, second)]
+        said += [(second, line) for line in watch.update(document, second)]
     assert said[0] == (0, "function boiler fails: ZeroDivisionError (boiler.py:6)")
     assert said[1] == (
         60, "function boiler still fails: ZeroDivisionError (boiler.py:6) (61 of 61 calls failed)"
@@ -38,31 +38,33 @@ def test_function_error_is_printed_immediately_and_repeated_with_backoff() -> No
 
 
 def test_recovery_is_printed_after_the_quiet_period() -> None:
-    watch = TroubleWatch()
-    watch.new(_document("no", failed=1, calls=1), 0)
-    assert watch.new(_document(failed=1, calls=2), 1) == []
-    assert watch.new(_document(failed=1, calls=9), QUIET_S) == ["function boiler works again"]
-    assert watch.new(_document(failed=1, calls=99), 100) == []
-    assert watch.new(_document("no", failed=2, calls=100), 101) == ["function boiler fails: no"]
+    watch = ProblemWatch()
+    watch.update(_document("no", failed=1, calls=1), 0)
+    assert watch.update(_document(failed=1, calls=2), 1) == []
+    assert watch.update(_document(failed=1, calls=9), QUIET_S) == ["function boiler works again"]
+    assert watch.update(_document(failed=1, calls=99), 100) == []
+    assert watch.update(_document("no", failed=2, calls=100), 101) == ["function boiler fails: no"]
 
 
 def test_flapping_problem_prints_few_lines() -> None:
-    watch = TroubleWatch()
-    said = [watch.new(_document("no" if second % 10 == 0 else "", failed=1, calls=9), second) for second in range(3600)]
+    watch = ProblemWatch()
+    said = [
+        watch.update(_document("no" if second % 10 == 0 else "", failed=1, calls=9), second) for second in range(3600)
+    ]
     assert 3 < sum(map(len, said)) < 15
 
 
 def test_restart_is_not_reported_as_recovery_and_new_errors_print_immediately() -> None:
-    watch = TroubleWatch()
-    watch.new(_document("no", failed=1, calls=1), 0)
-    assert watch.new(_document(pid=7), 30) == []
-    assert watch.new(_document("no", failed=1, calls=1, pid=7), 31) == ["function boiler fails: no"]
-    assert watch.new(_document("hm", failed=1, calls=1, pid=7, version="2"), 32) == ["function boiler fails: hm"]
+    watch = ProblemWatch()
+    watch.update(_document("no", failed=1, calls=1), 0)
+    assert watch.update(_document(pid=7), 30) == []
+    assert watch.update(_document("no", failed=1, calls=1, pid=7), 31) == ["function boiler fails: no"]
+    assert watch.update(_document("hm", failed=1, calls=1, pid=7, version="2"), 32) == ["function boiler fails: hm"]
 
 
 def test_transient_problem_is_printed_only_after_the_grace_period() -> None:
-    watch = TroubleWatch()
-    assert watch.new(_document(waiting_for="the lake"), 0) == []
-    assert watch.new(_document(), 1) == []
-    assert watch.new(_document(waiting_for="the lake"), 2) == []
-    assert watch.new(_document(waiting_for="the lake"), 8) == ["worker does not work: waits for the lake"]
+    watch = ProblemWatch()
+    assert watch.update(_document(waiting_for="the lake"), 0) == []
+    assert watch.update(_document(), 1) == []
+    assert watch.update(_document(waiting_for="the lake"), 2) == []
+    assert watch.update(_document(waiting_for="the lake"), 8) == ["worker does not work: waits for the lake"]

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.stack.configuration import Configuration
-from edgewater_server.stack.stack import Addresses
-from edgewater_server.stack.startup_banner import greeting
+from edgewater_server.stack.configuration import StackConfig
+from edgewater_server.stack.stack import StackAddresses
+from edgewater_server.stack.startup_banner import format_banner
 
-HERE = Addresses("mqtt://127.0.0.1:1884", 1884, "127.0.0.1:9092", "data/lake")
+HERE = StackAddresses("mqtt://127.0.0.1:1884", 1884, "127.0.0.1:9092", "data/lake")
 PLAIN = {
     "seconds": 1.25, "mqtt_host": "127.0.0.1", "http_urls": [], "with_agent": True, "taken": {}, "join": "",
     "console": "",
@@ -18,7 +18,7 @@ PLAIN = {
 
 
 def _said(**others: object) -> set[str]:
-    text = greeting(Path("my data"), HERE, Configuration(), **{**PLAIN, **others})  # type: ignore[arg-type]
+    text = format_banner(Path("my data"), HERE, StackConfig(), **{**PLAIN, **others})  # type: ignore[arg-type]
     return {" ".join(line.split()) for line in text.splitlines()}
 
 

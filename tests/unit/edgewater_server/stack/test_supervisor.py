@@ -14,9 +14,9 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.system.backoff import Backoff
 from edgewater.system.status_file import StatusFile
-from edgewater_server.stack.supervisor import RAPID_ENDS_MAX, Service, Supervisor
-from edgewater_server.status.reader import look
-from edgewater_server.status.report import observe
+from edgewater_server.stack.supervisor import RAPID_EXITS_MAX, Service, Supervisor
+from edgewater_server.status.reader import observe_stack
+from edgewater_server.status.report import build_status_report
 from tests.kit.wait import DEADLINE_S, until
 
 _READY = (
@@ -64,7 +64,7 @@ def test_killed_child_is_restarted_and_both_events_are_reported(world: World) ->
 
 
 def test_slow_start_is_reported_with_what_the_child_waits_for(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("edgewater_server.stack.supervisor.MOMENT_S", 0.2)
+    monkeypatch.setattr("edgewater_server.stack.supervisor.SLOW_START_NOTICE_S", 0.2)
     # Each is ready once the wait has been reported.
     world.supervisor.start(world.service("slow"))
     world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: world.told)
@@ -104,7 +104,7 @@ def test_usage_error_is_not_retried(world: World) -> None:
 @pytest.mark.slow
 def test_child_that_keeps_exiting_after_becoming_ready_stops_the_supervisor(world: World) -> None:
     world.supervisor.start(world.service("part", "sys.exit(3)"))
-    with pytest.raises(StopError, match=f"exit status 3 {RAPID_ENDS_MAX} times in a row"):
+    with pytest.raises(StopError, match=f"exit status 3 {RAPID_EXITS_MAX} times in a row"):
         until(lambda: world.supervisor.check() and False, what="the end of it")
     assert "hello" in world.supervisor.tail("part")
 
@@ -115,8 +115,8 @@ def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, when: str
 ) -> None:
     monkeypatch.setattr("edgewater_server.stack.supervisor._SLOW_BACKOFF", Backoff(0.01, 0.02))
-    monkeypatch.setattr("edgewater_server.stack.supervisor.RAPID_ENDS_MAX", 3)
-    monkeypatch.setattr("edgewater_server.stack.supervisor.RAN_WELL_S", float("inf"))
+    monkeypatch.setattr("edgewater_server.stack.supervisor.RAPID_EXITS_MAX", 3)
+    monkeypatch.setattr("edgewater_server.stack.supervisor.STABLE_AFTER_S", float("inf"))
     fixed = tmp_path / "fixed"
     fail = f"import os; os.path.exists({str(fixed)!r}) or sys.exit('edgewater: mqtt://me:sesame@hub refuses')"
     code = {"first": fail} if when == "first" else {"then": f"{fail}; {_STAY}"}
@@ -125,7 +125,7 @@ def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it
     def problems() -> list[str]:
         entry = {"name": "extra", "pid": 0, "failure": service.failure}
         StatusFile(world.run_dir, "up").write(state="running", services=[entry])
-        return list(observe(look(tmp_path, dict), None)["problems"])
+        return list(build_status_report(observe_stack(tmp_path, dict), None)["problems"])
 
     until(lambda: (world.supervisor.check(), service.restarts > 3)[1], what="more retries than a needed one gets")
     reason = "it ended with exit status 1: mqtt://***@hub refuses"
@@ -135,7 +135,7 @@ def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it
     fixed.touch()
     restarts = service.restarts
     until(lambda: (world.supervisor.check(), service.restarts > restarts or world.supervisor.status("extra"))[1])
-    monkeypatch.setattr("edgewater_server.stack.supervisor.RAN_WELL_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.supervisor.STABLE_AFTER_S", 0.0)
     until(lambda: (world.supervisor.check(), not service.failure)[1], what="the recovery")
     assert "extra runs again" in world.told[-1]
     assert problems() == []
@@ -158,7 +158,7 @@ def test_groups_stop_in_parallel_and_in_reverse_start_order(world: World, tmp_pa
         world.supervisor.start(world.service(name, first=first.format(name=name), group=group))
     for name in "abc":
         world.supervisor.wait_ready(name, DEADLINE_S)
-    world.supervisor.end_all()
+    world.supervisor.stop_all()
     assert ends.read_text() in ("bca", "cba")
     assert all(service.process is None for service in world.supervisor.services.values())
 
@@ -182,7 +182,7 @@ def test_second_interrupt_kills_the_remaining_children(world: World, monkeypatch
     until(ignored, what="the child to be deaf")
     monkeypatch.setattr(process, "wait", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        world.supervisor.end_all()
+        world.supervisor.stop_all()
     assert process.returncode == -signal.SIGKILL
 
 

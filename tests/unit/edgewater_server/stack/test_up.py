@@ -20,11 +20,11 @@ from edgewater.system.listen_addresses import client_host
 from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.ca.database import DATABASE
 from edgewater_server.cli.up import add_up_command
-from edgewater_server.stack.remote_devices import Door
-from edgewater_server.stack.stack import Addresses, Configuration, Stack, is_loopback
+from edgewater_server.stack.remote_devices import RemoteDeviceAccess
+from edgewater_server.stack.stack import Stack, StackAddresses, StackConfig, is_loopback
 from edgewater_server.stack.supervisor import Service
-from edgewater_server.stack.up import Up, UpOptions, loading_failure, worker_names
-from edgewater_server.status.service_alerts import Alarm, AlarmWatch, alarms_of
+from edgewater_server.stack.up import UpCommand, UpOptions, check_functions_loaded, name_job_workers
+from edgewater_server.status.service_alerts import ServiceAlert, ServiceAlertWatch, parse_alerts
 
 
 def _parsed(*words: str) -> argparse.Namespace:
@@ -49,7 +49,7 @@ def test_invalid_port_is_rejected(port: str, capsys: pytest.CaptureFixture[str])
 
 def test_each_job_file_gets_a_unique_valid_worker_name() -> None:
     files = (Path("a/alarms.py"), Path("b/alarms.py"), Path("my job.py"))
-    assert worker_names(files) == ["worker-alarms", "worker-alarms-2", "worker-my-job"]
+    assert name_job_workers(files) == ["worker-alarms", "worker-alarms-2", "worker-my-job"]
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_up_rejects_invalid_options_before_starting_services(
     tmp_path: Path, options: dict[str, Any], error: type[Exception], words: str
 ) -> None:
     with pytest.raises(error, match=words):
-        Up(UpOptions(directory=tmp_path, **options))
+        UpCommand(UpOptions(directory=tmp_path, **options))
 
 
 def test_up_rejects_invalid_retention_before_starting_services(tmp_path: Path) -> None:
@@ -74,7 +74,7 @@ def test_up_rejects_invalid_retention_before_starting_services(tmp_path: Path) -
     config = tmp_path / "c.toml"
     config.write_text("[worker]\nretention = 'readings=30 days'\n")
     with pytest.raises(SettingsError, match="'readings=30 days' is not TABLE=AGE"):
-        Up(UpOptions(directory=tmp_path, config=config))
+        UpCommand(UpOptions(directory=tmp_path, config=config))
 
 
 @pytest.mark.parametrize("section", ["mqtt", "log", "bridge", "worker", "agent"])
@@ -82,17 +82,20 @@ def test_up_rejects_an_unknown_setting_before_starting_services(tmp_path: Path, 
     config = tmp_path / "c.toml"
     config.write_text(f"[{section}]\nnix = 1\n")
     with pytest.raises(SettingsError, match="nix"):
-        Up(UpOptions(directory=tmp_path, config=config))
+        UpCommand(UpOptions(directory=tmp_path, config=config))
 
 
 def test_function_error_is_a_load_failure_only_before_it_has_a_version() -> None:
     running = {"name": "a", "version": "00ff", "last_error": ""}
     broken = {"name": "b.py", "version": "", "last_error": "SyntaxError (b.py:3)"}
-    assert loading_failure({}) == (False, "")
-    assert loading_failure({"functions": [running]}) == (True, "")
-    assert loading_failure({"functions": [{**running, "last_error": "raised"}]}) == (True, "")
-    assert loading_failure({"functions": [running, {"name": "c.py", "version": "", "last_error": ""}]}) == (False, "")
-    assert loading_failure({"functions": [running, broken]}) == (False, "b.py: SyntaxError (b.py:3)")
+    assert check_functions_loaded({}) == (False, "")
+    assert check_functions_loaded({"functions": [running]}) == (True, "")
+    assert check_functions_loaded({"functions": [{**running, "last_error": "raised"}]}) == (True, "")
+    assert check_functions_loaded({"functions": [running, {"name": "c.py", "version": "", "last_error": ""}]}) == (
+        False,
+        "",
+    )
+    assert check_functions_loaded({"functions": [running, broken]}) == (False, "b.py: SyntaxError (b.py:3)")
 
 
 def test_settings_file_and_environment_override_the_stacks_defaults(
@@ -100,22 +103,22 @@ def test_settings_file_and_environment_override_the_stacks_defaults(
 ) -> None:
     file = tmp_path / "c.toml"
     file.write_text("[worker]\nsession_timeout_s = 7\n[[mappings]]\nstream = 's'\n")
-    found = Configuration(file)
+    found = StackConfig(file)
     preferred = {"session_timeout_s": 3, "commit_interval_s": 0.5}
-    assert found.options("worker", preferred) == ["--config", str(file), "--commit-interval-s", "0.5"]
+    assert found.build_arguments("worker", preferred) == ["--config", str(file), "--commit-interval-s", "0.5"]
     monkeypatch.setenv("EDGEWATER_WORKER__COMMIT_INTERVAL_S", "1")
-    assert found.options("worker", preferred) == ["--config", str(file)]
-    assert found.mappings
-    assert Configuration().options("worker", {"a": 1}) == ["--a", "1"]
-    assert not Configuration().mappings
-    assert not found.own_broker
-    assert not found.maps_from_elsewhere
+    assert found.build_arguments("worker", preferred) == ["--config", str(file)]
+    assert found.has_mappings
+    assert StackConfig().build_arguments("worker", {"a": 1}) == ["--a", "1"]
+    assert not StackConfig().has_mappings
+    assert not found.has_mapping_broker
+    assert not found.has_external_mapping_source
     file.write_text("[mapping]\nmqtt = 'mqtt://house'\n")
-    assert Configuration(file).own_broker
-    assert Configuration(file).maps_from_elsewhere
+    assert StackConfig(file).has_mapping_broker
+    assert StackConfig(file).has_external_mapping_source
     file.write_text("[[mappings]]\nmqtt = 'mqtt://house'\n")
-    assert not Configuration(file).own_broker
-    assert Configuration(file).maps_from_elsewhere
+    assert not StackConfig(file).has_mapping_broker
+    assert StackConfig(file).has_external_mapping_source
 
 
 @pytest.mark.parametrize("content", [b"[worker", b"\xff"])
@@ -123,7 +126,7 @@ def test_invalid_toml_is_reported_with_file_and_line(tmp_path: Path, content: by
     file = tmp_path / "c.toml"
     file.write_bytes(content)
     with pytest.raises(SettingsError, match=r"c\.toml:1: "):
-        Configuration(file)
+        StackConfig(file)
 
 
 @pytest.mark.parametrize(
@@ -145,7 +148,7 @@ def test_local_clients_reach_a_wildcard_address_by_loopback(host: str, loopback:
 
 def test_service_alerts_are_printed_once_and_escaped(tmp_path: Path) -> None:
     out = io.StringIO()
-    up = Up(UpOptions(directory=tmp_path), out)
+    up = UpCommand(UpOptions(directory=tmp_path), out)
     supervisor = up._stack.supervisor
     with subprocess.Popen(["true"]) as process:
         process.wait()
@@ -154,7 +157,7 @@ def test_service_alerts_are_printed_once_and_escaped(tmp_path: Path) -> None:
     StatusFile(supervisor.run_dir, "bridge").write(alarms=[{"at": 1.0, "text": "lost \x1b[2J"}], alarm_count=1)
     for _ in range(2):
         up._status_at_s = 0.0
-        up._checked()
+        up._on_check()
     assert re.fullmatch(r"\d\d:\d\d:\d\d  ALARM bridge: lost \\x1b\[2J\n", out.getvalue())
 
 
@@ -167,21 +170,25 @@ def test_second_stack_in_a_directory_is_rejected(tmp_path: Path) -> None:
 
 def test_alerts_are_parsed_with_or_without_time_and_malformed_ones_skipped() -> None:
     document = {"alarms": ["plain", {"at": 5, "text": "timed"}, {"at": "x", "text": "odd"}, {"text": 3}, 7, None]}
-    assert alarms_of("p", document) == [Alarm("p", "plain", None), Alarm("p", "timed", 5.0), Alarm("p", "odd", None)]
-    assert alarms_of("p", {}) == []
-    assert alarms_of("p", {"alarms": "text"}) == []
+    assert parse_alerts("p", document) == [
+        ServiceAlert("p", "plain", None),
+        ServiceAlert("p", "timed", 5.0),
+        ServiceAlert("p", "odd", None),
+    ]
+    assert parse_alerts("p", {}) == []
+    assert parse_alerts("p", {"alarms": "text"}) == []
 
 
 def test_each_alert_is_new_once_and_the_count_resets_on_restart() -> None:
-    watch = AlarmWatch()
-    assert watch.new("p", {}) == []
+    watch = ServiceAlertWatch()
+    assert watch.get_new_alerts("p", {}) == []
     first = {"pid": 1, "alarms": ["a"], "alarm_count": 1}
-    assert [alarm.text for alarm in watch.new("p", first)] == ["a"]
-    assert watch.new("p", first) == []
+    assert [alarm.text for alarm in watch.get_new_alerts("p", first)] == ["a"]
+    assert watch.get_new_alerts("p", first) == []
     more = {"pid": 1, "alarms": ["b", "c"], "alarm_count": 9}
-    assert [alarm.text for alarm in watch.new("p", more)] == ["b", "c"]
-    assert watch.new("p", {"pid": 2, "alarms": [], "alarm_count": 0}) == []
-    assert [alarm.text for alarm in watch.new("p", {"pid": 2, "alarms": ["d"], "alarm_count": 1})] == ["d"]
+    assert [alarm.text for alarm in watch.get_new_alerts("p", more)] == ["b", "c"]
+    assert watch.get_new_alerts("p", {"pid": 2, "alarms": [], "alarm_count": 0}) == []
+    assert [alarm.text for alarm in watch.get_new_alerts("p", {"pid": 2, "alarms": ["d"], "alarm_count": 1})] == ["d"]
 
 
 @pytest.mark.parametrize(
@@ -197,14 +204,14 @@ def test_unsupported_setting_is_rejected_with_its_line(tmp_path: Path, text: str
     config = tmp_path / "c.toml"
     config.write_text(text)
     with pytest.raises(SettingsError, match=words):
-        Up(UpOptions(directory=tmp_path, config=config))
+        UpCommand(UpOptions(directory=tmp_path, config=config))
 
 
 def test_ignored_settings_give_warnings_instead_of_errors(tmp_path: Path) -> None:
     """A file that several machines share may name their services and have sections for other servers."""
     config = tmp_path / "c.toml"
     config.write_text("[bridge]\nname = 'b'\n[kafka]\n")
-    assert Configuration(config).check() == [
+    assert StackConfig(config).check() == [
         f"{config}:2 [bridge] name is ignored: `edgewater up` decides this itself",
         f"{config}:3 [kafka]: `edgewater up` does not run this server and ignores the section",
     ]
@@ -218,7 +225,7 @@ def test_services_start_with_the_locations_and_brokers_of_the_settings_file(
         "[bridge]\nmqtt_url = 'mqtt://house'\n[agent]\nmqtt_urls = 'mqtt://house'\ndir = 'spool'\n"
         "[worker]\nlake = 's3://bucket/lake'\n[log]\ndir = 'here'\n"
     )  # fmt: skip
-    stack = Stack(tmp_path, configuration=Configuration(config))
+    stack = Stack(tmp_path, configuration=StackConfig(config))
     started: dict[str, list[str]] = {}
 
     def start(service: Service) -> None:
@@ -248,10 +255,10 @@ def test_leaving_the_stack_stops_its_processes(tmp_path: Path) -> None:
 
 def test_status_file_says_running_once_the_banner_is_printed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`edgewater import` relies on that state."""
-    up = Up(UpOptions(directory=tmp_path), io.StringIO())
+    up = UpCommand(UpOptions(directory=tmp_path), io.StringIO())
     states: list[object] = []
     monkeypatch.setattr("edgewater_server.stack.up.signal.signal", lambda *_: None)
-    monkeypatch.setattr(up, "_start", lambda: Addresses("mqtt://h", 1, "h:9", "lake"))
+    monkeypatch.setattr(up, "_start", lambda: StackAddresses("mqtt://h", 1, "h:9", "lake"))
     monkeypatch.setattr(up, "_watch", lambda: states.append((read_status(tmp_path / "run", "up") or {}).get("state")))
     assert up.run() == 0
     assert states == ["running"]
@@ -259,7 +266,7 @@ def test_status_file_says_running_once_the_banner_is_printed(tmp_path: Path, mon
 
 def test_up_waits_until_the_agent_is_connected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the query that the banner suggests would find no rows."""
-    up = Up(UpOptions(directory=tmp_path), io.StringIO())
+    up = UpCommand(UpOptions(directory=tmp_path), io.StringIO())
     waited: list[tuple[object, object]] = []
 
     def wait_ready(_name: str, _timeout_s: float, ready: Callable[[dict[str, object]], object]) -> None:
@@ -268,13 +275,13 @@ def test_up_waits_until_the_agent_is_connected(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(up._stack, "start_agent", lambda *_, **__: "agent-pi")
     monkeypatch.setattr(up._stack.supervisor, "status", lambda _: {})
     monkeypatch.setattr(up._stack.supervisor, "wait_ready", wait_ready)
-    monkeypatch.setattr("edgewater_server.stack.up.loading_failure", lambda _: (True, ""))
+    monkeypatch.setattr("edgewater_server.stack.up.check_functions_loaded", lambda _: (True, ""))
     up._start_agent(0)
     assert waited == [("", "mqtt://h")]
 
 
 def test_problems_are_printed_only_while_the_stack_is_running(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    up = Up(UpOptions(directory=tmp_path), io.StringIO())
+    up = UpCommand(UpOptions(directory=tmp_path), io.StringIO())
     told: list[bool] = []
 
     def poll(_self: object, _now_s: float, *, troubles: bool) -> list[str]:
@@ -282,23 +289,23 @@ def test_problems_are_printed_only_while_the_stack_is_running(tmp_path: Path, mo
         return []
 
     monkeypatch.setattr(up, "_write_status", lambda: None)
-    monkeypatch.setattr("edgewater_server.stack.live_alerts.News.new", poll)
+    monkeypatch.setattr("edgewater_server.stack.live_alerts.LiveAlerts.poll", poll)
     for state in ("starting", "running", "stopping"):
         up._state, up._status_at_s = state, 0.0
-        up._checked()
+        up._on_check()
     assert told == [False, True, False]
 
 
 def test_damaged_ca_database_is_reported_once_and_does_not_end_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("edgewater_server.stack.remote_devices.LOOK_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.remote_devices.ADDRESS_POLL_INTERVAL_S", 0.0)
     out = io.StringIO()
-    up = Up(UpOptions(directory=tmp_path), out)
-    up._door = Door(tmp_path, "127.0.0.1", Configuration(), "")
-    with contextlib.closing(up._door._authority):
+    up = UpCommand(UpOptions(directory=tmp_path), out)
+    up._remote_access = RemoteDeviceAccess(tmp_path, "127.0.0.1", StackConfig(), "")
+    with contextlib.closing(up._remote_access._authority):
         with contextlib.closing(sqlite3.connect(tmp_path / "ca" / DATABASE)) as database:
             database.execute("DROP TABLE folders")
-        up._follow_address()
-        up._follow_address()
+        up._poll_address()
+        up._poll_address()
     assert out.getvalue().count("warning: the broker's certificate cannot be updated") == 1

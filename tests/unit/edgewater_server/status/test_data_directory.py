@@ -19,10 +19,10 @@ from edgewater.system.status_file import StatusFile
 from edgewater_server.status import data_directory as directory_module
 from edgewater_server.status.data_directory import (
     DirectoryLock,
-    any_free_ports,
+    check_port,
     choose_port,
-    forget_earlier,
-    port_taken,
+    clean_up_previous_run,
+    find_free_ports,
 )
 from tests.kit.wait import DEADLINE_S
 
@@ -47,9 +47,9 @@ def test_locking_a_regular_file_raises_stop_error(tmp_path: Path) -> None:
 
 def test_saved_ports_are_loaded_again(tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path)
-    assert lock.ports() == {}
-    lock.keep_ports({"mqtt": 1883, "log": 40_001})
-    assert lock.ports() == {"mqtt": 1883, "log": 40_001}
+    assert lock.load_ports() == {}
+    lock.save_ports({"mqtt": 1883, "log": 40_001})
+    assert lock.load_ports() == {"mqtt": 1883, "log": 40_001}
     lock.close()
 
 
@@ -60,7 +60,7 @@ def test_invalid_ports_file_is_rejected_with_advice(tmp_path: Path, text: str) -
     (tmp_path / "ports.json").write_text(text)
     lock = DirectoryLock(tmp_path)
     with pytest.raises(StopError, match="remove it"):
-        lock.ports()
+        lock.load_ports()
     lock.close()
 
 
@@ -81,14 +81,14 @@ def test_unavailable_requested_or_saved_port_raises_stop_error() -> None:
 def test_port_check_names_the_listener_or_the_bind_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        assert re.fullmatch(rf"in use by .+, process {os.getpid()}", port_taken("127.0.0.1", port))
-    assert port_taken("127.0.0.1", port) == ""
-    assert "assign" in port_taken("192.0.2.1", 0)
+        assert re.fullmatch(rf"in use by .+, process {os.getpid()}", check_port("127.0.0.1", port))
+    assert check_port("127.0.0.1", port) == ""
+    assert "assign" in check_port("192.0.2.1", 0)
 
 
 def test_free_port_range_is_consecutive() -> None:
-    first = any_free_ports("127.0.0.1", 3)
-    assert [port_taken("127.0.0.1", first + n) for n in range(3)] == ["", "", ""]
+    first = find_free_ports("127.0.0.1", 3)
+    assert [check_port("127.0.0.1", first + n) for n in range(3)] == ["", "", ""]
 
 
 def test_cleanup_waits_for_old_processes_and_removes_their_status_files(
@@ -103,10 +103,10 @@ def test_cleanup_waits_for_old_processes_and_removes_their_status_files(
         told: list[str] = []
         monkeypatch.setattr(directory_module, "LEFTOVER_TIMEOUT_S", 0.3)
         with pytest.raises(StopError, match=f"old \\(process {child.pid}\\).*kill {child.pid}"):
-            forget_earlier(tmp_path, told.append)
+            clean_up_previous_run(tmp_path, told.append)
         assert len(told) == 1
         child.communicate(b"\n", timeout=DEADLINE_S)
-    forget_earlier(tmp_path, told.append)
+    clean_up_previous_run(tmp_path, told.append)
     assert list(tmp_path.iterdir()) == []
 
 

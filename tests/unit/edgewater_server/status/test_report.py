@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from edgewater.text.units import age, size
+from edgewater.text.units import format_age, format_size
 from edgewater_server.status.problems import NAMED_MAX
-from edgewater_server.status.raw_values import Observed
-from edgewater_server.status.report import ALARMS_MAX, observe
-from edgewater_server.status.report_text import DEVICES_SHOWN, View
+from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.report import ALARMS_MAX, build_status_report
+from edgewater_server.status.report_text import DEVICE_ROWS_MAX, StatusRenderer
 
 NOW_S = 1_700_000_000.0
 
@@ -45,14 +45,16 @@ def _files() -> dict[str, Mapping[str, Any]]:
     }  # fmt: skip
 
 
-def _observed(files: Mapping[str, Mapping[str, Any]], at_s: float = NOW_S, dead: tuple[str, ...] = ()) -> Observed:
+def _observed(
+    files: Mapping[str, Mapping[str, Any]], at_s: float = NOW_S, dead: tuple[str, ...] = ()
+) -> StackObservation:
     alive = {name: name not in dead for name in files}
     lake = {"directory": "lake", "transaction": 8, "transaction_at": NOW_S - 1.5, "dead_letters": 2}
-    return Observed("data", at_s, files, alive, dict.fromkeys(files, 12345678), lake)
+    return StackObservation("data", at_s, files, alive, dict.fromkeys(files, 12345678), lake)
 
 
 def _document(files: Mapping[str, Mapping[str, Any]], dead: tuple[str, ...] = ()) -> dict[str, Any]:
-    return observe(_observed(files, dead=dead), None)
+    return build_status_report(_observed(files, dead=dead), None)
 
 
 def _with_devices(**fields: Any) -> dict[str, Mapping[str, Any]]:
@@ -99,7 +101,7 @@ def test_absurd_numbers_in_status_files_do_not_break_rendering(number: float) ->
     files = _files()
     files["bridge"] = {**files["bridge"], "durable_rows": number, "alarms": [{"at": number, "text": "odd"}]}
     files["worker"] = {**files["worker"], "at": number, "started_at": number}
-    text = View(_document(files)).render()
+    text = StatusRenderer(_document(files)).render()
     assert "odd" in text
 
 
@@ -110,7 +112,7 @@ def test_healthy_stack_is_ok_and_has_rates_lag_and_devices() -> None:
         "bridge": {**files["bridge"], "at": NOW_S - 1.2, "durable_rows": 900},
         "worker": {**files["worker"], "at": NOW_S - 2.2, "rows_landed": 800},
     }
-    found = observe(_observed(files), _observed(before, NOW_S - 1))
+    found = build_status_report(_observed(files), _observed(before, NOW_S - 1))
     assert (found["ok"], found["problems"]) == (True, [])
     assert [one["name"] for one in found["processes"]] == ["up", "mqtt", "bridge", "worker"]
     assert found["bridges"][0]["rows_per_s"] == 100.0
@@ -126,7 +128,7 @@ def test_healthy_stack_is_ok_and_has_rates_lag_and_devices() -> None:
 def test_rate_is_unknown_across_a_restart() -> None:
     files = _files()
     before = {**files, "worker": {**files["worker"], "pid": 99, "at": NOW_S - 1, "rows_landed": 5}}
-    assert observe(_observed(files), _observed(before))["workers"][0]["rows_per_s"] is None
+    assert build_status_report(_observed(files), _observed(before))["workers"][0]["rows_per_s"] is None
 
 
 def test_dead_stale_and_restarting_services_are_problems() -> None:
@@ -155,13 +157,13 @@ def test_full_disk_is_reported_instead_of_stale_services() -> None:
     files = {name: {**file, "at": NOW_S - 60} for name, file in _files().items()}
     stale = _document(files)["problems"]
     assert stale[0] == "up is stale: process 1 wrote no status for 60 s"
-    (problem,) = observe(replace(_observed(files), free_bytes=4096), None)["problems"]
+    (problem,) = build_status_report(replace(_observed(files), free_bytes=4096), None)["problems"]
     assert problem.startswith("the disk of data/run is full (4,096 bytes free): services cannot write their status")
-    assert observe(replace(_observed(_files()), free_bytes=0), None)["ok"]
+    assert build_status_report(replace(_observed(_files()), free_bytes=0), None)["ok"]
 
 
 def test_alert_without_a_time_is_shown_as_now() -> None:
-    assert "\nnow       worker: a hole" in View(_document(_files())).render()
+    assert "\nnow       worker: a hole" in StatusRenderer(_document(_files())).render()
 
 
 def test_stopped_or_killed_up_is_reported_as_a_single_problem() -> None:
@@ -199,9 +201,9 @@ def test_local_agent_status_provides_the_devices_backlog_and_problem() -> None:
     assert (pi4["backlog_batches"], pi4["backlog_bytes"]) == (2, 300)
     assert pi4["problem"] == "function boiler: ZeroDivisionError (boiler.py:7)"
     assert [one["name"] for one in found["functions"]] == ["boiler"]
-    assert "ZeroDivisionError (boiler.py:7)" in View(found).render()
+    assert "ZeroDivisionError (boiler.py:7)" in StatusRenderer(found).render()
     files["agent-pi4"] = {**files["agent-pi4"], "clock": "not set"}
-    assert "the clock of this device is not set" in View(_document(files)).render()
+    assert "the clock of this device is not set" in StatusRenderer(_document(files)).render()
 
 
 @pytest.mark.parametrize("value", [None, "x", -1, [], {}, 1.5, True, [1, "x", None], {"a": [1]}])
@@ -209,12 +211,12 @@ def test_malformed_status_files_are_rendered_as_far_as_possible(value: Any) -> N
     for name, file in _files().items():
         for field in file:
             files = {**_files(), name: {**file, field: value}}
-            text = View(observe(_observed(files), _observed(_files()))).render()
+            text = StatusRenderer(build_status_report(_observed(files), _observed(_files()))).render()
             assert all(
                 re.search(rf"^{part} +\w+ ", text, re.MULTILINE) for part in ("up", "mqtt", "bridge", "worker")
             ), text
     files = {"worker": {"rows_landed": value}, "bridge": {"durable_rows": value}}
-    text = View(_document(files)).render()
+    text = StatusRenderer(_document(files)).render()
     assert "INTO THE LOG" in text
     assert "INTO THE LAKE" in text
 
@@ -228,8 +230,8 @@ def test_report_keeps_the_latest_alerts_in_time_order() -> None:
 
 
 def test_text_is_aligned_escaped_and_uncoloured_by_default() -> None:
-    assert "all is well" in View(_document(_files())).render()
-    text = View(_document(_with_devices(problem="disk \x1b[2J full"))).render()
+    assert "all is well" in StatusRenderer(_document(_files())).render()
+    text = StatusRenderer(_document(_with_devices(problem="disk \x1b[2J full"))).render()
     assert "all is well" not in text
     assert "\x1b" not in text
     assert r"disk \x1b[2J full" in text
@@ -248,7 +250,7 @@ def test_terminal_output_has_red_problems_and_fits_the_width() -> None:
     devices = dict(files["bridge-devices"])
     devices["devices"] = [{"device": "d", "seen_at": NOW_S, "reported_at": NOW_S, "problem": "x" * 300, "ended": True}]
     files["bridge-devices"] = devices
-    text = View(_document(files, dead=("worker",)), colour=True, width=100).render()
+    text = StatusRenderer(_document(files, dead=("worker",)), colour=True, width=100).render()
     assert "\x1b[31mproblem: worker is down: process 4 is gone\x1b[0m" in text
     line = next(line for line in text.splitlines() if "xxx" in line)
     assert len(line.replace("\x1b[33m", "").replace("\x1b[0m", "")) <= 100
@@ -258,9 +260,9 @@ def test_long_device_table_is_truncated_with_totals() -> None:
     files = _files()
     many = [{"device": f"d{n}", "seen_at": NOW_S} for n in range(500)]
     files["bridge-devices"] = {**files["bridge-devices"], "known": 80_000, "with_backlog": 1200, "devices": many}
-    text = View(_document(files)).render()
+    text = StatusRenderer(_document(files)).render()
     assert (
-        f"({DEVICES_SHOWN} of 80,000 devices; 1,200 have a backlog, 0 a problem; edgewater devices lists all)" in text
+        f"({DEVICE_ROWS_MAX} of 80,000 devices; 1,200 have a backlog, 0 a problem; edgewater devices lists all)" in text
     )
 
 
@@ -270,7 +272,7 @@ def test_long_device_table_is_truncated_with_totals() -> None:
      (7500, "2 h 5 min"), (273_600, "3 d 4 h")],
 )  # fmt: skip
 def test_age_uses_at_most_two_units(seconds: float | None, text: str) -> None:
-    assert age(seconds) == text
+    assert format_age(seconds) == text
 
 
 @pytest.mark.parametrize(
@@ -278,7 +280,7 @@ def test_age_uses_at_most_two_units(seconds: float | None, text: str) -> None:
     [(None, "-"), (0, "0 B"), (812, "812 B"), (1500, "1.5 kB"), (38_400_000, "38 MB"), (2e13, "20000 GB")],
 )
 def test_size_is_formatted_with_a_unit(count: float | None, text: str) -> None:
-    assert size(count) == text
+    assert format_size(count) == text
 
 
 def _maintaining_worker(name: str, kept_from: object, *, elected: bool = True) -> dict[str, Mapping[str, Any]]:

@@ -12,11 +12,11 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.settings.unmatched_names import DOES_NOT_EXIST, UnmatchedName
 from edgewater.system.status_file import StatusFile
-from edgewater_server.doctor.evidence import Evidence
-from edgewater_server.doctor.owasp_grades import WEAK, grade
-from edgewater_server.status.raw_values import Observed
-from edgewater_server.status.report import observe
-from edgewater_server.status.report_text import View
+from edgewater_server.doctor.evidence import SecurityEvidence
+from edgewater_server.doctor.owasp_grades import WEAK, grade_deployment
+from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.report import build_status_report
+from edgewater_server.status.report_text import StatusRenderer
 from edgewater_server.status.warnings import DELAY_S, WarningWatch
 
 NOW_S = 1_700_000_000.0
@@ -28,24 +28,24 @@ def warns(*warnings: UnmatchedName, **fields: Any) -> dict[str, Any]:
     return {"warnings": [*map(asdict, warnings)], **fields}
 
 
-def observed(dead: str = "", **services: dict[str, Any]) -> Observed:
+def observed(dead: str = "", **services: dict[str, Any]) -> StackObservation:
     files = {"up": {"services": [{"name": name} for name in services]}, **services}
     files = {name: {"pid": 1, "at": NOW_S, **fields} for name, fields in files.items()}
-    return Observed("data", NOW_S, files, {name: name != dead for name in files}, {}, {})
+    return StackObservation("data", NOW_S, files, {name: name != dead for name in files}, {}, {})
 
 
-def warnings_in(now: Observed) -> list[tuple[str, str]]:
-    return [(warning["name"], warning["nearest"]) for warning in observe(now, None)["warnings"]]
+def warnings_in(now: StackObservation) -> list[tuple[str, str]]:
+    return [(warning["name"], warning["nearest"]) for warning in build_status_report(now, None)["warnings"]]
 
 
-def lines_for(watch: WarningWatch, now: Observed, now_s: float = 0.0) -> list[str]:
-    return watch.update(now, observe(now, None), now_s)
+def lines_for(watch: WarningWatch, now: StackObservation, now_s: float = 0.0) -> list[str]:
+    return watch.update(now, build_status_report(now, None), now_s)
 
 
 def test_warning_of_two_workers_is_shown_once_and_is_no_problem() -> None:
-    document = observe(observed(worker=warns(RETENTION), other=warns(RETENTION)), None)
+    document = build_status_report(observed(worker=warns(RETENTION), other=warns(RETENTION)), None)
     assert (document["ok"], document["problems"]) == (True, [])
-    assert View(document).render().splitlines()[:3] == ["data      1 warning", LINE, ""]
+    assert StatusRenderer(document).render().splitlines()[:3] == ["data      1 warning", LINE, ""]
 
 
 def test_doctor_without_up_prints_the_warning_and_exits_0(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -57,7 +57,7 @@ def test_doctor_without_up_prints_the_warning_and_exits_0(tmp_path: Path, capsys
 
 
 def test_security_grade_gives_no_credit_for_retention_without_effect() -> None:
-    findings = grade(Evidence(retention="reading=30d", retention_unmatched=("reading",)))
+    findings = grade_deployment(SecurityEvidence(retention="reading=30d", retention_unmatched=("reading",)))
     assert [finding.status for finding in findings if "reading" in finding.evidence] == [WEAK]
 
 
@@ -76,8 +76,8 @@ def test_table_that_a_job_declares_counts_as_existing_and_is_suggested() -> None
 
 
 def test_malformed_warnings_are_shown_without_control_characters() -> None:
-    document = observe(observed(worker={"warnings": [3, {"setting": "\x1b[2J", "name": 7}]}), None)
-    assert "\x1b" not in View(document).render()
+    document = build_status_report(observed(worker={"warnings": [3, {"setting": "\x1b[2J", "name": 7}]}), None)
+    assert "\x1b" not in StatusRenderer(document).render()
 
 
 def test_up_prints_a_warning_once_across_a_restart_and_once_when_it_clears() -> None:

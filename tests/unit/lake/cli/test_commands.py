@@ -18,9 +18,9 @@ from edgewater.errors import RejectError, RetryError, StopError
 from lake.cli.commands import add_commands
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
-from lake.tables.column_docs import meaning
-from lake.tables.schema import KNOWN_TABLES
-from lake.tables.staging import Link
+from lake.tables.column_docs import describe_column
+from lake.tables.schema import BUILTIN_TABLES
+from lake.tables.staging import PositionUpdate
 from tests.kit.lake_rows import readings
 
 
@@ -38,7 +38,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> str:
     with lake.open(folder, create=True) as here:
         for seq, device in enumerate(("pi4", "\x1b[2Jpi5")):
             rows = readings(10, seq=seq, device=device)
-            link = Link(
+            link = PositionUpdate(
                 job="readings",
                 partition=seq,
                 origin_transaction=0,
@@ -215,17 +215,17 @@ def test_schema_lists_types_merge_functions_and_descriptions(
             _run("schema", "--dir", directory, wrong)
 
 
-@pytest.mark.parametrize("name", sorted(KNOWN_TABLES))
+@pytest.mark.parametrize("name", sorted(BUILTIN_TABLES))
 def test_every_column_of_a_built_in_table_has_a_description(name: str) -> None:
-    columns = KNOWN_TABLES[name].names
+    columns = BUILTIN_TABLES[name].names
     landed = {"device", "epoch", "seq", "row"} <= set(columns)
-    assert [column for column in columns if not meaning(name, column, landed)] == []
+    assert [column for column in columns if not describe_column(name, column, landed)] == []
 
 
 def test_provenance_descriptions_apply_only_to_stream_tables() -> None:
-    assert meaning("alerts", "row") == meaning("alerts", "level") == ""
-    assert meaning("events", "row", landed=True) != ""
-    assert meaning("events", "ts", landed=True) == "when it happened, by the device's clock"
+    assert describe_column("alerts", "row") == describe_column("alerts", "level") == ""
+    assert describe_column("events", "row", landed=True) != ""
+    assert describe_column("events", "ts", landed=True) == "when it happened, by the device's clock"
 
 
 def test_log_lists_commits_leases_and_publications(directory: str, capsys: pytest.CaptureFixture[str]) -> None:

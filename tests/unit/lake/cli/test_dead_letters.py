@@ -16,9 +16,9 @@ from edgewater.errors import RejectError, StopError
 from edgewater.protocol.columns import Column
 from edgewater.protocol.wire import encode_batch, encode_close, encode_columns
 from lake.cli.dead_letters import add_dead_letter_commands
-from lake.cli.since_option import parsed_since
-from lake.dead_letters.payload_preview import message_lines
-from lake.dead_letters.search import payload_lines
+from lake.cli.since_option import parse_since
+from lake.dead_letters.payload_preview import format_message_preview
+from lake.dead_letters.search import format_payload
 from tests.kit.landed_lake import EPOCHS, TRACEBACK, landed_lake
 
 _RAW = "--raw into a file or a pipe gives all"
@@ -143,16 +143,16 @@ def test_directory_without_a_lake_is_an_error_with_advice(tmp_path: Path) -> Non
 
 def test_since_accepts_a_time_or_an_age() -> None:
     now = datetime(2026, 1, 2, tzinfo=UTC)
-    assert parsed_since("2h", now) == now - timedelta(hours=2)
-    assert parsed_since("30min", now) == parsed_since("30 min ago", now) == now - timedelta(minutes=30)
-    assert parsed_since("1.5d", now) == now - timedelta(days=1.5)
-    assert parsed_since("2026-01-01T00:00Z", now) == datetime(2026, 1, 1, tzinfo=UTC)
-    assert now - timedelta(days=2) < parsed_since("yesterday", now) <= now - timedelta(days=1)
+    assert parse_since("2h", now) == now - timedelta(hours=2)
+    assert parse_since("30min", now) == parse_since("30 min ago", now) == now - timedelta(minutes=30)
+    assert parse_since("1.5d", now) == now - timedelta(days=1.5)
+    assert parse_since("2026-01-01T00:00Z", now) == datetime(2026, 1, 1, tzinfo=UTC)
+    assert now - timedelta(days=2) < parse_since("yesterday", now) <= now - timedelta(days=1)
     for wrong in ("once", "2026-13-01", "", "5 weeks"):
         with pytest.raises(RejectError, match=r"--since .*; or how long ago, as 30min, 2h or 7d"):
-            parsed_since(wrong, now)
+            parse_since(wrong, now)
     with pytest.raises(RejectError, match="before the calendar begins"):
-        parsed_since("99999999999d", now)
+        parse_since("99999999999d", now)
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,7 @@ def test_since_accepts_a_time_or_an_age() -> None:
     ],
 )  # fmt: skip
 def test_payload_is_text_only_if_every_character_is_printable(payload: bytes | None, lines: list[str]) -> None:
-    assert payload_lines(payload) == lines
+    assert format_payload(payload) == lines
 
 
 def _message(damage: int = 0) -> bytes:
@@ -183,7 +183,7 @@ def _message(damage: int = 0) -> bytes:
 
 
 def test_batch_payload_is_previewed_as_header_and_rows() -> None:
-    lines = message_lines(_message())
+    lines = format_message_preview(_message())
     assert lines is not None
     assert lines[:5] == ["message   batch", "device    pi4", "stream    doors", "function  d", "rows      12"]
     assert lines[6].split() == ["ts", "kind", "open"]
@@ -192,10 +192,13 @@ def test_batch_payload_is_previewed_as_header_and_rows() -> None:
 
 
 def test_preview_of_a_damaged_or_rowless_message_shows_its_header() -> None:
-    damaged = message_lines(_message(damage=1))
+    damaged = format_message_preview(_message(damage=1))
     assert damaged is not None
     assert damaged[2] == "stream    doors"
     assert damaged[-1].startswith("its rows cannot be read: body of ")
-    assert message_lines(encode_close(device="pi4", epoch=1, seq_last=1)) == ["message   close", "device    pi4"]
-    assert message_lines(b"\xed\x47what") is None
-    assert message_lines(None) is None
+    assert format_message_preview(encode_close(device="pi4", epoch=1, seq_last=1)) == [
+        "message   close",
+        "device    pi4",
+    ]
+    assert format_message_preview(b"\xed\x47what") is None
+    assert format_message_preview(None) is None

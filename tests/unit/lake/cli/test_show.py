@@ -10,7 +10,7 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
 from lake.transaction_log.coordinator import AbortedError
 from tests.unit.lake.cli.test_commands import _run
@@ -56,7 +56,7 @@ def test_show_lists_files_rows_positions_and_the_publication(
     assert "a      + " in out
     assert "a      - " in out
     assert f"the snapshot through {t.number}" in out
-    link = Link(
+    link = PositionUpdate(
         job="j", partition=3, origin_transaction=0, offset=42, topic_id="t", last_record_crc=None, state=b"x" * 20_000
     )
     number = here._commits.write({}, [link])
@@ -103,7 +103,7 @@ def test_show_explains_why_a_number_is_not_a_transaction(here: lake.Lake, monkey
 def test_row_counts_of_old_removed_files_come_from_the_previous_snapshot(
     here: lake.Lake, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from lake.cli.show import described
+    from lake.cli.show import describe_transaction
 
     monkeypatch.setattr(checkpoint, "RECORDS_BETWEEN_MIN", 2)
     for n in range(8):
@@ -111,5 +111,5 @@ def test_row_counts_of_old_removed_files_come_from_the_previous_snapshot(
     with here.transaction() as t:
         t.delete("a", where="true")
     assert t.number is not None
-    (table,) = described(here._commits, t.number)["tables"]
+    (table,) = describe_transaction(here._commits, t.number)["tables"]
     assert (table["files removed"], table["rows removed"]) == (1, 3)

@@ -13,10 +13,10 @@ import lake
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.names import epoch_created_s
 from lake.cli.commands import add_commands
-from lake.devices.completeness import FILES_READ_MAX, lake_status
+from lake.devices.completeness import FILES_READ_MAX, read_lake_status
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import SKIPPED
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.kit.lake_rows import START_US, readings
 from tests.kit.landed_lake import EPOCHS, dedup_of, landed_lake, moment
 
@@ -29,7 +29,7 @@ def _run(*arguments: str) -> int:
 
 
 def test_status_has_each_devices_acknowledged_seq_newest_reading_and_gaps(tmp_path: Path) -> None:
-    status = lake_status(landed_lake(tmp_path)._commits)
+    status = read_lake_status(landed_lake(tmp_path)._commits)
     by_name = {device.device: device for device in status.devices}
     assert list(by_name) == ["pi4", "pi5", "pi6"]
     pi4 = by_name["pi4"]
@@ -49,7 +49,7 @@ def test_status_has_each_devices_acknowledged_seq_newest_reading_and_gaps(tmp_pa
 def test_status_counts_unpublished_commits(tmp_path: Path) -> None:
     here = landed_lake(tmp_path)
     number = here._commits.commit(here._commits.prepare({"readings": readings(1)}))
-    status = lake_status(lake.open(tmp_path)._commits)
+    status = read_lake_status(lake.open(tmp_path)._commits)
     assert (status.transaction, status.waiting) == (number, 1)
     assert status.published < number
 
@@ -68,22 +68,22 @@ def test_receive_time_is_read_only_from_the_newest_files(tmp_path: Path) -> None
         received = pa.array([moment(index)], pa.timestamp("us", tz="UTC"))
         here._commits.commit(here._commits.prepare({"readings": rows.set_column(9, "received_at", received)}))
     here._commits.publish()
-    devices = {device.device: device for device in lake_status(here._commits).devices}
+    devices = {device.device: device for device in read_lake_status(here._commits).devices}
     assert devices["new"].received_at == moment(FILES_READ_MAX)
     assert "old" not in devices  # in no aggregate, in no dedup state
     here.commit({"readings_1m": partials_from(readings(1, device="old"))})
-    devices = {device.device: device for device in lake_status(here._commits).devices}
+    devices = {device.device: device for device in read_lake_status(here._commits).devices}
     assert (devices["old"].received_at, devices["old"].received_before) == (None, moment(0))
 
 
 def test_device_without_readings_gets_its_times_from_other_streams(tmp_path: Path) -> None:
     here = landed_lake(tmp_path)
-    link = Link(
+    link = PositionUpdate(
         job="readings", partition=1, origin_transaction=0, offset=12, topic_id="t", last_record_crc=None,
         state=dedup_of({"door": 2}).to_bytes(),
     )  # fmt: skip
     here._commits.write({"doors": readings(3, device="door"), "knocks": readings(5, device="door")}, [link])
-    door = next(each for each in lake_status(here._commits).devices if each.device == "door")
+    door = next(each for each in read_lake_status(here._commits).devices if each.device == "door")
     assert (door.complete_until, door.received_at) == (moment(4), moment(0))
 
 
@@ -93,7 +93,7 @@ def test_out_of_range_timestamp_is_not_the_newest_reading(tmp_path: Path, capsys
         column = pa.array([ts], pa.int64()).cast(pa.timestamp("us", "UTC"))
         rows = readings(1, seq=seq).set_column(0, "ts", column).set_column(9, "received_at", column)
         here.commit({"readings": rows, "readings_1m": partials_from(rows)})
-    assert {each.device: each.complete_until for each in lake_status(here._commits).devices}["pi4"] == moment(9)
+    assert {each.device: each.complete_until for each in read_lake_status(here._commits).devices}["pi4"] == moment(9)
     assert _run("status", "--dir", str(tmp_path)) == 0
     assert "2026-09-21 14:13:29Z" in capsys.readouterr().out
 
@@ -101,12 +101,12 @@ def test_out_of_range_timestamp_is_not_the_newest_reading(tmp_path: Path, capsys
 def test_unreadable_job_state_raises(tmp_path: Path) -> None:
     """State written by a newer version must not be reported as complete."""
     here = lake.open(tmp_path, create=True)
-    link = Link(
+    link = PositionUpdate(
         job="readings", partition=0, origin_transaction=0, offset=1, topic_id="t", last_record_crc=None, state=b"what"
     )
     here._commits.write({}, [link])
     with pytest.raises(DecodeError, match="damaged"):
-        lake_status(here._commits)
+        read_lake_status(here._commits)
 
 
 def test_status_command_prints_devices_gaps_and_the_last_transaction(
@@ -163,7 +163,7 @@ def test_status_command_limits_the_gaps_shown(tmp_path: Path, capsys: pytest.Cap
         "received_at": [moment(index) for index in range(count)],
     }
     here.commit({"skipped": pa.table(columns, schema=SKIPPED)})
-    assert len(lake_status(here._commits).gaps) == 100
+    assert len(read_lake_status(here._commits).gaps) == 100
     _run("status", "--dir", str(tmp_path))
     out = capsys.readouterr().out
     assert "(20 of 150 gaps; the table skipped has all)" in out

@@ -9,7 +9,7 @@ import pytest
 
 import lake
 from edgewater.cli.main import main
-from lake.devices.registry import registered
+from lake.devices.registry import read_registry
 from tests.kit.lake_rows import readings
 
 
@@ -131,7 +131,7 @@ class TestSpreadsheets:
         (tmp_path / "devices.csv").write_bytes(text.encode())
         assert devices("import", tmp_path / "devices.csv") == (0, "1 of 1 device changed\n")
         with lake.open(tmp_path / "lake") as here:
-            found = registered(here.snapshot())["pump-7"].values
+            found = read_registry(here.snapshot())["pump-7"].values
         assert found == {"name": "A\u2028B", "expected": "no", "T.high": "80.5"}
 
     @pytest.mark.parametrize(

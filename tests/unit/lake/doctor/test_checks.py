@@ -15,13 +15,13 @@ from deltalake import DeltaTable, write_deltalake
 
 import lake
 from edgewater.text.doctor_findings import Finding
-from lake.doctor.log_checks import STAGED_S
-from lake.doctor.table_checks import table_findings
+from lake.doctor.log_checks import STALE_STAGING_S
+from lake.doctor.table_checks import check_tables
 from lake.stores import paths
 from lake.stores.storage import LEFTOVER_S
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from lake.transaction_log.coordinator import Coordinator
-from lake.transaction_log.lease import own_place
+from lake.transaction_log.lease import get_process_namespace
 from lake.transaction_log.records import Lease
 from tests.kit.lake_rows import readings
 from tests.kit.wait import DEADLINE_S
@@ -29,8 +29,8 @@ from tests.kit.wait import DEADLINE_S
 STATE = b"state" * 5000
 
 
-def _link(origin: int, state: bytes = STATE) -> Link:
-    return Link(
+def _link(origin: int, state: bytes = STATE) -> PositionUpdate:
+    return PositionUpdate(
         job="j", partition=0, origin_transaction=origin, offset=1, topic_id="t", last_record_crc=None, state=state
     )
 
@@ -74,7 +74,7 @@ def _older(path: Path, seconds: float) -> None:
 
 
 def test_healthy_or_empty_lake_has_no_findings(here: lake.Lake, tmp_path: Path) -> None:
-    assert here._commits.examine(deep=True).looked == {"tables": 2, "files": 4, "transaction": 6}
+    assert here._commits.examine(deep=True).checked == {"tables": 2, "files": 4, "transaction": 6}
     assert _found(here, deep=True) == {}
     assert _found(lake.open(tmp_path / "empty", create=True)) == {}
 
@@ -108,7 +108,7 @@ def test_half_applied_transaction_is_reported_as_unpublished_and_completed(
 def test_transaction_published_within_the_timeout_is_not_reported(here: lake.Lake) -> None:
     number = here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
     looks = 0
-    view = here._commits._coordinator.view
+    view = here._commits._coordinator.read_state
 
     def applying(read):  # type: ignore[no-untyped-def]
         nonlocal looks
@@ -117,7 +117,7 @@ def test_transaction_published_within_the_timeout_is_not_reported(here: lake.Lak
             here._commits.publish()
         return view(read)
 
-    here._commits._coordinator.view = applying  # type: ignore[method-assign]
+    here._commits._coordinator.read_state = applying  # type: ignore[method-assign]
     assert here._commits.examine(patience_s=DEADLINE_S).findings == []
     assert here.snapshot().transaction == number
 
@@ -136,7 +136,7 @@ def test_lease_of_a_dead_process_is_released(here: lake.Lake) -> None:
     with coordinator._log_lock:
         state = coordinator._log.refresh().lease
         assert state is not None
-        lease = Lease(state.number, "h", 5000, own_place(), "999999999 1")
+        lease = Lease(state.number, "h", 5000, get_process_namespace(), "999999999 1")
         added = coordinator._log.add(lambda log_state: lease, "lake.lease")
     assert added is not None
     assert (
@@ -173,9 +173,9 @@ def test_concurrent_commits_are_not_reported_as_problems(here: lake.Lake, monkey
     def looked_late(*arguments: Any, **options: Any) -> Iterator[Finding]:
         with lake.open(here.location) as writer:
             writer.commit({"readings": readings(10, seq=next(seqs))})
-        return table_findings(*arguments, **options)
+        return check_tables(*arguments, **options)
 
-    monkeypatch.setattr("lake.doctor.log_checks.table_findings", looked_late)
+    monkeypatch.setattr("lake.doctor.log_checks.check_tables", looked_late)
     assert _found(here) == {}
     next(_root(here).glob("tables/other/*.parquet")).unlink()
     assert len(_found(here)) == 1
@@ -245,8 +245,8 @@ def test_stale_staged_transaction_is_aborted_and_deleted_but_a_recent_one_is_kep
     young = here._commits.prepare({"readings": readings(10, seq=3)})
     old = here._commits.prepare({"readings": readings(10, seq=4)})
     for path in _root(here).rglob(f"{old.decision.staging}*"):
-        _older(path, STAGED_S + 60)
-    assert _found(here)["staged undecided"].startswith(f"1 file of 1 transaction staged more than {STAGED_S} s")
+        _older(path, STALE_STAGING_S + 60)
+    assert _found(here)["staged undecided"].startswith(f"1 file of 1 transaction staged more than {STALE_STAGING_S} s")
     assert _mended(here) == ["staged undecided"]
     assert list(_root(here).rglob(f"{young.decision.staging}*"))
     assert not list(_root(here).rglob(f"{old.decision.staging}*"))

@@ -12,8 +12,8 @@ pytest.importorskip("pandas")
 
 _PROGRAM = """
 import sys
-from lake.lazy_imports.deferred_pandas import pandas_later
-pandas_later()
+from lake.lazy_imports.deferred_pandas import defer_pandas_import
+defer_pandas_import()
 import pyarrow
 table = pyarrow.table({"v": [1, None]})
 print("pandas" in sys.modules)

@@ -22,62 +22,67 @@ from edgewater.system.clock import ManualClock
 from lake.api import Lake
 from lake.commits import Commits
 from lake.maintenance import file_merging
-from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileFacts, Limits, to_merge
-from lake.maintenance.report import Report
-from lake.maintenance.retention_policy import expiring, has_marks, parsed_retention, time_column
-from lake.maintenance.scheduler import Policy
-from lake.maintenance.throttle import REST_S_MAX, Pace
-from lake.maintenance.vacuum_plan import condemned
+from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileStats, MergeLimits, choose_files_to_merge
+from lake.maintenance.report import MaintenanceReport
+from lake.maintenance.retention_policy import (
+    find_expired_files,
+    find_time_column,
+    has_unset_clock_column,
+    parse_retention,
+)
+from lake.maintenance.scheduler import MaintenancePolicy
+from lake.maintenance.throttle import SLEEP_S_MAX, MaintenanceThrottle
+from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.query.errors import QueryTooLargeError
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.aggregate import partials_from
-from lake.tables.schema import FOLD, READINGS, READINGS_1M, columns_of
-from lake.tables.staging import Link
+from lake.tables.schema import MERGE_RULE_KEY, READINGS, READINGS_1M, columns_from_schema
+from lake.tables.staging import PositionUpdate
 from lake.transaction_log.log import TransactionLog
-from lake.transaction_log.log_state import Parameters
-from lake.transaction_log.records import Change, Decision, File, Record, RemovedFile
-from stream_jobs.worker.maintenance_thread import UpkeepThread
+from lake.transaction_log.log_state import LakeParameters
+from lake.transaction_log.records import Decision, File, Record, RemovedFile, TableChange
+from stream_jobs.worker.maintenance_thread import MaintenanceThread
 from tests.kit.lake_keeper import keep
 from tests.kit.lake_log import AT_US, HandmadeLog, decision, lease, staging
 from tests.kit.lake_rows import readings
 from tests.kit.wait import DEADLINE_S, until
 
 HOUR_US = 3_600_000_000
-LIMITS = Limits(1_000_000, 1_000_000)
+LIMITS = MergeLimits(1_000_000, 1_000_000)
 
 
-def facts(*rows: int) -> list[FileFacts]:
+def facts(*rows: int) -> list[FileStats]:
     """Return file statistics with the given row counts."""
-    return [FileFacts(f"{index:03d}", 10 * count, count) for index, count in enumerate(rows)]
+    return [FileStats(f"{index:03d}", 10 * count, count) for index, count in enumerate(rows)]
 
 
 # Merging
 
 
 def test_compaction_needs_a_minimum_number_of_files() -> None:
-    assert to_merge(facts(*[5] * (FILES_MIN - 1)), LIMITS) == ()
-    assert len(to_merge(facts(*[5] * FILES_MIN), LIMITS)) == FILES_MIN
+    assert choose_files_to_merge(facts(*[5] * (FILES_MIN - 1)), LIMITS) == ()
+    assert len(choose_files_to_merge(facts(*[5] * FILES_MIN), LIMITS)) == FILES_MIN
 
 
 def test_large_file_is_merged_only_with_enough_other_rows() -> None:
     small = [5] * FILES_MIN
     large = sum(small) // (GROWTH - 1)
-    assert len(to_merge(facts(*small, large), LIMITS)) == FILES_MIN + 1
-    assert len(to_merge(facts(*small, large + 1), LIMITS)) == FILES_MIN
+    assert len(choose_files_to_merge(facts(*small, large), LIMITS)) == FILES_MIN + 1
+    assert len(choose_files_to_merge(facts(*small, large + 1), LIMITS)) == FILES_MIN
 
 
 def test_merge_respects_byte_and_row_limits() -> None:
-    assert len(to_merge(facts(*[100] * 50), Limits(10_000, 1_000_000))) == 10
-    assert len(to_merge(facts(*[100] * 50), Limits(1_000_000, 900))) == 9
-    assert to_merge(facts(*[100] * 50), Limits(2000, 1_000_000)) == ()
+    assert len(choose_files_to_merge(facts(*[100] * 50), MergeLimits(10_000, 1_000_000))) == 10
+    assert len(choose_files_to_merge(facts(*[100] * 50), MergeLimits(1_000_000, 900))) == 9
+    assert choose_files_to_merge(facts(*[100] * 50), MergeLimits(2000, 1_000_000)) == ()
 
 
 # Retention
 
 
 def test_retention_is_parsed_in_every_unit() -> None:
-    assert parsed_retention("") == {}
-    assert parsed_retention(" a=60min, b=12h,c=30d,d=2w,e=1y ,f=7200s") == {
+    assert parse_retention("") == {}
+    assert parse_retention(" a=60min, b=12h,c=30d,d=2w,e=1y ,f=7200s") == {
         "a": 3600, "b": 43_200, "c": 2_592_000, "d": 1_209_600, "e": 31_536_000, "f": 7200,
     }  # fmt: skip
 
@@ -85,23 +90,23 @@ def test_retention_is_parsed_in_every_unit() -> None:
 @pytest.mark.parametrize("text", ["readings", "readings=30", "a=1d,a=2d", "a=5min", "a=1001y", "a=-1d", "A=1d"])
 def test_invalid_or_too_short_retention_is_rejected(text: str) -> None:
     with pytest.raises(SettingsError, match="retention"):
-        parsed_retention(text)
+        parse_retention(text)
 
 
 def test_time_column_is_ts_or_the_first_timestamp_or_a_key() -> None:
-    assert time_column(columns_of(READINGS, "readings")) == "ts"
-    assert time_column(columns_of(READINGS_1M, "readings_1m")) == "minute"
-    assert time_column(columns_of(pa.schema([("a", pa.int64())]), "t")) is None
+    assert find_time_column(columns_from_schema(READINGS, "readings")) == "ts"
+    assert find_time_column(columns_from_schema(READINGS_1M, "readings_1m")) == "minute"
+    assert find_time_column(columns_from_schema(pa.schema([("a", pa.int64())]), "t")) is None
 
 
 def test_expired_files_are_split_into_whole_and_straddling() -> None:
-    old = FileFacts("old", 1, 10, 0, 99)
-    across = FileFacts("across", 1, 10, 0, 100)
-    nulls = FileFacts("nulls", 1, 10, 0, 99, 3)
-    unknown = FileFacts("unknown", 1, 10, None, None)
-    young = FileFacts("young", 1, 10, 100, 200)
-    timeless = FileFacts("timeless", 1, 10, None, None, 10)
-    found = expiring([old, across, nulls, unknown, young, timeless], 100)
+    old = FileStats("old", 1, 10, 0, 99)
+    across = FileStats("across", 1, 10, 0, 100)
+    nulls = FileStats("nulls", 1, 10, 0, 99, 3)
+    unknown = FileStats("unknown", 1, 10, None, None)
+    young = FileStats("young", 1, 10, 100, 200)
+    timeless = FileStats("timeless", 1, 10, None, None, 10)
+    found = find_expired_files([old, across, nulls, unknown, young, timeless], 100)
     assert (found.whole, found.border) == ((old,), (across, nulls, unknown))
 
 
@@ -125,11 +130,11 @@ def test_vacuum_keeps_live_recently_removed_and_open_files() -> None:
     handmade.give(decision("b", adds=(file_name("b"),)))
     handmade.publish(3)
     handmade.give(decision("c", adds=(file_name("c"),), removes=(file_name("a"),)))
-    assert condemned(handmade.state, [path(name) for name in "abcd"], handmade.at_us + HOUR_US // 2).files == ()
+    assert plan_vacuum(handmade.state, [path(name) for name in "abcd"], handmade.at_us + HOUR_US // 2).files == ()
     handmade.publish(5)
-    found = condemned(handmade.state, [path(name) for name in "abcd"], handmade.at_us)
+    found = plan_vacuum(handmade.state, [path(name) for name in "abcd"], handmade.at_us)
     assert (found.files, found.orphans, found.to_abort) == ((), (), ())
-    assert (found.undated, found.ripe_us) == (False, handmade.at_us + HOUR_US)
+    assert (found.undated, found.next_abort_us) == (False, handmade.at_us + HOUR_US)
 
 
 def test_removed_file_is_deletable_after_an_hour() -> None:
@@ -142,7 +147,7 @@ def test_removed_file_is_deletable_after_an_hour() -> None:
     handmade.at_us += HOUR_US + 1
     handmade.give(decision("c", removes=(file_name("b"),)))
     handmade.state.removed.clear()  # as after another hour without a publication
-    found = condemned(handmade.state, [path(name) for name in "ab"], handmade.at_us)
+    found = plan_vacuum(handmade.state, [path(name) for name in "ab"], handmade.at_us)
     assert found.files == (path("a"),)
 
 
@@ -154,12 +159,12 @@ def test_retention_of_a_removed_file_starts_at_publication() -> None:
     handmade.give(decision("b", removes=(file_name("a"),)))
     handmade.at_us += 2 * HOUR_US
     handmade.publish(4)
-    assert condemned(handmade.state, [path("a")], handmade.at_us).files == ()
+    assert plan_vacuum(handmade.state, [path("a")], handmade.at_us).files == ()
     for minutes, files in ((59, ()), (2, (path("a"),))):
         handmade.at_us += minutes * 60_000_000
         handmade.give(decision(f"c{minutes}", base=handmade.state.number))
         handmade.publish(handmade.state.number)
-        assert condemned(handmade.state, [path("a")], handmade.at_us).files == files
+        assert plan_vacuum(handmade.state, [path("a")], handmade.at_us).files == files
 
 
 def test_orphan_is_aborted_after_an_hour_and_only_then_deleted() -> None:
@@ -168,17 +173,17 @@ def test_orphan_is_aborted_after_an_hour_and_only_then_deleted() -> None:
     handmade.give(decision("a"))
     handmade.publish(2)
     old, young = path("x", 2), path("y", 3)
-    found = condemned(handmade.state, [old, young], handmade.at_us)
-    assert (found.to_abort, found.undated, found.ripe_us) == ((), True, handmade.at_us + HOUR_US)
-    found = condemned(handmade.state, [old, young], handmade.at_us + HOUR_US + 1)
-    assert (found.files, found.to_abort, found.undated, found.ripe_us) == ((), (staging("x", 2),), True, None)
+    found = plan_vacuum(handmade.state, [old, young], handmade.at_us)
+    assert (found.to_abort, found.undated, found.next_abort_us) == ((), True, handmade.at_us + HOUR_US)
+    found = plan_vacuum(handmade.state, [old, young], handmade.at_us + HOUR_US + 1)
+    assert (found.files, found.to_abort, found.undated, found.next_abort_us) == ((), (staging("x", 2),), True, None)
     assert handmade.abort("x", 2) is None
-    found = condemned(handmade.state, [old, young], handmade.at_us)
+    found = plan_vacuum(handmade.state, [old, young], handmade.at_us)
     assert (found.orphans, found.files) == ((old,), ())
 
 
 def test_vacuum_keeps_foreign_files() -> None:
-    found = condemned(HandmadeLog().state, ["tables/t/part-0.parquet", "tables/t/_delta_log", "states/x"], AT_US)
+    found = plan_vacuum(HandmadeLog().state, ["tables/t/part-0.parquet", "tables/t/_delta_log", "states/x"], AT_US)
     assert (found.files, found.orphans, found.to_abort, found.undated) == ((), (), (), False)
 
 
@@ -230,7 +235,7 @@ def test_compaction_preserves_and_sorts_rows(here: lake.Lake, tmp_path: Path) ->
     actions = (tmp_path / "lake/tables/readings/_delta_log" / f"{FILES_MIN + 1:020d}.json").read_text("utf-8")
     assert '"dataChange":true' not in actions
     assert actions.count('"dataChange":false') == FILES_MIN + 1
-    report = upkeep.report.fields()
+    report = upkeep.report.to_json()
     assert (report["merges"], report["files_merged"], report["errors"]) == (2, 2 * FILES_MIN, 0)
     assert report["tables"]["readings"]["files"] == 1
     assert report["last_merge_us"] == AT_US
@@ -252,9 +257,9 @@ def test_partial_rows_with_null_first_or_last_values_are_not_merged(here: lake.L
     """Merging them would depend on their order."""
     schema = pa.schema(
         [
-            pa.field("k", pa.string(), metadata={FOLD: b"key"}),
-            pa.field("i", pa.int64(), metadata={FOLD: b"min"}),
-            pa.field("v", pa.int64(), metadata={FOLD: b"first(i)"}),
+            pa.field("k", pa.string(), metadata={MERGE_RULE_KEY: b"key"}),
+            pa.field("i", pa.int64(), metadata={MERGE_RULE_KEY: b"min"}),
+            pa.field("v", pa.int64(), metadata={MERGE_RULE_KEY: b"first(i)"}),
         ]
     )
     for index in range(FILES_MIN):
@@ -267,7 +272,7 @@ def test_partial_rows_with_null_first_or_last_values_are_not_merged(here: lake.L
 
 @pytest.mark.slow
 def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lake.maintenance.file_merging.FOLD_ROWS", 5)
+    monkeypatch.setattr("lake.maintenance.file_merging.MERGE_CHUNK_ROWS", 5)
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings_1m": partials_from(readings(6, seq=seq, device=f"d{seq % 2}", step_us=60_000_000))})
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
@@ -281,7 +286,7 @@ def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, m
 
 def test_merge_with_missing_rows_fails_and_suspends_the_table(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(here, FILES_MIN)
-    monkeypatch.setattr(file_merging.Source, "rows", property(lambda self: 1000))
+    monkeypatch.setattr(file_merging.MergeInput, "rows", property(lambda self: 1000))
     upkeep = here._commits.maintenance()
     files = here.snapshot().files("readings")
     with pytest.raises(RetryError, match=f"{4 * FILES_MIN} rows were read of {FILES_MIN} files, 1000 are there"):
@@ -301,11 +306,11 @@ def test_merge_that_runs_out_of_memory_is_retried_with_fewer_rows(
     upkeep = here._commits.maintenance()
     tried: list[int] = []
 
-    def refuse(storage: object, source: file_merging.Source, *arguments: object, **more: object) -> File:
+    def refuse(storage: object, source: file_merging.MergeInput, *arguments: object, **more: object) -> File:
         tried.append(source.rows)
         raise QueryTooLargeError("the query needs more memory than allowed")
 
-    monkeypatch.setattr("lake.maintenance.file_replacement.rewritten", refuse)
+    monkeypatch.setattr("lake.maintenance.file_replacement.write_merged_file", refuse)
     assert upkeep.step() == (
         f"readings: to merge {most} rows takes more than the 268,435,456 bytes of memory available; "
         f"the next merge has at most {most // 2}"
@@ -329,7 +334,7 @@ def test_unreadable_table_is_suspended_with_backoff(
     def refuse(*arguments: object, **more: object) -> File:
         raise RejectError("no Parquet file")
 
-    monkeypatch.setattr("lake.maintenance.file_replacement.rewritten", refuse)
+    monkeypatch.setattr("lake.maintenance.file_replacement.write_merged_file", refuse)
     for pause_s in (60, 120, 240):
         with pytest.raises(RejectError, match="no Parquet file"):
             upkeep.step()
@@ -368,10 +373,10 @@ def test_merge_is_discarded_if_an_input_file_was_removed(here: lake.Lake) -> Non
         if len(list(folder.glob("*.parquet"))) == FILES_MIN:
             return  # nothing is being merged yet
         coordinator = here._commits._coordinator
-        name, paths = coordinator.view(lambda log_state: ("readings", list(log_state.tables["readings"].files)))
+        name, paths = coordinator.read_state(lambda log_state: ("readings", list(log_state.tables["readings"].files)))
         size = os.path.getsize(folder / paths[0])
-        removal = Change(removes=(RemovedFile(paths[0], size),))
-        base = coordinator.view(lambda log_state: log_state.number)
+        removal = TableChange(removes=(RemovedFile(paths[0], size),))
+        base = coordinator.read_state(lambda log_state: log_state.number)
         coordinator.commit(Decision(staging("gone", base), {name: removal}))
 
     done = upkeep.step(meanwhile)
@@ -388,11 +393,11 @@ def test_committed_merge_keeps_its_file_after_its_staging_id_expires(
 ) -> None:
     """Maintenance is paused between its commit and learning the outcome."""
     monkeypatch.setattr(
-        "lake.transaction_log.log.due", lambda log_state, checkpoint: log_state.number >= checkpoint + 5
+        "lake.transaction_log.log.is_checkpoint_due", lambda log_state, checkpoint: log_state.number >= checkpoint + 5
     )
     lake_id = lake.open(tmp_path, create=True, clock=clock).lake_id
     stopped, other = (
-        Lake(Commits(DirectoryStorage(tmp_path), lake_id, Parameters(staging_expires_after=20), clock))
+        Lake(Commits(DirectoryStorage(tmp_path), lake_id, LakeParameters(staging_expires_after=20), clock))
         for _ in range(2)
     )
     fill(stopped, FILES_MIN)
@@ -409,7 +414,7 @@ def test_committed_merge_keeps_its_file_after_its_staging_id_expires(
         return created
 
     monkeypatch.setattr(TransactionLog, "_create", create_then_sleep)
-    monkeypatch.setattr("lake.stores.storage.DirectoryStorage.turn", lambda *_: nullcontext())
+    monkeypatch.setattr("lake.stores.storage.DirectoryStorage.queue_for_write", lambda *_: nullcontext())
     assert upkeep.step() is not None
     assert upkeep.report.given_up == 1
     assert len(other.snapshot().files("readings")) == 1
@@ -474,10 +479,10 @@ def test_rows_with_an_unset_clock_expire_by_their_receive_time(here: lake.Lake, 
 
 
 def test_unset_clock_column_is_recognised_only_with_the_right_types() -> None:
-    assert has_marks(columns_of(READINGS, "readings"))
-    assert not has_marks(columns_of(READINGS_1M, "readings_1m"))
+    assert has_unset_clock_column(columns_from_schema(READINGS, "readings"))
+    assert not has_unset_clock_column(columns_from_schema(READINGS_1M, "readings_1m"))
     others = pa.schema([("ts", pa.timestamp("us", tz="UTC")), ("unset_clock", pa.int64())])
-    assert not has_marks(columns_of(others, "t"))
+    assert not has_unset_clock_column(columns_from_schema(others, "t"))
 
 
 def test_partial_rows_expire_by_their_time_key(here: lake.Lake, clock: ManualClock) -> None:
@@ -497,7 +502,7 @@ def test_unneeded_files_are_deleted_after_an_hour_even_in_an_idle_lake(
     here._commits.prepare({"readings": readings(4)})
     origin = 0
     for seq in range(1, FILES_MIN + 1):
-        link = Link(
+        link = PositionUpdate(
             job="j", partition=0, origin_transaction=origin, offset=seq, topic_id="", last_record_crc=None,
             state=b"x" * 20_000,
         )  # fmt: skip
@@ -515,7 +520,7 @@ def test_unneeded_files_are_deleted_after_an_hour_even_in_an_idle_lake(
     keep(upkeep)
     assert (files(), states()) == (1, 1)
     assert (upkeep.report.files_deleted, upkeep.report.orphans_deleted) == (2 * FILES_MIN - 1, 1)
-    assert here._commits.chain("j", 0).state == b"x" * 20_000
+    assert here._commits.read_position("j", 0).state == b"x" * 20_000
     assert here.snapshot().rows("readings") == 4 * FILES_MIN
     clock.advance(7200)
     assert keep(upkeep) == []
@@ -571,7 +576,7 @@ def test_reading_a_position_retries_if_its_state_file_was_deleted(
 ) -> None:
 
     def commit(origin: int, state: bytes) -> int:
-        link = Link(
+        link = PositionUpdate(
             job="j", partition=0, origin_transaction=origin, offset=1, topic_id="", last_record_crc=None, state=state
         )
         return here._commits.write({}, [link])
@@ -587,7 +592,7 @@ def test_reading_a_position_retries_if_its_state_file_was_deleted(
         return read(self, path)
 
     monkeypatch.setattr(DirectoryStorage, "read", slow)
-    assert here._commits.chain("j", 0).state == b"2" * 20_000
+    assert here._commits.read_position("j", 0).state == b"2" * 20_000
 
 
 def test_old_temporary_files_are_deleted_and_recent_ones_kept(
@@ -622,28 +627,28 @@ def test_old_temporary_files_are_deleted_and_recent_ones_kept(
 
 def test_throttle_sleeps_in_proportion_to_work() -> None:
     clock, rests = ManualClock(), []
-    pace = Pace(0.2, clock, rests.append)
+    pace = MaintenanceThrottle(0.2, clock, rests.append)
     clock.advance(100)
-    pace.begin()
+    pace.start_work()
     clock.advance(1)
-    pace.rest()
+    pace.sleep()
     clock.advance(5)
-    pace.rest()
-    pace.rest()
-    assert rests == [pytest.approx(4.0), REST_S_MAX, pytest.approx(20.0 - REST_S_MAX)]
+    pace.sleep()
+    pace.sleep()
+    assert rests == [pytest.approx(4.0), SLEEP_S_MAX, pytest.approx(20.0 - SLEEP_S_MAX)]
 
 
 def test_throttle_also_sleeps_for_bytes() -> None:
     clock, rests = ManualClock(), []
-    pace = Pace(1.0, clock, rests.append, bytes_per_s=1000.0)
-    free = Pace(1.0, clock, rests.append)
+    pace = MaintenanceThrottle(1.0, clock, rests.append, bytes_per_s=1000.0)
+    free = MaintenanceThrottle(1.0, clock, rests.append)
     for total in (500, 500, 20_500):
-        pace.moved(total)
-        pace.rest()
-        free.moved(total)
-        free.rest()
-    pace.rest()
-    assert rests == [0.5, 0.0, 0.0, 0.0, REST_S_MAX, 0.0, 20.0 - REST_S_MAX]
+        pace.record_bytes(total)
+        pace.sleep()
+        free.record_bytes(total)
+        free.sleep()
+    pace.sleep()
+    assert rests == [0.5, 0.0, 0.0, 0.0, SLEEP_S_MAX, 0.0, 20.0 - SLEEP_S_MAX]
 
 
 def test_report_counts_the_bytes_that_a_merge_reads_and_writes(here: lake.Lake) -> None:
@@ -659,7 +664,7 @@ class Scripted:
     """A fake scheduler whose steps have predefined outcomes."""
 
     def __init__(self, *ends: str | Exception | None) -> None:
-        self.report = Report()
+        self.report = MaintenanceReport()
         self.ends = list(ends)
         self.emptied = threading.Event()
 
@@ -674,11 +679,11 @@ class Scripted:
         return end
 
 
-def thread(steps: Scripted, monkeypatch: pytest.MonkeyPatch) -> tuple[UpkeepThread, list[str]]:
+def thread(steps: Scripted, monkeypatch: pytest.MonkeyPatch) -> tuple[MaintenanceThread, list[str]]:
     """A maintenance thread with short delays."""
     monkeypatch.setattr("stream_jobs.worker.maintenance_thread._IDLE_S", 0.001)
     alarms: list[str] = []
-    return UpkeepThread(lambda: steps, 1.0, ManualClock(), alarms.append), alarms
+    return MaintenanceThread(lambda: steps, 1.0, ManualClock(), alarms.append), alarms
 
 
 def test_maintenance_thread_counts_an_error_and_continues(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -728,4 +733,4 @@ def test_unexpected_error_stops_the_thread_with_an_alert(monkeypatch: pytest.Mon
 
 
 def test_default_policy_limits_file_size_and_memory() -> None:
-    assert (Policy().file_bytes, Policy().memory_bytes) == (128 << 20, 256 << 20)
+    assert (MaintenancePolicy().file_bytes, MaintenancePolicy().memory_bytes) == (128 << 20, 256 << 20)

@@ -17,7 +17,7 @@ from lake.names.checker import NameChecker, check_names
 from lake.names.references import Kind, Reference, list_query_references
 from lake.names.watch import NameWatch
 from lake.query import distinct_values
-from lake.tables.staging import Link
+from lake.tables.staging import PositionUpdate
 from tests.kit.named_rows import readings_named, stream_rows, texts_named
 
 
@@ -130,8 +130,10 @@ def test_warning_clears_when_the_reading_is_in_uncommitted_rows(lake: Commits) -
     lake.write({"readings": readings_named("temperature")})
     checker = NameChecker()
     assert checker.check(lake.snapshot(), reading("rpm"))
-    link = Link(job="readings", partition=0, origin_transaction=0, offset=1, topic_id="", last_record_crc=0, state=b"")
-    assert lake.hold({"readings": readings_named("rpm")}, [link])
+    link = PositionUpdate(
+        job="readings", partition=0, origin_transaction=0, offset=1, topic_id="", last_record_crc=0, state=b""
+    )
+    assert lake.expose_uncommitted({"readings": readings_named("rpm")}, [link])
     assert checker.check(lake.snapshot(), reading("rpm")) == []
 
 

@@ -16,8 +16,8 @@ import pytest
 import lake
 from edgewater.errors import RejectError
 from lake.query import connection_cache
-from lake.query.engine import Limits, Relation, run, run_own
-from lake.tables.delta import files_at
+from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
+from lake.tables.delta import read_file_list
 from tests.kit.lake_rows import readings
 
 _COUNT = "SELECT count(*) FROM readings"
@@ -26,11 +26,11 @@ _COUNT = "SELECT count(*) FROM readings"
 @pytest.fixture
 def here(tmp_path: Path) -> Iterator[lake.Lake]:
     """A lake with 10 readings and an empty cache."""
-    connection_cache.close_kept()
+    connection_cache.close_cached_databases()
     with lake.open(tmp_path / "lake", create=True) as opened:
         opened.commit({"readings": readings(10)})
         yield opened
-    connection_cache.close_kept()
+    connection_cache.close_cached_databases()
 
 
 @pytest.fixture
@@ -44,10 +44,10 @@ def made(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
     def listing(*arguments: object) -> object:
         found.append("files")
-        return files_at(*arguments)  # type: ignore[arg-type]
+        return read_file_list(*arguments)  # type: ignore[arg-type]
 
     monkeypatch.setattr("duckdb.connect", connecting)
-    monkeypatch.setattr("lake.tables.delta.files_at", listing)
+    monkeypatch.setattr("lake.tables.delta.read_file_list", listing)
     return found
 
 
@@ -139,7 +139,7 @@ def test_instance_is_not_reused_after_a_partly_read_result(here: lake.Lake, made
 def test_concurrent_queries_get_separate_instances(here: lake.Lake) -> None:
     with ThreadPoolExecutor(8) as threads:
         assert {*threads.map(lambda _: _count(here), range(40))} == {10}
-    assert 0 < len(connection_cache._kept) <= connection_cache.KEPT_MAX
+    assert 0 < len(connection_cache._cached_databases) <= connection_cache.CACHED_DATABASES_MAX
 
 
 def test_spill_folder_is_deleted_after_each_query_and_replaced_if_unavailable(
@@ -150,7 +150,7 @@ def test_spill_folder_is_deleted_after_each_query_and_replaced_if_unavailable(
     monkeypatch.setattr("tempfile.tempdir", str(place))
     assert [_count(here), _count(here)] == [10, 10]
     assert os.listdir(place) == []
-    taken = connection_cache._kept[0].spill
+    taken = connection_cache._cached_databases[0].spill
     taken.mkdir()
     assert _count(here) == 10
     assert os.listdir(place) == [taken.name]
@@ -159,10 +159,10 @@ def test_spill_folder_is_deleted_after_each_query_and_replaced_if_unavailable(
 def test_forked_child_inherits_no_cached_instance(here: lake.Lake) -> None:
     """The child would wait at exit for threads that it does not have."""
     assert _count(here) == 10
-    assert connection_cache._kept
+    assert connection_cache._cached_databases
     child = os.fork()
     if child == 0:
-        os._exit(len(connection_cache._kept))
+        os._exit(len(connection_cache._cached_databases))
     assert os.waitpid(child, 0)[1] == 0
     assert _count(here) == 10
 
@@ -172,7 +172,7 @@ def test_internal_queries_share_one_instance_across_commits(here: lake.Lake, mad
     def count(device: str = "pi4") -> int:
         relation = here.snapshot().relation("readings")
         sql = "SELECT count(*) AS n FROM readings WHERE device = ?"
-        return int(run_own(relation, sql, [device], Limits(9, 100_000_000)).dicts()[0]["n"])
+        return int(run_internal_query(relation, sql, [device], QueryLimits(9, 100_000_000)).dicts()[0]["n"])
 
     for seq in range(2, 5):
         assert count() == 10 * seq - 10
@@ -194,7 +194,7 @@ def test_object_store_queries_share_one_instance_but_not_their_files(here: lake.
         relations.append(Relation("readings", columns, files, filesystem=pyarrow.fs.LocalFileSystem()))
         here.commit({"readings": readings(10, seq=seq)})
     for relation, rows in ((relations[0], 10), (relations[1], 20), (relations[0], 10)):
-        assert run([relation], _COUNT, keep=True).arrow().column(0)[0].as_py() == rows
+        assert run_query([relation], _COUNT, keep=True).arrow().column(0)[0].as_py() == rows
     assert made.count("duckdb") == 1
 
 

@@ -16,9 +16,9 @@ import pytest
 import lake
 from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
-from lake.query.engine import Limits, Relation, _set_up, run
+from lake.query.engine import QueryLimits, Relation, _create_views_and_lock_down, run_query
 from lake.tables.aggregate import partials_from
-from lake.tables.schema import KNOWN_TABLES
+from lake.tables.schema import BUILTIN_TABLES
 from lake.transaction_log.records import Column
 from tests.kit.lake_rows import START_US, readings
 from tests.kit.wait import DEADLINE_S
@@ -46,7 +46,7 @@ def _value(snapshot: lake.Snapshot, sql: str) -> object:
 def test_query_returns_all_rows_with_exactly_the_tables_columns(snapshot: lake.Snapshot) -> None:
     answer = snapshot.query("SELECT * FROM readings").arrow()
     assert answer.num_rows == 400
-    assert answer.column_names == KNOWN_TABLES["readings"].names
+    assert answer.column_names == BUILTIN_TABLES["readings"].names
     assert answer.schema.field("ts").type == pa.timestamp("us", tz="UTC")
 
 
@@ -74,7 +74,7 @@ def test_builtin_tables_are_empty_before_they_exist(snapshot: lake.Snapshot, tmp
     assert _value(snapshot, "SELECT count(*) FROM dead_letters") == 0
     empty = lake.open(tmp_path / "empty", create=True).snapshot()
     assert empty.transaction == 0
-    for name, schema in KNOWN_TABLES.items():
+    for name, schema in BUILTIN_TABLES.items():
         answer = empty.query(f"SELECT * FROM {name}").arrow()
         assert answer.num_rows == 0
         assert answer.schema.names == schema.names
@@ -244,7 +244,7 @@ def test_query_sees_no_secrets_and_a_locked_configuration(snapshot: lake.Snapsho
 def test_progress_bar_is_disabled(tmp_path: Path) -> None:
     """It would appear in workers' logs and between the rows of a result."""
     with duckdb.connect(":memory:") as connection:
-        _set_up(connection, [], str(tmp_path), Limits())
+        _create_views_and_lock_down(connection, [], str(tmp_path), QueryLimits())
         assert connection.execute("SELECT current_setting('enable_progress_bar')").fetchone() == (False,)
 
 
@@ -287,13 +287,13 @@ def test_reading_a_table_without_naming_it_raises() -> None:
     """Files are listed only for named tables, so the table would otherwise look empty."""
     relation = Relation("t", (Column("a", "long"),), None)
     with pytest.raises(RejectError, match="has to be named plainly"):
-        run([relation], "SELECT * FROM t")
-    assert run([relation], "DESCRIBE t").arrow().num_rows == 1
+        run_query([relation], "SELECT * FROM t")
+    assert run_query([relation], "DESCRIBE t").arrow().num_rows == 1
 
 
 def test_columns_missing_from_files_are_null(snapshot: lake.Snapshot) -> None:
     columns = (Column("name", "string"), Column("added", "long"))
-    answer = run([Relation("t", columns, snapshot.files("readings"), True)], "SELECT name, added FROM t").arrow()
+    answer = run_query([Relation("t", columns, snapshot.files("readings"), True)], "SELECT name, added FROM t").arrow()
     assert (answer.num_rows, answer["added"].null_count) == (400, 400)
 
 
@@ -320,9 +320,9 @@ def test_scan_skips_files_by_their_statistics(snapshot: lake.Snapshot, monkeypat
 
     def counting(relations: list[Relation], sql: str, parameters: list[object]) -> lake.Result:
         read.append(len(relations[0].files or []))
-        return run(relations, sql, parameters)
+        return run_query(relations, sql, parameters)
 
-    monkeypatch.setattr("lake.query.engine.run", counting)
+    monkeypatch.setattr("lake.query.engine.run_query", counting)
     assert snapshot.scan("readings", device="pi4").num_rows == 200
     assert snapshot.scan("readings", start=datetime(2100, 1, 1, tzinfo=UTC)).num_rows == 0
     assert snapshot.scan("readings", end=datetime(2000, 1, 1, tzinfo=UTC)).num_rows == 0
@@ -333,7 +333,7 @@ def test_scan_result_converts_to_arrow_pandas_and_polars(snapshot: lake.Snapshot
     start = datetime.fromtimestamp(START_US / 1e6, UTC)
     table = snapshot.table("readings")
     assert table.name == "readings"
-    assert table.schema == KNOWN_TABLES["readings"]
+    assert table.schema == BUILTIN_TABLES["readings"]
     rows = table.scan(
         ["ts", "value"], device="pi4", start=start.isoformat(), end=f"{start + timedelta(seconds=5):%FT%TZ}"
     )
@@ -372,7 +372,7 @@ def test_scan_rejects_unknown_names_and_times_without_a_zone(
 def test_temporary_disk_space_is_limited(tmp_path: Path) -> None:
     """DuckDB's default is 90 % of the free disk space."""
     with duckdb.connect(":memory:") as connection:
-        _set_up(connection, [], str(tmp_path), Limits())
+        _create_views_and_lock_down(connection, [], str(tmp_path), QueryLimits())
         assert connection.execute("SELECT current_setting('max_temp_directory_size')").fetchone() == ("14.9 GiB",)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lake.query.errors import NAMES_MAX, explained
+from lake.query.errors import NAMES_MAX, explain_query_error
 
 RELATIONS = {"readings": ["ts", "name", "value"], "readings_1m": ["minute", "mean"]}
 
@@ -41,23 +41,27 @@ _PLACE = "LINE 1: FROM reading\n             ^"
     ],
 )
 def test_explanation_keeps_the_position_and_replaces_suggestions(reason: str, text: str) -> None:
-    assert explained(reason, "SELECT 1 FROM readings r", RELATIONS) == f"the query failed: {text}"
+    assert explain_query_error(reason, "SELECT 1 FROM readings r", RELATIONS) == f"the query failed: {text}"
 
 
 def test_permission_error_says_what_a_query_may_read() -> None:
-    text = explained('Permission Error: Cannot access file "/etc/passwd"', "", RELATIONS)
+    text = explain_query_error('Permission Error: Cannot access file "/etc/passwd"', "", RELATIONS)
     assert text == 'a query reads the lake\'s tables and nothing else: Cannot access file "/etc/passwd"'
 
 
 def test_out_of_memory_and_out_of_disk_get_different_messages() -> None:
-    memory = explained("Out of Memory Error: failed to allocate data of size 16.0 MiB (1/2 used)\n\n* SET x", "", {})
+    memory = explain_query_error(
+        "Out of Memory Error: failed to allocate data of size 16.0 MiB (1/2 used)\n\n* SET x", "", {}
+    )
     assert memory.startswith("the query needs more memory than allowed: failed to allocate data of size 16.0 MiB")
     assert "SET" not in memory
-    disk = explained("Out of Memory Error: failed to offload data block of size 1\nmax_temp_directory_size", "", {})
+    disk = explain_query_error(
+        "Out of Memory Error: failed to offload data block of size 1\nmax_temp_directory_size", "", {}
+    )
     assert disk.startswith("the query needs more temporary disk space than allowed: ")
 
 
 def test_long_list_of_names_is_truncated() -> None:
     many = {f"t{index:03}": ["a"] for index in range(NAMES_MAX + 5)}
-    text = explained("Catalog Error: Table with name x does not exist!", "", many)
+    text = explain_query_error("Catalog Error: Table with name x does not exist!", "", many)
     assert text.endswith(" and 5 more")

@@ -22,10 +22,10 @@ import pyarrow.parquet as pq
 import pytest
 
 import lake
-from lake.query.engine import run
+from lake.query.engine import run_query
 from lake.tables import parquet_writer
-from lake.user_transactions.predicates import condition
-from lake.user_transactions.row_deletion import removed
+from lake.user_transactions.predicates import parse_predicate
+from lake.user_transactions.row_deletion import plan_deletion
 from tests.kit.lake_keeper import keep
 
 _NAN, _INF = math.nan, math.inf
@@ -92,7 +92,7 @@ def _rows(answer: pa.Table) -> str:
     return repr([tuple(row.values()) for row in answer.to_pylist()])
 
 
-def _bounds_of_all_columns(seen: parquet_writer._Seen, *, is_whole: bool) -> list[str]:
+def _bounds_of_all_columns(seen: parquet_writer._StatisticsCollector, *, is_whole: bool) -> list[str]:
     return seen._schema.names
 
 
@@ -101,7 +101,7 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[lake.Snapshot
     """The test tables, in files that have bounds for all columns."""
     with lake.open(tmp_path_factory.mktemp("nan"), create=True) as here:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(parquet_writer._Seen, "bounded", _bounds_of_all_columns)
+            patch.setattr(parquet_writer._StatisticsCollector, "bounded", _bounds_of_all_columns)
             for at in range(max(map(len, _FILES.values()))):
                 here.commit({table: parts[at] for table in _FILES if at < len(parts := _parts(table))})
         yield here.snapshot()
@@ -136,7 +136,7 @@ def test_results_equal_those_of_native_duckdb_tables(
     wrong = []
     for each, table, column in itertools.product(_ANSWERS, _FILES, _TYPES):
         sql = _about(each, table, column)
-        found, right = _rows(run(relations, sql, keep=True).arrow()), _rows(plain.sql(sql).to_arrow_table())
+        found, right = _rows(run_query(relations, sql, keep=True).arrow()), _rows(plain.sql(sql).to_arrow_table())
         if found != right:
             wrong.append(f"{sql}: {found}, right is {right}")
     assert not wrong
@@ -148,7 +148,7 @@ def test_delete_removes_exactly_the_matching_rows(
 ) -> None:
     for table in _FILES:
         gone = plain.sql(f"SELECT id FROM {table} WHERE {where}").to_arrow_table()["id"].to_pylist()
-        found = removed(snapshot, table, [condition(table, where, (), snapshot.columns(table))])
+        found = plan_deletion(snapshot, table, [parse_predicate(table, where, (), snapshot.columns(table))])
         assert (found.rows if found else 0) == len(gone), table
         rest = [value for part in found.removal.rest for value in part["id"].to_pylist()] if found else []
         partly = {value // 10 for value in gone}
@@ -161,7 +161,7 @@ def test_nan_survives_deletes_compaction_and_widening(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: pa.DataType
 ) -> None:
     with lake.open(tmp_path / "lake", create=True) as here:
-        monkeypatch.setattr(parquet_writer._Seen, "bounded", _bounds_of_all_columns)
+        monkeypatch.setattr(parquet_writer._StatisticsCollector, "bounded", _bounds_of_all_columns)
         for at in range(9):
             here.commit({"t": pa.table({"id": [3 * at, 3 * at + 1, 3 * at + 2], "v": pa.array([1.0, _NAN, at], kind)})})
         monkeypatch.undo()

@@ -10,16 +10,16 @@ import pytest
 
 import lake
 from lake.query import per_file_cache
-from lake.query.engine import Limits, run_own
+from lake.query.engine import QueryLimits, run_internal_query
 from tests.kit.lake_rows import readings
 
-LIMITS = Limits(30.0, 500_000_000)
+LIMITS = QueryLimits(30.0, 500_000_000)
 
 
 @pytest.fixture
 def here(tmp_path: Path) -> Iterator[lake.Lake]:
     """A lake with three files and an empty cache."""
-    per_file_cache._kept.clear()
+    per_file_cache._cache.clear()
     with lake.open(tmp_path / "la[k]e", create=True) as opened:
         for seq, device in enumerate(("pi4", "pi5", "pi4")):
             opened.commit({"readings": readings(10, seq=seq, device=device)})
@@ -33,16 +33,16 @@ def read(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
     def running(relation: lake.query.engine.Relation, *rest: object) -> object:
         found.append(len(relation.files or ()))
-        return run_own(relation, *rest)  # type: ignore[arg-type]
+        return run_internal_query(relation, *rest)  # type: ignore[arg-type]
 
-    monkeypatch.setattr("lake.query.per_file_cache.run_own", running)
+    monkeypatch.setattr("lake.query.per_file_cache.run_internal_query", running)
     return found
 
 
 def counted(snapshot: lake.Snapshot, device: str = "pi4") -> list[int]:
     """Return the number of rows of `device` in each file that has any."""
     relation, live = snapshot.relation("readings"), snapshot.files("readings")
-    found: pa.Table = per_file_cache.by_file(relation, live, "count(*) AS rows", "device = ?", [device], LIMITS)
+    found: pa.Table = per_file_cache.query_per_file(relation, live, "count(*) AS rows", "device = ?", [device], LIMITS)
     return [count for count in found["rows"].to_pylist() if count]
 
 
@@ -63,17 +63,17 @@ def test_removed_files_are_dropped_from_the_cache(here: lake.Lake, read: list[in
     files = here.snapshot().files("readings")
     assert sum(counted(here.snapshot())) == 10
     assert read == [3, len(files)]
-    assert [{*known} for _, known in per_file_cache._kept.values()] == [{*files}]
+    assert [{*known} for _, known in per_file_cache._cache.values()] == [{*files}]
 
 
 def test_cache_evicts_the_oldest_query_and_skips_oversized_results(
     here: lake.Lake, read: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lake.query.per_file_cache.KEPT_BYTES", 13_000)
+    monkeypatch.setattr("lake.query.per_file_cache.CACHE_BYTES_MAX", 13_000)
     for device in ("pi4", "pi5", "pi4", "pi6", "pi4", "pi5"):
         counted(here.snapshot(), device)
     assert read == [3, 3, 3, 3]
-    monkeypatch.setattr("lake.query.per_file_cache.KEPT_BYTES", 12_000)
+    monkeypatch.setattr("lake.query.per_file_cache.CACHE_BYTES_MAX", 12_000)
     counted(here.snapshot(), "pi7")
     counted(here.snapshot(), "pi7")
     assert read == [3] * 6

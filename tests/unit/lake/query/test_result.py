@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from edgewater.errors import RejectError
-from edgewater.text.tables import escaped
+from edgewater.text.tables import escape_text
 from lake.query.output_formats import write_csv, write_parquet
 from lake.query.result import Result
 
@@ -195,8 +195,8 @@ def test_result_implements_the_arrow_stream_interface() -> None:
 
 
 def test_escaping_changes_only_unprintable_characters() -> None:
-    assert escaped("grüß 你好") == "grüß 你好"
-    assert escaped("a\nb\x9b\u202e") == "a\\nb\\x9b\\u202e"
+    assert escape_text("grüß 你好") == "grüß 你好"
+    assert escape_text("a\nb\x9b\u202e") == "a\\nb\\x9b\\u202e"
 
 
 def test_result_converts_to_data_frames_under_both_method_names() -> None:

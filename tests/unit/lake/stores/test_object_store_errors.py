@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from lake.stores.object_store_errors import REASON_CHARACTERS_MAX, reason, stop
+from lake.stores.object_store_errors import REASON_CHARACTERS_MAX, summarize_store_error, to_permanent_error
 from lake.stores.object_store_url import StoreAddress
 
-ADDRESS = StoreAddress.of("s3://bucket/lake", {"AWS_ENDPOINT_URL": "http://127.0.0.1:9000"})
+ADDRESS = StoreAddress.parse("s3://bucket/lake", {"AWS_ENDPOINT_URL": "http://127.0.0.1:9000"})
 WRONG_KEY = """Generic S3 error: Error performing GET http://127.0.0.1:9000/bucket/a in 8ms - Server returned non-2xx \
 status code: 403 Forbidden: <?xml version="1.0" encoding="UTF-8"?>
 <Error><Code>SignatureDoesNotMatch</Code><Message>The signature does not match.</Message>
@@ -18,16 +18,16 @@ Generic { body: "<AWSAccessKeyId>AKIAEXAMPLE</AWSAccessKeyId>" }"""
 
 
 def test_summary_has_code_and_message_but_no_key_id_or_debug_output() -> None:
-    assert reason(WRONG_KEY) == (
+    assert summarize_store_error(WRONG_KEY) == (
         "Generic S3 error: Error performing GET http://127.0.0.1:9000/bucket/a in 8ms - Server returned non-2xx status "
         "code: 403 Forbidden: SignatureDoesNotMatch: The signature does not match."
     )
 
 
 def test_summary_of_a_long_or_malformed_error_is_short() -> None:
-    assert len(reason("x" * 10_000)) == REASON_CHARACTERS_MAX
-    assert reason("503: <Error><Code>SlowDown</Code><Mess") == "503: SlowDown"
-    assert reason("<Error/>") == "an error without a code"
+    assert len(summarize_store_error("x" * 10_000)) == REASON_CHARACTERS_MAX
+    assert summarize_store_error("503: <Error><Code>SlowDown</Code><Mess") == "503: SlowDown"
+    assert summarize_store_error("<Error/>") == "an error without a code"
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_summary_of_a_long_or_malformed_error_is_short() -> None:
     ],
 )
 def test_permanent_error_names_the_store_and_the_fix(text: str, wanted: str) -> None:
-    error = stop(ADDRESS, text)
+    error = to_permanent_error(ADDRESS, text)
     assert error is not None
     assert wanted in str(error)
     assert str(error).startswith("s3://bucket/lake at http://127.0.0.1:9000 cannot be used: ")
@@ -61,4 +61,4 @@ def test_permanent_error_names_the_store_and_the_fix(text: str, wanted: str) -> 
     ],
 )
 def test_temporary_error_is_not_classified_as_permanent(text: str) -> None:
-    assert stop(ADDRESS, text) is None
+    assert to_permanent_error(ADDRESS, text) is None

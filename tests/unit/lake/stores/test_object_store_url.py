@@ -15,7 +15,7 @@ KEYS = {
 
 
 def test_address_reads_aws_variables_in_order_of_precedence() -> None:
-    address = StoreAddress.of(
+    address = StoreAddress.parse(
         "s3://my-bucket/site=a/lake/",
         {
             **KEYS,
@@ -37,14 +37,14 @@ def test_address_reads_aws_variables_in_order_of_precedence() -> None:
 
 
 def test_address_without_variables_defaults_to_amazon_and_no_keys() -> None:
-    address = StoreAddress.of("s3://bucket/lake", {"AWS_SESSION_TOKEN": "left over", "AWS_ACCESS_KEY_ID": ""})
+    address = StoreAddress.parse("s3://bucket/lake", {"AWS_SESSION_TOKEN": "left over", "AWS_ACCESS_KEY_ID": ""})
     assert address.options() == {"aws_region": "us-east-1"}
     assert address.server == "Amazon S3 in us-east-1"
     assert not address.allows_http
 
 
 def test_address_hides_credentials_in_repr_and_str() -> None:
-    address = StoreAddress.of("s3://bucket/lake", KEYS)
+    address = StoreAddress.parse("s3://bucket/lake", KEYS)
     for shown in (repr(address), str(address), address.server, f"{[address]}"):
         assert not any(value in shown for value in KEYS.values())
 
@@ -70,7 +70,7 @@ def test_address_hides_credentials_in_repr_and_str() -> None:
 def test_invalid_url_is_rejected_without_revealing_secrets(url: str, message: str) -> None:
     assert is_url(url)
     with pytest.raises(StopError, match=message) as caught:
-        StoreAddress.of(url, {})
+        StoreAddress.parse(url, {})
     assert "secret-word" not in str(caught.value)
 
 
@@ -88,5 +88,5 @@ def test_invalid_url_is_rejected_without_revealing_secrets(url: str, message: st
 )
 def test_incomplete_keys_or_invalid_endpoint_are_rejected(variables: dict[str, str], message: str) -> None:
     with pytest.raises(StopError, match=message) as caught:
-        StoreAddress.of("s3://bucket/lake", variables)
+        StoreAddress.parse("s3://bucket/lake", variables)
     assert "only-me" not in str(caught.value)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import RejectError
-from edgewater.protocol.streams import READINGS, TABLES_TAKEN
+from edgewater.protocol.streams import READINGS, RESERVED_TABLES
 from lake.stores import paths
-from lake.tables.schema import KNOWN_TABLES
+from lake.tables.schema import BUILTIN_TABLES
 
 
 def test_staging_base_is_parsed_only_from_valid_ids() -> None:
@@ -19,7 +19,7 @@ def test_staging_base_is_parsed_only_from_valid_ids() -> None:
 
 def test_record_numbers_are_sorted_and_other_names_ignored() -> None:
     names = [paths.transaction_path(number).rpartition("/")[2] for number in (10, 9, 123456789)]
-    assert paths.numbers_in([*names, "staging", "1.json", names[0] + ".tmp"]) == [9, 10, 123456789]
+    assert paths.parse_record_numbers([*names, "staging", "1.json", names[0] + ".tmp"]) == [9, 10, 123456789]
 
 
 @pytest.mark.parametrize("name", ["", "1a", "A", "a-b", "a.b", "a/b", "../x", "x" * 64, "readings_partials", "a\n"])
@@ -34,10 +34,10 @@ def test_valid_table_name_is_accepted() -> None:
 
 def test_reserved_stream_names_match_the_builtin_tables() -> None:
     """Devices cannot import the lake, so they have their own list."""
-    assert {*KNOWN_TABLES} == {READINGS, *TABLES_TAKEN}
+    assert {*BUILTIN_TABLES} == {READINGS, *RESERVED_TABLES}
 
 
 def test_data_files_sort_newest_first_and_then_by_numeric_index() -> None:
     old, new = (paths.new_staging(base) for base in (0x9, 0x10))
     files = [paths.data_path("t", staging, index).rpartition("/")[2] for staging in (new, old) for index in range(11)]
-    assert paths.newest_first(sorted(files)) == files
+    assert paths.sort_data_files(sorted(files)) == files

@@ -84,7 +84,7 @@ def test_full_disk_raises_retry_error_and_creates_nothing(
 
 
 def _wait_alone(root: Path, here: Connection) -> None:
-    with DirectoryStorage(root).alone("transactions"):
+    with DirectoryStorage(root).lock_exclusively("transactions"):
         here.send("in")
         here.recv()
 
@@ -96,21 +96,24 @@ def test_exclusive_lock_blocks_others_until_its_holder_is_killed(tmp_path: Path)
     process = multiprocessing.get_context("fork").Process(target=_wait_alone, args=(tmp_path, here))
     process.start()
     assert there.poll(30)
-    with pytest.raises(RetryError, match="another process is repairing transactions"), storage.alone("transactions"):
+    with (
+        pytest.raises(RetryError, match="another process is repairing transactions"),
+        storage.lock_exclusively("transactions"),
+    ):
         pass
     process.kill()
     process.join(DEADLINE_S)
-    with storage.alone("transactions"):
+    with storage.lock_exclusively("transactions"):
         pass
-    with pytest.raises(RetryError, match="locking missing failed"), storage.alone("missing"):
+    with pytest.raises(RetryError, match="locking missing failed"), storage.lock_exclusively("missing"):
         pass
 
 
 def test_paused_writer_does_not_block_the_write_queue(tmp_path: Path) -> None:
     one, other = DirectoryStorage(tmp_path), DirectoryStorage(tmp_path)
-    with one.turn("."), other.turn("."):
+    with one.queue_for_write("."), other.queue_for_write("."):
         pass
-    with pytest.raises(RetryError, match="opening nowhere"), one.turn("nowhere"):
+    with pytest.raises(RetryError, match="opening nowhere"), one.queue_for_write("nowhere"):
         pass
 
 

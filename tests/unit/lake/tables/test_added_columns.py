@@ -14,10 +14,17 @@ from deltalake.schema import PrimitiveType
 import lake
 from edgewater.errors import FencedError, LimitError, RejectError, StopError
 from lake.tables.aggregate import partials_from
-from lake.tables.schema import COLUMNS_MAX, DEAD_LETTERS, KNOWN_TABLES, columns_of, columns_with, known_columns
-from lake.transaction_log.log_state import LogState, Parameters
-from lake.transaction_log.records import Abort, Change, Column, Decision
-from lake.transaction_log.schema_rules import grown, grows_only
+from lake.tables.schema import (
+    BUILTIN_TABLES,
+    COLUMNS_MAX,
+    DEAD_LETTERS,
+    add_builtin_columns,
+    columns_from_schema,
+    extend_columns,
+)
+from lake.transaction_log.log_state import LakeParameters, LogState
+from lake.transaction_log.records import Abort, Column, Decision, TableChange
+from lake.transaction_log.schema_rules import evolve_schema, keeps_file_types_consistent
 from tests.kit.lake_rows import readings
 
 A, B = Column("a", "long"), Column("b", "string")
@@ -172,7 +179,7 @@ def test_builtin_table_from_an_older_release_gains_its_new_columns(
 ) -> None:
     old = pa.schema([field for field in DEAD_LETTERS if field.name != "job"])
     with monkeypatch.context() as before:
-        before.setitem(KNOWN_TABLES, "dead_letters", old)
+        before.setitem(BUILTIN_TABLES, "dead_letters", old)
         here.commit({"dead_letters": pa.table({"reason": ["r1"]})})
         assert "job" not in [column.name for column in here.snapshot().columns("dead_letters")]
     sql = "SELECT reason, job FROM dead_letters ORDER BY reason"
@@ -184,29 +191,29 @@ def test_builtin_table_from_an_older_release_gains_its_new_columns(
 
 
 def test_evolve_schema_appends_new_columns_and_rejects_other_changes() -> None:
-    assert grown((A, B), (B, A)) == (A, B)
-    assert grown((A, B), (A,)) == (A, B)
-    assert grown((A,), (B, A)) == (A, B)
-    assert grown((), (A, B)) == (A, B)
-    assert grown((A,), (Column("a", "string"),)) is None
-    assert grown((A,), (Column("a", "integer"),)) is None
-    assert grown((Column("a", "integer"),), (B, A)) == (A, B)
-    assert grown((A,), (Column("A", "long"),)) is None
-    assert grown((A,), (Column("a", "long", "sum"),)) is None
-    assert grown((A,), tuple(Column(f"c{i}", "long") for i in range(COLUMNS_MAX))) is None
+    assert evolve_schema((A, B), (B, A)) == (A, B)
+    assert evolve_schema((A, B), (A,)) == (A, B)
+    assert evolve_schema((A,), (B, A)) == (A, B)
+    assert evolve_schema((), (A, B)) == (A, B)
+    assert evolve_schema((A,), (Column("a", "string"),)) is None
+    assert evolve_schema((A,), (Column("a", "integer"),)) is None
+    assert evolve_schema((Column("a", "integer"),), (B, A)) == (A, B)
+    assert evolve_schema((A,), (Column("A", "long"),)) is None
+    assert evolve_schema((A,), (Column("a", "long", "sum"),)) is None
+    assert evolve_schema((A,), tuple(Column(f"c{i}", "long") for i in range(COLUMNS_MAX))) is None
 
 
 def test_file_type_check_accepts_additions_and_rejects_conflicts() -> None:
-    log_state = LogState(Parameters())
-    assert grows_only(log_state, Decision("s", {"t": Change()}))
-    assert grows_only(log_state, Decision("s", {"t": Change((A, B))}))
-    assert not grows_only(log_state, Decision("s", {"t": Change((A, Column("A", "long")))}))
+    log_state = LogState(LakeParameters())
+    assert keeps_file_types_consistent(log_state, Decision("s", {"t": TableChange()}))
+    assert keeps_file_types_consistent(log_state, Decision("s", {"t": TableChange((A, B))}))
+    assert not keeps_file_types_consistent(log_state, Decision("s", {"t": TableChange((A, Column("A", "long")))}))
 
 
 def test_schema_helpers_return_unchanged_columns_if_nothing_is_new() -> None:
-    columns = columns_of(DEAD_LETTERS, "dead_letters")
-    assert columns_with(columns, DEAD_LETTERS, "dead_letters") is columns
-    assert known_columns(columns, "dead_letters") == columns
-    assert known_columns((A,), "t") == (A,)
+    columns = columns_from_schema(DEAD_LETTERS, "dead_letters")
+    assert extend_columns(columns, DEAD_LETTERS, "dead_letters") is columns
+    assert add_builtin_columns(columns, "dead_letters") == columns
+    assert add_builtin_columns((A,), "t") == (A,)
     foreign = (Column("job", "long"),)
-    assert known_columns(foreign, "dead_letters") == foreign
+    assert add_builtin_columns(foreign, "dead_letters") == foreign

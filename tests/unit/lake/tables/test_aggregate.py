@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater.errors import RejectError
-from lake.tables.aggregate import fold_sql, partials_from
+from lake.tables.aggregate import build_merge_sql, partials_from
 from lake.tables.schema import READINGS_1M
 from lake.transaction_log.records import Column
 from tests.kit.lake_rows import START_US, readings
@@ -79,6 +79,6 @@ def test_unknown_merge_rule_is_rejected_with_the_column_and_next_step() -> None:
     with pytest.raises(
         RejectError, match=r"column 'x' folds by 'hyperloglog'.*upgrade it, or read the table's _partials"
     ):
-        fold_sql([Column("k", "string", "key"), Column("x", "binary", "hyperloglog")], "t")
+        build_merge_sql([Column("k", "string", "key"), Column("x", "binary", "hyperloglog")], "t")
     with pytest.raises(RejectError, match="column 'x' folds by None"):
-        fold_sql([Column("k", "string", "key"), Column("x", "long")], "t")
+        build_merge_sql([Column("k", "string", "key"), Column("x", "long")], "t")

@@ -11,13 +11,13 @@ from deltalake import DeltaTable
 
 from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
-from lake.tables.delta import DeltaLog, files_at
-from lake.tables.schema import columns_of
-from lake.transaction_log.records import Change, File, RemovedFile
+from lake.tables.delta import DeltaLog, read_file_list
+from lake.tables.schema import columns_from_schema
+from lake.transaction_log.records import File, RemovedFile, TableChange
 
 FOLDER = "tables/t"
-COLUMNS = columns_of(pa.schema([("a", pa.int64())]), "t")
-CHANGES = {number: Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),)) for number in (1, 2, 3, 4)}
+COLUMNS = columns_from_schema(pa.schema([("a", pa.int64())]), "t")
+CHANGES = {number: TableChange(adds=(File(f"f{number}", 1, {"numRecords": 1}),)) for number in (1, 2, 3, 4)}
 
 
 def _log(storage: DirectoryStorage, published: int) -> DeltaLog:
@@ -55,7 +55,7 @@ def test_versions_from_the_first_damaged_one_are_removed_and_applied_again(
     log = _log(storage, version - 1)
     assert _versions(storage) == list(range(version))
     assert log.commit(COLUMNS, CHANGES, 4, 0) == max(1, version)
-    found = files_at(storage, FOLDER, max(1, version))["path"].to_pylist()
+    found = read_file_list(storage, FOLDER, max(1, version))["path"].to_pylist()
     assert sorted(found) == ["f1", "f2", "f3", "f4"]
 
 
@@ -68,14 +68,17 @@ def test_intact_unpublished_versions_are_not_written_again(storage: DirectorySto
 def test_only_one_process_repairs_the_log(storage: DirectoryStorage) -> None:
     _path(storage, 3).write_bytes(b"")
     slow = DeltaLog(storage, FOLDER, "id", 3600)
-    with storage.alone(f"{FOLDER}/_delta_log"), pytest.raises(RetryError, match="another process is repairing"):
+    with (
+        storage.lock_exclusively(f"{FOLDER}/_delta_log"),
+        pytest.raises(RetryError, match="another process is repairing"),
+    ):
         slow.start_from(2)
     assert _versions(storage) == [0, 1, 2, 3, 4]
     quick = _log(storage, 2)
     assert quick.commit(COLUMNS, CHANGES, 4, 0) == 3
     slow.start_from(2)
     assert slow.commit(COLUMNS, CHANGES, 4, 0) == 3
-    assert sorted(files_at(storage, FOLDER, 3)["path"].to_pylist()) == ["f1", "f2", "f3", "f4"]
+    assert sorted(read_file_list(storage, FOLDER, 3)["path"].to_pylist()) == ["f1", "f2", "f3", "f4"]
 
 
 def _never(*arguments: object, **options: object) -> None:
@@ -87,7 +90,7 @@ def test_version_after_a_cached_one_is_written_without_deltalake(
 ) -> None:
     log = _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == 4
-    gone = Change(
+    gone = TableChange(
         adds=(File("é", 7, {"numRecords": 1, "minValues": {"a": 1}, "maxValues": {"a": 1}}),),
         removes=(RemovedFile("f2", 1),),
         data_change=False,
@@ -96,8 +99,8 @@ def test_version_after_a_cached_one_is_written_without_deltalake(
         without.setattr("lake.tables.delta.DeltaTable", _never)
         for number in (5, 6):
             log.start_from(number - 1)
-            assert log.follows(COLUMNS)
-            change = gone if number == 6 else Change(adds=(File("f5", 1, {"numRecords": 1}),))
+            assert log.can_commit_directly(COLUMNS)
+            change = gone if number == 6 else TableChange(adds=(File("f5", 1, {"numRecords": 1}),))
             assert log.commit(COLUMNS, {**CHANGES, number: change}, number, 1_790_000_000_000) == number
     assert _path(storage, 5).read_bytes().count(b'"add":') == 1, "what the table has is not added again"
     table = DeltaTable(storage.location(FOLDER))
@@ -111,7 +114,7 @@ def test_version_after_a_cached_one_is_written_without_deltalake(
 
 @pytest.mark.parametrize(("is_new", "word"), [(True, b"true"), (False, b"false")])
 def test_data_change_flag_is_false_only_for_moved_rows(storage: DirectoryStorage, is_new: bool, word: bytes) -> None:
-    change = Change(adds=(File("f5", 1, {"numRecords": 1}),), removes=(RemovedFile("f2", 1),), data_change=is_new)
+    change = TableChange(adds=(File("f5", 1, {"numRecords": 1}),), removes=(RemovedFile("f2", 1),), data_change=is_new)
     assert _log(storage, 4).commit(COLUMNS, {5: change}, 5, 0) == 5
     assert _path(storage, 5).read_bytes().count(b'"dataChange":' + word) == 2
 
@@ -119,13 +122,13 @@ def test_data_change_flag_is_false_only_for_moved_rows(storage: DirectoryStorage
 def test_direct_commit_falls_back_if_another_process_wrote_the_version(storage: DirectoryStorage) -> None:
     log, other = _log(storage, 4), _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == other.commit(COLUMNS, CHANGES, 4, 0) == 4
-    more = {number: Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),)) for number in (5, 6)}
+    more = {number: TableChange(adds=(File(f"f{number}", 1, {"numRecords": 1}),)) for number in (5, 6)}
     other.start_from(4)
     assert other.commit(COLUMNS, {5: more[5]}, 5, 0) == 5
     log.start_from(4)
-    assert log.follows(COLUMNS)
+    assert log.can_commit_directly(COLUMNS)
     assert log.commit(COLUMNS, more, 6, 0) == 6
-    assert sorted(files_at(storage, FOLDER, 6)["path"].to_pylist()) == ["f1", "f2", "f3", "f4", "f5", "f6"]
+    assert sorted(read_file_list(storage, FOLDER, 6)["path"].to_pylist()) == ["f1", "f2", "f3", "f4", "f5", "f6"]
     assert DeltaTable(storage.location(FOLDER)).transaction_version("edgewater/id") == 6
 
 
@@ -135,14 +138,14 @@ def test_direct_commit_does_not_reuse_a_cleaned_up_version(storage: DirectorySto
     assert log.commit(COLUMNS, CHANGES, 4, 0) == other.commit(COLUMNS, CHANGES, 4, 0) == 4
     for number in (5, 6):
         other.start_from(number - 1)
-        change = Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
+        change = TableChange(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
         assert other.commit(COLUMNS, {number: change}, number, 0) == number
     DeltaTable(storage.location(FOLDER)).create_checkpoint()
     for number in range(6):
         _path(storage, number).unlink()
     log.start_from(6)
-    assert not log.follows(COLUMNS)
-    assert log.commit(COLUMNS, {7: Change(adds=(File("f7", 1, {"numRecords": 1}),))}, 7, 0) == 7
+    assert not log.can_commit_directly(COLUMNS)
+    assert log.commit(COLUMNS, {7: TableChange(adds=(File("f7", 1, {"numRecords": 1}),))}, 7, 0) == 7
     assert not _path(storage, 5).exists()
 
 
@@ -151,7 +154,7 @@ def test_table_with_a_delta_feature_is_always_committed_through_deltalake(storag
     log = _log(storage, 4)
     assert log.commit(COLUMNS, CHANGES, 4, 0) == 5
     log.start_from(5)
-    assert not log.follows(COLUMNS)
+    assert not log.can_commit_directly(COLUMNS)
 
 
 def _aged(storage: DirectoryStorage, age_s: int) -> None:
@@ -164,7 +167,7 @@ def _aged(storage: DirectoryStorage, age_s: int) -> None:
 def _go_on(log: DeltaLog, through: int) -> None:
     """Commit and publish one version after another, up to `through`."""
     for number in range(log._published + 1, through + 1):
-        change = Change(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
+        change = TableChange(adds=(File(f"f{number}", 1, {"numRecords": 1}),))
         assert log.commit(COLUMNS, {number: change}, number, 0) == number
         log.start_from(number)
         log.checkpoint_if_due()
@@ -179,11 +182,11 @@ def test_version_is_retained_from_the_time_its_successor_was_written(
     _aged(storage, 4200)
     _go_on(log, 20)
     assert _versions(storage)[0] == 10, "the checkpoint that version 19 is read from"
-    assert len(files_at(storage, FOLDER, 19)) == 19
+    assert len(read_file_list(storage, FOLDER, 19)) == 19
     _aged(storage, 4200)
     _go_on(log, 30)
     assert _versions(storage)[0] == 20
-    assert len(files_at(storage, FOLDER, 30)) == 30
+    assert len(read_file_list(storage, FOLDER, 30)) == 30
 
 
 def test_cleaned_up_versions_are_not_mistaken_for_damage(
@@ -198,7 +201,7 @@ def test_cleaned_up_versions_are_not_mistaken_for_damage(
     assert present[0] == 10
     slept = DeltaLog(storage, FOLDER, "id", 3600)
     with monkeypatch.context() as without:
-        without.setattr("lake.stores.storage.DirectoryStorage.alone", _never)
+        without.setattr("lake.stores.storage.DirectoryStorage.lock_exclusively", _never)
         with pytest.raises(RetryError, match="other processes advanced tables/t"):
             slept.start_from(4)
     assert _versions(storage) == present

@@ -12,7 +12,7 @@ import pytest
 from lake.stores.storage import DirectoryStorage
 from lake.tables.aggregate import partials_from
 from lake.tables.parquet_writer import STATISTIC_CHARACTERS_MAX, write_file
-from lake.tables.schema import READINGS, columns_of, fitted
+from lake.tables.schema import READINGS, columns_from_schema, conform_rows
 from lake.transaction_log.records import File
 from tests.kit.lake_rows import readings
 
@@ -25,7 +25,7 @@ def _written(tmp_path: Path, rows: pa.Table) -> tuple[File, Path]:
 
 
 def test_written_rows_round_trip_and_the_size_is_recorded(tmp_path: Path) -> None:
-    rows = fitted(readings(1000), columns_of(READINGS, "readings"), "readings")
+    rows = conform_rows(readings(1000), columns_from_schema(READINGS, "readings"), "readings")
     file, path = _written(tmp_path, rows)
     assert pq.read_schema(path).equals(READINGS)
     assert pq.read_table(path).equals(rows.cast(READINGS))

@@ -7,14 +7,14 @@ import pytest
 
 from edgewater.errors import RejectError
 from lake.tables.schema import (
+    BUILTIN_TABLES,
     COLUMNS_MAX,
-    KNOWN_TABLES,
     READINGS,
     arrow_schema,
-    columns_of,
-    columns_with,
-    fitted,
-    wider_types,
+    columns_from_schema,
+    conform_rows,
+    extend_columns,
+    find_wider_types,
 )
 from lake.transaction_log.records import Column
 from tests.kit.lake_rows import readings
@@ -23,22 +23,22 @@ COLUMNS = (Column("a", "long"), Column("s", "string"), Column("d", "double"), Co
 
 
 def test_dictionary_column_conforms_without_being_decoded() -> None:
-    fit = fitted(readings(3), columns_of(READINGS, "readings"), "readings")
+    fit = conform_rows(readings(3), columns_from_schema(READINGS, "readings"), "readings")
     assert fit.column_names == READINGS.names
     assert pa.types.is_dictionary(fit.schema.field("device").type)
 
 
 def test_columns_are_matched_by_name_and_absent_ones_are_null() -> None:
-    fit = fitted(pa.table({"s": ["x"]}), COLUMNS, "t")
+    fit = conform_rows(pa.table({"s": ["x"]}), COLUMNS, "t")
     assert fit.to_pylist() == [{"a": None, "s": "x", "d": None, "i": None}]
-    fit = fitted(pa.table({"s": pa.array(["x"], pa.large_string()), "a": [1]}), COLUMNS, "t")
+    fit = conform_rows(pa.table({"s": pa.array(["x"], pa.large_string()), "a": [1]}), COLUMNS, "t")
     assert fit.schema == pa.schema([("a", pa.int64()), ("s", pa.string()), ("d", pa.float64()), ("i", pa.int32())])
 
 
 def test_duplicate_column_name_is_rejected() -> None:
     rows = pa.Table.from_arrays([pa.array([1]), pa.array([2])], names=["a", "a"])
     with pytest.raises(RejectError, match="column 'a' is there twice in the rows for table t; rename one"):
-        fitted(rows, COLUMNS, "t")
+        conform_rows(rows, COLUMNS, "t")
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_duplicate_column_name_is_rejected() -> None:
     ],
 )
 def test_narrower_numbers_are_widened_without_changing_values(name: str, values: pa.Array) -> None:
-    column = fitted(pa.table({name: values}), COLUMNS, "t")[name]
+    column = conform_rows(pa.table({name: values}), COLUMNS, "t")[name]
     assert column.type == arrow_schema(COLUMNS).field(name).type
     assert list(
         map(
@@ -65,11 +65,11 @@ def test_narrower_numbers_are_widened_without_changing_values(name: str, values:
 
 def test_wider_rows_widen_all_but_builtin_and_merged_columns() -> None:
     rows = pa.schema([("i", pa.int64()), ("a", pa.float64()), ("d", pa.int8()), ("s", pa.int8())])
-    assert wider_types(COLUMNS, rows, "t") == {"i": "long", "a": "double"}
-    assert columns_with(COLUMNS, rows, "t")[0] == Column("a", "double")
-    own = columns_of(READINGS, "readings")
-    assert wider_types(own, pa.schema([("row", pa.int64())]), "readings") == {}
-    assert wider_types((Column("n", "integer", "sum"),), pa.schema([("n", pa.int64())]), "t") == {}
+    assert find_wider_types(COLUMNS, rows, "t") == {"i": "long", "a": "double"}
+    assert extend_columns(COLUMNS, rows, "t")[0] == Column("a", "double")
+    own = columns_from_schema(READINGS, "readings")
+    assert find_wider_types(own, pa.schema([("row", pa.int64())]), "readings") == {}
+    assert find_wider_types((Column("n", "integer", "sum"),), pa.schema([("n", pa.int64())]), "t") == {}
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_wider_rows_widen_all_but_builtin_and_merged_columns() -> None:
 )
 def test_nonconforming_rows_are_rejected_with_the_column_name(rows: dict[str, pa.Array], message: str) -> None:
     with pytest.raises(RejectError, match=message):
-        fitted(pa.table(rows), COLUMNS, "t")
+        conform_rows(pa.table(rows), COLUMNS, "t")
 
 
 @pytest.mark.parametrize(
@@ -108,9 +108,11 @@ def test_nonconforming_rows_are_rejected_with_the_column_name(rows: dict[str, pa
 )
 def test_invalid_schema_is_rejected(schema: pa.Schema) -> None:
     with pytest.raises(RejectError):
-        columns_of(schema, "t")
+        columns_from_schema(schema, "t")
 
 
-@pytest.mark.parametrize("name", sorted(KNOWN_TABLES))
+@pytest.mark.parametrize("name", sorted(BUILTIN_TABLES))
 def test_builtin_schemas_round_trip_through_log_columns(name: str) -> None:
-    assert arrow_schema(columns_of(KNOWN_TABLES[name], name)).equals(KNOWN_TABLES[name], check_metadata=True)
+    assert arrow_schema(columns_from_schema(BUILTIN_TABLES[name], name)).equals(
+        BUILTIN_TABLES[name], check_metadata=True
+    )

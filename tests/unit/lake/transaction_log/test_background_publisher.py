@@ -13,7 +13,7 @@ from edgewater.errors import RetryError, StopError
 from edgewater.system.clock import SystemClock
 from lake import commits
 from lake.transaction_log import background_publisher
-from lake.transaction_log.background_publisher import NEAR, Watching
+from lake.transaction_log.background_publisher import NEAR, BackgroundPublisher
 from tests.kit.wait import DEADLINE_S, until
 
 
@@ -33,10 +33,10 @@ def test_leader_publishes_commits_of_another_process(tmp_path: Path) -> None:
         holder.commit(_rows(1))
         number = other._commits.commit(other._commits.prepare(_rows(2)))
         until(lambda: other._commits.progress().published >= number)
-        assert holder._commits._coordinator.holds()
+        assert holder._commits._coordinator.holds_lease()
         with other.transaction() as t:
             t.append("t", pa.table({"n": [3]}))
-        assert not other._commits._coordinator.holds()
+        assert not other._commits._coordinator.holds_lease()
         assert other.query("SELECT count(*) AS n FROM t").arrow()["n"].to_pylist() == [3]
 
 
@@ -45,11 +45,11 @@ def test_idle_leader_releases_the_lease_and_stays_usable(tmp_path: Path, monkeyp
     monkeypatch.setattr(background_publisher, "IDLE_S", 0.05)
     with lake.open(tmp_path, create=True) as here, lake.open(tmp_path) as other:
         here.commit(_rows(1))
-        assert here._commits._coordinator._watching is not None
-        until(lambda: here._commits._coordinator._watching._thread is None)  # type: ignore[union-attr]
-        assert not here._commits._coordinator.holds()
+        assert here._commits._coordinator._publisher is not None
+        until(lambda: here._commits._coordinator._publisher._thread is None)  # type: ignore[union-attr]
+        assert not here._commits._coordinator.holds_lease()
         assert other.commit(_rows(2)) == other.snapshot().transaction
-        until(lambda: not other._commits._coordinator.holds())
+        until(lambda: not other._commits._coordinator.holds_lease())
         assert here.commit(_rows(3)) == here.snapshot().transaction
 
 
@@ -58,7 +58,7 @@ def test_close_releases_the_lease_and_stops_the_thread(tmp_path: Path) -> None:
     here = lake.open(tmp_path, create=True)
     here.commit(_rows(1))
     here.close()
-    assert not here._commits._coordinator.holds()
+    assert not here._commits._coordinator.holds_lease()
     assert "lake-watch" not in [thread.name for thread in threading.enumerate()]
 
 
@@ -79,10 +79,10 @@ class _Applier:
             raise self.error
         return 0
 
-    def holds(self) -> bool:
+    def holds_lease(self) -> bool:
         return self.held
 
-    def rest(self) -> bool:
+    def release_if_idle(self) -> bool:
         return False
 
 
@@ -90,7 +90,7 @@ def test_retry_error_is_logged_once_and_polling_continues(caplog: pytest.LogCapt
     caplog.set_level("INFO")
     applier = _Applier()
     applier.error = RetryError("not now")
-    watch = Watching(applier, SystemClock(), NEAR)
+    watch = BackgroundPublisher(applier, SystemClock(), NEAR)
     watch.start()
     assert applier.reached.wait(DEADLINE_S)
     applier.held = False
@@ -101,7 +101,7 @@ def test_retry_error_is_logged_once_and_polling_continues(caplog: pytest.LogCapt
 def test_permanent_error_is_logged_and_stops_the_thread(caplog: pytest.LogCaptureFixture) -> None:
     applier = _Applier()
     applier.error = StopError("transaction 7 is damaged")
-    watch = Watching(applier, SystemClock(), NEAR)
+    watch = BackgroundPublisher(applier, SystemClock(), NEAR)
     watch.start()
     until(lambda: watch._thread is None)
     assert applier.calls == 1

@@ -10,9 +10,9 @@ from edgewater.errors import RetryError
 from edgewater.system.clock import ManualClock
 from lake.stores import paths
 from lake.transaction_log.coordinator import Coordinator
-from lake.transaction_log.file_liveness import Fate, Fates, may_be_decided
-from lake.transaction_log.log_state import Parameters
-from lake.transaction_log.records import Blob, Decision, Link, Outbox, State
+from lake.transaction_log.file_liveness import FileClassifier, FileState, may_be_decided
+from lake.transaction_log.log_state import LakeParameters
+from lake.transaction_log.records import Blob, Decision, JobState, Outbox, StoredPositionUpdate
 from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
 
 
@@ -20,8 +20,8 @@ def _data(name: str, base: int = 0, table: str = "t") -> str:
     return paths.data_path(table, staging(name, base), 0)
 
 
-def _fate(handmade: HandmadeLog, path: str) -> Fate:
-    return Fates(handmade.state).of(path)
+def _fate(handmade: HandmadeLog, path: str) -> FileState:
+    return FileClassifier(handmade.state).classify(path)
 
 
 def _file(name: str, base: int = 0) -> str:
@@ -31,17 +31,17 @@ def _file(name: str, base: int = 0) -> str:
 def test_file_of_an_open_staging_id_is_kept() -> None:
     handmade = HandmadeLog()
     assert may_be_decided(handmade.state, staging("a"))
-    assert _fate(handmade, _data("a")) is Fate.OPEN
+    assert _fate(handmade, _data("a")) is FileState.OPEN
 
 
 def test_only_files_of_the_aborted_id_are_deletable() -> None:
     handmade = HandmadeLog()
     assert handmade.abort("a") is None
     assert not may_be_decided(handmade.state, staging("a"))
-    assert _fate(handmade, _data("a")) is Fate.GIVEN_UP
-    assert _fate(handmade, paths.state_path(staging("a"), 3)) is Fate.GIVEN_UP
-    assert _fate(handmade, _data("b")) is Fate.OPEN
-    assert Fates(handmade.state).is_orphan(_data("a"))
+    assert _fate(handmade, _data("a")) is FileState.GIVEN_UP
+    assert _fate(handmade, paths.state_path(staging("a"), 3)) is FileState.GIVEN_UP
+    assert _fate(handmade, _data("b")) is FileState.OPEN
+    assert FileClassifier(handmade.state).is_orphan(_data("a"))
 
 
 def test_committed_file_is_kept_despite_a_late_abort() -> None:
@@ -49,12 +49,12 @@ def test_committed_file_is_kept_despite_a_late_abort() -> None:
     handmade.give(decision("a", adds=(_file("a"),)))
     assert handmade.abort("a") == "decided"
     assert not may_be_decided(handmade.state, staging("a"))
-    assert _fate(handmade, _data("a")) is Fate.NEEDED
-    assert not Fates(handmade.state).may_go(_data("a"))
+    assert _fate(handmade, _data("a")) is FileState.NEEDED
+    assert not FileClassifier(handmade.state).is_deletable(_data("a"))
 
 
 def test_removed_file_becomes_deletable_but_is_not_an_orphan() -> None:
-    handmade = HandmadeLog(Parameters(snapshots_kept_s=10))
+    handmade = HandmadeLog(LakeParameters(snapshots_kept_s=10))
     handmade.give(lease(0))
     handmade.give(decision("a", adds=(_file("a"),)))
     handmade.publish(2)
@@ -62,49 +62,51 @@ def test_removed_file_becomes_deletable_but_is_not_an_orphan() -> None:
     handmade.publish(4)
     handmade.at_us += 20_000_000
     handmade.give(decision("c", base=5))
-    assert _fate(handmade, _data("a")) is Fate.NEEDED
+    assert _fate(handmade, _data("a")) is FileState.NEEDED
     handmade.publish(6)
-    assert _fate(handmade, _data("a")) is Fate.UNNEEDED
-    assert Fates(handmade.state).may_go(_data("a"))
-    assert not Fates(handmade.state).is_orphan(_data("a"))
+    assert _fate(handmade, _data("a")) is FileState.UNNEEDED
+    assert FileClassifier(handmade.state).is_deletable(_data("a"))
+    assert not FileClassifier(handmade.state).is_orphan(_data("a"))
 
 
 def test_unreferenced_file_of_an_expired_id_is_deletable_without_an_abort() -> None:
-    handmade = HandmadeLog(Parameters(staging_expires_after=3, snapshots_kept_s=10))
+    handmade = HandmadeLog(LakeParameters(staging_expires_after=3, snapshots_kept_s=10))
     state = paths.state_path(staging("a"), 0)
     outbox = paths.state_path(staging("a"), 1)
-    link = Link("j", 0, 0, 7, "t", State(base=Blob(path=state, size=1)), outbox=Outbox(1, 1, Blob(path=outbox, size=1)))
+    link = StoredPositionUpdate(
+        "j", 0, 0, 7, "t", JobState(base=Blob(path=state, size=1)), outbox=Outbox(1, 1, Blob(path=outbox, size=1))
+    )
     changes = decision("a", adds=(_file("a"), "other")).changes
     assert handmade.give(Decision(staging("a"), changes, (link,))) is None
     assert handmade.give(lease(0)) is None
-    assert _fate(handmade, _data("b")) is Fate.OPEN, "the third record may still decide it"
+    assert _fate(handmade, _data("b")) is FileState.OPEN, "the third record may still decide it"
     handmade.give(decision("c", base=2))
     assert handmade.state.number == 3
     assert not may_be_decided(handmade.state, staging("b"))
-    assert _fate(handmade, _data("b")) is Fate.UNNEEDED
+    assert _fate(handmade, _data("b")) is FileState.UNNEEDED
     handmade.give(decision("d", base=3))
     assert staging("a") not in handmade.state.decided, "forgotten"
     for path in (_data("a"), state, outbox):
-        assert _fate(handmade, path) is Fate.NEEDED
-    assert _fate(handmade, paths.state_path(staging("a"), 2)) is Fate.UNNEEDED
+        assert _fate(handmade, path) is FileState.NEEDED
+    assert _fate(handmade, paths.state_path(staging("a"), 2)) is FileState.UNNEEDED
     handmade.give(decision("e", base=4, removes=(_file("a"),)))
-    assert _fate(handmade, _data("a")) is Fate.NEEDED, "older snapshots have it"
+    assert _fate(handmade, _data("a")) is FileState.NEEDED, "older snapshots have it"
     handmade.at_us += 20_000_000
     handmade.give(decision("f", base=5))
     handmade.publish(6)
     handmade.at_us += 20_000_000
     handmade.give(decision("g", base=7))
     assert handmade.publish(8) is None
-    assert _fate(handmade, _data("a")) is Fate.UNNEEDED
-    assert Fates(handmade.state).is_orphan(_data("a"))
+    assert _fate(handmade, _data("a")) is FileState.UNNEEDED
+    assert FileClassifier(handmade.state).is_orphan(_data("a"))
 
 
 @pytest.mark.parametrize("path", ["tables/t/x.parquet", "lake.json", _data("a") + "x", f"tables/{_file('a')}"])
 def test_file_without_a_staging_id_is_foreign(path: str) -> None:
     handmade = HandmadeLog()
     handmade.abort("a")
-    assert paths.staging_of(path) is None
-    assert _fate(handmade, path) is Fate.FOREIGN
+    assert paths.parse_staging_id(path) is None
+    assert _fate(handmade, path) is FileState.FOREIGN
 
 
 def _coordinator(root: Path, storage: FaultyStorage | None = None) -> Coordinator:
@@ -125,4 +127,4 @@ def test_abort_is_recorded_idempotently_and_never_for_a_committed_id(tmp_path: P
     assert one.give_up(staging("b"))
     assert two.give_up(staging("b"))
     assert [reason for _, reason in two.records()] == [None, None]
-    assert two.view(lambda log_state: log_state.aborted) == {staging("b"): 2}
+    assert two.read_state(lambda log_state: log_state.aborted) == {staging("b"): 2}

@@ -14,7 +14,7 @@ import lake
 from edgewater.errors import RetryError
 from edgewater.system.clock import ManualClock
 from lake.tables.delta import DeltaLog
-from lake.transaction_log.lease import LEASE_DURATION_MS, RENEWALS_MAX, LeaseWatch, Renewal
+from lake.transaction_log.lease import LEASE_DURATION_MS, RENEWALS_MAX, LeaseMonitor, Renewal
 from lake.transaction_log.log_state import LeaseState
 from lake.transaction_log.records import Lease, Publication
 from tests.kit.wait import DEADLINE_S
@@ -27,21 +27,21 @@ def _held(sign_number: int = 7, sign_us: int = 0, duration_ms: int = LEASE_DURAT
 def test_lease_is_free_after_its_duration_without_activity() -> None:
     assert LEASE_DURATION_MS <= 5000
     clock = ManualClock()
-    watch = LeaseWatch(clock)
-    assert watch.free(None)
-    assert watch.free(_held(duration_ms=0))
-    assert not watch.free(_held(sign_us=clock.time_us()))
+    watch = LeaseMonitor(clock)
+    assert watch.is_free(None)
+    assert watch.is_free(_held(duration_ms=0))
+    assert not watch.is_free(_held(sign_us=clock.time_us()))
     clock.advance(LEASE_DURATION_MS / 1000)
-    assert not watch.free(_held(sign_us=0))
-    assert not watch.free(_held(sign_number=8, sign_us=0))
+    assert not watch.is_free(_held(sign_us=0))
+    assert not watch.is_free(_held(sign_number=8, sign_us=0))
     clock.advance(LEASE_DURATION_MS / 1000 + 0.1)
-    assert watch.free(_held(sign_number=8, sign_us=0))
+    assert watch.is_free(_held(sign_number=8, sign_us=0))
 
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Renew leases every few milliseconds."""
-    monkeypatch.setattr("lake.transaction_log.lease._RENEWED_EVERY_S", 0.002)
+    monkeypatch.setattr("lake.transaction_log.lease._RENEWAL_INTERVAL_S", 0.002)
 
 
 @pytest.mark.usefixtures("quick")
@@ -112,7 +112,8 @@ def test_round_that_lost_the_lease_does_not_publish(tmp_path: Path, monkeypatch:
     here.commit({"a": pa.table({"n": [1]})})
     real = DeltaLog.commit
     monkeypatch.setattr(
-        "lake.transaction_log.lease.LeaseWatch.free", lambda self, state: self is other._commits._coordinator._watch
+        "lake.transaction_log.lease.LeaseMonitor.is_free",
+        lambda self, state: self is other._commits._coordinator._lease_monitor,
     )
 
     def overtaken(self: DeltaLog, *arguments: Any) -> int:

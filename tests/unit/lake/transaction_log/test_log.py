@@ -15,17 +15,17 @@ from edgewater.system.clock import ManualClock
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
 from lake.transaction_log.checkpoint import RECORDS_BETWEEN_MIN
-from lake.transaction_log.lease import LeaseWatch, own_place, own_process, process_is_gone
+from lake.transaction_log.lease import LeaseMonitor, get_process_identity, get_process_namespace, process_is_gone
 from lake.transaction_log.log import CLOCK_AHEAD_S_MAX, TransactionLog
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import (
     RECORD_FORMAT,
     VERSION,
-    Body,
     Decision,
     Lease,
     Publication,
     Record,
+    RecordBody,
     encode_record,
 )
 from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
@@ -72,7 +72,7 @@ def _decide(log: TransactionLog, name: str, origin: int | None = None) -> int | 
     """Commit the staging id `name`. Return its number, or None if it is rejected or was committed before."""
     wanted = decision(name, origin=origin, adds=(name,), base=log.refresh().number)
 
-    def body(log_state: LogState) -> Body | None:
+    def body(log_state: LogState) -> RecordBody | None:
         return None if log_state.why_aborted(wanted, log_state.number + 1) else wanted
 
     added = log.add(body, "test")
@@ -97,7 +97,7 @@ def test_writer_that_loses_a_number_retries_with_the_next(tmp_path: Path) -> Non
     storage.before = other_first
     seen: list[int] = []
 
-    def body(log_state: LogState) -> Body | None:
+    def body(log_state: LogState) -> RecordBody | None:
         seen.append(log_state.number)
         return decision("a", adds=("a",))
 
@@ -184,8 +184,8 @@ def test_checkpoints_bound_the_number_of_stored_records(tmp_path: Path) -> None:
     for target in range(20, 1000, 10):
         _fill(log, target)
         log.checkpoint_if_due()
-    kept = paths.numbers_in(os.listdir(tmp_path / paths.TRANSACTIONS))
-    checkpoints = paths.numbers_in(os.listdir(tmp_path / paths.CHECKPOINTS))
+    kept = paths.parse_record_numbers(os.listdir(tmp_path / paths.TRANSACTIONS))
+    checkpoints = paths.parse_record_numbers(os.listdir(tmp_path / paths.CHECKPOINTS))
     assert len(checkpoints) == 2
     assert kept[0] == checkpoints[0] + 1
     assert len(kept) < 3 * RECORDS_BETWEEN_MIN
@@ -235,7 +235,7 @@ def test_record_written_into_the_cleaned_range_is_appended_again(tmp_path: Path)
     assert number is not None
     assert number > 300
     assert vars(writer.refresh()) == vars(sleeper.state)
-    stray = paths.numbers_in(os.listdir(tmp_path / paths.TRANSACTIONS))[0]
+    stray = paths.parse_record_numbers(os.listdir(tmp_path / paths.TRANSACTIONS))[0]
     assert stray < 10
 
 
@@ -299,32 +299,32 @@ def _watched(duration_ms: int = 10_000, place: str = "", process: str = "") -> H
 
 def test_lease_expires_by_the_observers_monotonic_clock() -> None:
     clock = ManualClock(AT_US)
-    watch, handmade = LeaseWatch(clock), _watched()
-    assert LeaseWatch(clock).free(None)
-    assert not watch.free(handmade.state.lease)
+    watch, handmade = LeaseMonitor(clock), _watched()
+    assert LeaseMonitor(clock).is_free(None)
+    assert not watch.is_free(handmade.state.lease)
     clock.advance(9)
-    assert not watch.free(handmade.state.lease)
+    assert not watch.is_free(handmade.state.lease)
     handmade.give(decision("a", adds=("x",)))
     assert handmade.publish(2) is None
-    assert not watch.free(handmade.state.lease)
+    assert not watch.is_free(handmade.state.lease)
     clock.advance(9)
-    assert not watch.free(handmade.state.lease)
+    assert not watch.is_free(handmade.state.lease)
     clock.advance(2)
-    assert watch.free(handmade.state.lease)
+    assert watch.is_free(handmade.state.lease)
 
 
 def test_long_expired_lease_is_free_on_the_first_check_only() -> None:
     clock = ManualClock(AT_US + 20_000_000)
-    assert LeaseWatch(clock).free(_watched().state.lease)
+    assert LeaseMonitor(clock).is_free(_watched().state.lease)
     clock = ManualClock(AT_US)
-    watch, handmade = LeaseWatch(clock), _watched()
-    assert not watch.free(handmade.state.lease)
+    watch, handmade = LeaseMonitor(clock), _watched()
+    assert not watch.is_free(handmade.state.lease)
     clock.jump(1000)
-    assert not watch.free(handmade.state.lease)
+    assert not watch.is_free(handmade.state.lease)
 
 
 def test_released_lease_is_free() -> None:
-    assert LeaseWatch(ManualClock(AT_US)).free(_watched(duration_ms=0).state.lease)
+    assert LeaseMonitor(ManualClock(AT_US)).is_free(_watched(duration_ms=0).state.lease)
 
 
 def test_holder_liveness_check_is_rate_limited_per_lease(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -333,30 +333,32 @@ def test_holder_liveness_check_is_rate_limited_per_lease(monkeypatch: pytest.Mon
         "lake.transaction_log.lease.process_is_gone", lambda place, process: bool(looks.append(process))
     )
     clock, handmade = ManualClock(AT_US), _watched(process="1 1")
-    watch = LeaseWatch(clock)
+    watch = LeaseMonitor(clock)
     for _ in range(10):
-        assert not watch.free(handmade.state.lease)
+        assert not watch.is_free(handmade.state.lease)
     assert looks == ["1 1"]
     clock.advance(0.1)
-    assert not watch.free(handmade.state.lease)
+    assert not watch.is_free(handmade.state.lease)
     handmade.give(Lease(1, "next", 10_000, "", "2 2"))
-    assert not watch.free(handmade.state.lease)
+    assert not watch.is_free(handmade.state.lease)
     assert looks == ["1 1", "1 1", "2 2"]
 
 
 def test_killed_holder_is_detected_only_in_the_same_namespace() -> None:
-    assert not process_is_gone(own_place(), own_process())
+    assert not process_is_gone(get_process_namespace(), get_process_identity())
     assert not process_is_gone("elsewhere", "1 1")
     child = os.fork()
     if child == 0:
         signal.pause()
     stat = Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()
     process = f"{child} {stat[19]}"
-    assert not process_is_gone(own_place(), process)
+    assert not process_is_gone(get_process_namespace(), process)
     os.kill(child, signal.SIGKILL)
     os.waitpid(child, 0)
-    assert process_is_gone(own_place(), process)
-    assert LeaseWatch(ManualClock(AT_US)).free(_watched(place=own_place(), process=process).state.lease)
+    assert process_is_gone(get_process_namespace(), process)
+    assert LeaseMonitor(ManualClock(AT_US)).is_free(
+        _watched(place=get_process_namespace(), process=process).state.lease
+    )
 
 
 def test_record_written_at_the_last_cleaned_number_is_appended_again(tmp_path: Path) -> None:

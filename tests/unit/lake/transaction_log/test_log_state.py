@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from lake.transaction_log.checkpoint import RECORDS_BETWEEN_MIN, decode_checkpoint, due, encode_checkpoint
-from lake.transaction_log.log_state import LogState, Parameters, merged_schema
-from lake.transaction_log.records import Change, Column, Decision, Publication
+from lake.transaction_log.checkpoint import RECORDS_BETWEEN_MIN, decode_checkpoint, encode_checkpoint, is_checkpoint_due
+from lake.transaction_log.log_state import LakeParameters, LogState, merge_schemas
+from lake.transaction_log.records import Column, Decision, Publication, TableChange
 from tests.kit.lake_log import COLUMNS, HandmadeLog, decision, lease, staging
 
 
@@ -74,7 +74,7 @@ def test_second_abort_is_rejected() -> None:
 
 
 def test_expired_staging_id_is_rejected_and_forgotten() -> None:
-    handmade = HandmadeLog(Parameters(staging_expires_after=3))
+    handmade = HandmadeLog(LakeParameters(staging_expires_after=3))
     assert handmade.give(decision("a", adds=("x",))) is None
     assert handmade.abort("b") is None
     assert handmade.give(decision("c", adds=("y",))) is None
@@ -160,12 +160,12 @@ def test_missing_or_incompatible_schema_is_rejected() -> None:
 
 def test_merge_schemas_only_adds_and_widens_columns() -> None:
     small, large = (Column("a", "integer"),), (Column("b", "double"), Column("a", "long"))
-    assert merged_schema(small, large) == (Column("a", "long"), Column("b", "double"))
-    assert merged_schema(large, small) == large
-    assert merged_schema(small, (Column("a", "string"),)) is None
-    assert merged_schema(large, (Column("a", "double"),)) == (Column("b", "double"), Column("a", "double"))
-    assert merged_schema((Column("a", "float"),), (Column("a", "long"),)) is None
-    assert merged_schema(small, (Column("a", "integer", "sum"),)) is None
+    assert merge_schemas(small, large) == (Column("a", "long"), Column("b", "double"))
+    assert merge_schemas(large, small) == large
+    assert merge_schemas(small, (Column("a", "string"),)) is None
+    assert merge_schemas(large, (Column("a", "double"),)) == (Column("b", "double"), Column("a", "double"))
+    assert merge_schemas((Column("a", "float"),), (Column("a", "long"),)) is None
+    assert merge_schemas(small, (Column("a", "integer", "sum"),)) is None
     handmade = HandmadeLog()
     assert handmade.give(decision("a", adds=("x",))) is None
     assert handmade.give(decision("b", adds=("y",), schema=(*COLUMNS, Column("n", "long")))) is None
@@ -175,14 +175,14 @@ def test_merge_schemas_only_adds_and_widens_columns() -> None:
 
 def test_rejected_commit_changes_no_table() -> None:
     handmade = HandmadeLog()
-    good, bad = Change(schema=COLUMNS), Change(schema=None)
+    good, bad = TableChange(schema=COLUMNS), TableChange(schema=None)
     assert handmade.give(Decision(staging("a"), {"good": good, "missing": bad})) == "schema"
     assert handmade.state.tables == {}
     assert handmade.state.decided == {}
 
 
 def test_old_snapshots_and_removed_files_expire_but_the_latest_snapshot_stays() -> None:
-    handmade = HandmadeLog(Parameters(snapshots_kept_s=10))
+    handmade = HandmadeLog(LakeParameters(snapshots_kept_s=10))
     handmade.give(lease(0))
     for step in range(5):
         handmade.at_us += 4_000_000
@@ -202,7 +202,7 @@ def test_old_snapshots_and_removed_files_expire_but_the_latest_snapshot_stays() 
 @pytest.mark.slow
 def test_expiring_many_removed_files_is_not_quadratic() -> None:
     """With a million files, quadratic time would exceed the test's time limit."""
-    handmade = HandmadeLog(Parameters(snapshots_kept_s=10))
+    handmade = HandmadeLog(LakeParameters(snapshots_kept_s=10))
     handmade.give(lease(0))
     handmade.state.removed["t"] = dict.fromkeys(map(str, range(1_000_000)), handmade.at_us)
     handmade.at_us += 100_000_000
@@ -237,7 +237,7 @@ def _eventful() -> LogState:
 
 def test_checkpoint_restores_an_equivalent_state() -> None:
     log_state = _eventful()
-    again = decode_checkpoint(encode_checkpoint(log_state), log_state.number, Parameters())
+    again = decode_checkpoint(encode_checkpoint(log_state), log_state.number, LakeParameters())
     assert vars(again) == vars(log_state)
     for state in (log_state, again):
         handmade = HandmadeLog()
@@ -251,6 +251,6 @@ def test_checkpoint_restores_an_equivalent_state() -> None:
 
 
 def test_checkpoint_is_due_after_the_minimum_number_of_records() -> None:
-    log_state = LogState(Parameters())
+    log_state = LogState(LakeParameters())
     log_state.number = 7 + RECORDS_BETWEEN_MIN
-    assert (due(log_state, 7), due(log_state, 8)) == (True, False)
+    assert (is_checkpoint_due(log_state, 7), is_checkpoint_due(log_state, 8)) == (True, False)

@@ -9,24 +9,24 @@ import pytest
 
 from edgewater.errors import LimitError, StopError
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
-from lake.transaction_log.log_state import LogState, Parameters
+from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import (
     RECORD_FORMAT,
     VERSION,
     Abort,
     Blob,
-    Body,
-    Change,
     Column,
     Decision,
     File,
+    JobState,
     Lease,
-    Link,
     Outbox,
     Publication,
     Record,
+    RecordBody,
     RemovedFile,
-    State,
+    StoredPositionUpdate,
+    TableChange,
     decode_record,
     encode_record,
 )
@@ -38,7 +38,7 @@ FIRST = "0000000000000001-11111111111111111111111111111111"
 SECOND = "0000000000000003-22222222222222222222222222222222"
 
 
-def golden_bodies() -> list[Body]:
+def golden_bodies() -> list[RecordBody]:
     """Return one record body of each kind. All but the last are accepted."""
     statistics = {
         "numRecords": 2,
@@ -51,25 +51,25 @@ def golden_bodies() -> list[Body]:
         Lease(replaces=0, holder=HOLDER, duration_ms=10_000, place="boot pid:[1]", process="17 4711"),
         Decision(
             FIRST,
-            {"readings": Change(schema=columns, adds=(File(f"{FIRST}-0.parquet", 813, statistics),))},
+            {"readings": TableChange(schema=columns, adds=(File(f"{FIRST}-0.parquet", 813, statistics),))},
             (
-                Link(
+                StoredPositionUpdate(
                     "readings",
                     0,
                     0,
                     42,
                     "kQ2jt0Q_SyqUJx2V1vEv5w",
-                    State(base=Blob(inline=b"\x00state", size=6)),
+                    JobState(base=Blob(inline=b"\x00state", size=6)),
                     305419896,
                     Outbox(1, 2, Blob(inline=b"messages", size=8)),
                 ),
-                Link(
+                StoredPositionUpdate(
                     "readings",
                     1,
                     0,
                     7,
                     "kQ2jt0Q_SyqUJx2V1vEv5w",
-                    State(
+                    JobState(
                         base=Blob(path=f"states/{FIRST}-1.state", size=20_000, crc32="89abcdef"),
                         deltas=(Blob(inline=b"delta", size=5),),
                     ),
@@ -80,7 +80,7 @@ def golden_bodies() -> list[Body]:
         Decision(
             SECOND,
             {
-                "readings": Change(
+                "readings": TableChange(
                     adds=(File(f"{SECOND}-0.parquet", 700, {"numRecords": 2}),),
                     removes=(RemovedFile(f"{FIRST}-0.parquet", 813),),
                     data_change=False,
@@ -109,11 +109,11 @@ def test_records_match_the_golden_files_and_round_trip(record: Record) -> None:
 
 
 def test_golden_records_produce_the_golden_checkpoint() -> None:
-    log_state = LogState(Parameters())
+    log_state = LogState(LakeParameters())
     assert [log_state.apply(record) for record in golden_records()] == [None] * 5 + ["decided"]
     content = encode_checkpoint(log_state)
     assert content == (GOLDEN / "checkpoints" / f"{log_state.number:020d}.json").read_bytes()
-    assert vars(decode_checkpoint(content, 6, Parameters())) == vars(log_state)
+    assert vars(decode_checkpoint(content, 6, LakeParameters())) == vars(log_state)
 
 
 @pytest.mark.parametrize("cut", [0, 1, 20, 21, 50])
@@ -138,17 +138,17 @@ def test_every_flipped_bit_is_detected() -> None:
     ("body", "message"),
     [
         (
-            Decision(FIRST, {"t": Change(removes=(RemovedFile("f", 1),) * 3)}),
+            Decision(FIRST, {"t": TableChange(removes=(RemovedFile("f", 1),) * 3)}),
             "files of a transaction of 3",
         ),
         (
-            Decision(FIRST, {}, (Link("j", 0, 0, 0, "", State()),) * 3),
+            Decision(FIRST, {}, (StoredPositionUpdate("j", 0, 0, 0, "", JobState()),) * 3),
             "links of a transaction of 3",
         ),
         (Abort("x" * 100), "transaction record bytes of"),
     ],
 )
-def test_record_over_a_limit_is_rejected(body: Body, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_record_over_a_limit_is_rejected(body: RecordBody, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("FILES_MAX", "LINKS_MAX"):
         monkeypatch.setattr(f"lake.transaction_log.records.{name}", 2)
     monkeypatch.setattr("lake.transaction_log.records.RECORD_BYTES_MAX", 200)

@@ -12,11 +12,11 @@ import lake
 from edgewater.errors import RetryError, StopError
 from edgewater.system.backoff import Backoff
 from lake.stores.storage import DirectoryStorage
-from lake.tables.staging import Prepared
+from lake.tables.staging import PreparedTransaction
 from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.records import Abort
 from lake.user_transactions import row_deletion
-from lake.user_transactions.predicates import condition
+from lake.user_transactions.predicates import parse_predicate
 from tests.kit.lake_pairs import all_rows, in_block, on_disk, pairs
 
 
@@ -83,10 +83,10 @@ def test_transact_reruns_the_function_after_a_conflict(here: lake.Lake) -> None:
 
 @pytest.mark.slow
 def test_conflict_retries_are_limited(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lake.user_transactions.commit.TRIES_MAX", 3)
+    monkeypatch.setattr("lake.user_transactions.commit.ATTEMPTS_MAX", 3)
     real = here._commits.prepare
 
-    def prepare(*arguments: Any, **more: Any) -> Prepared:
+    def prepare(*arguments: Any, **more: Any) -> PreparedTransaction:
         prepared = real(*arguments, **more)
         if more.get("removals"):
             monkeypatch.setattr(here._commits, "prepare", real)
@@ -108,7 +108,7 @@ def test_conflict_publishes_the_commit_of_a_dead_process_for_the_retry(here: lak
         t.overwrite("a", pairs((1, f"{value}!")), where="id = 1")
 
     begun = here.snapshot()
-    gone = row_deletion.removed(begun, "a", [condition("a", "id = 1", (), begun.columns("a"))])
+    gone = row_deletion.plan_deletion(begun, "a", [parse_predicate("a", "id = 1", (), begun.columns("a"))])
     assert gone is not None
     here._commits.commit(here._commits.prepare({"a": pairs((1, "first"))}, removals={"a": gone.removal}))
     with pytest.raises(lake.ConflictError):
@@ -118,7 +118,7 @@ def test_conflict_publishes_the_commit_of_a_dead_process_for_the_retry(here: lak
 
 
 def test_lost_commit_response_is_resolved_without_duplicates(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lake.user_transactions.commit._PAUSES", Backoff(0, 0))
+    monkeypatch.setattr("lake.user_transactions.commit._BACKOFF", Backoff(0, 0))
     real = DirectoryStorage.create
 
     def lost(self: DirectoryStorage, path: str, content: bytes, point: str) -> bool:
@@ -154,7 +154,7 @@ def test_lost_commit_response_is_resolved_without_duplicates(here: lake.Lake, mo
 
 
 def test_invisible_or_unknown_commit_raises_stop_error(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lake.user_transactions.commit.PUBLISHED_WITHIN_S", 0.05)
+    monkeypatch.setattr("lake.user_transactions.commit.PUBLISH_TIMEOUT_S", 0.05)
     monkeypatch.setattr(here._commits, "publish", lambda: 0)
     message = r"transaction \d+ is committed, but was not visible within 0.05 s; do not run it"
     with pytest.raises(StopError, match=message):
@@ -164,7 +164,7 @@ def test_invisible_or_unknown_commit_raises_stop_error(here: lake.Lake, monkeypa
 def test_transaction_aborted_by_maintenance_is_staged_again(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     real = here._commits.prepare
 
-    def prepare(*arguments: Any, **more: Any) -> Prepared:
+    def prepare(*arguments: Any, **more: Any) -> PreparedTransaction:
         monkeypatch.setattr(here._commits, "prepare", real)
         prepared = real(*arguments, **more)
         here._commits.abort(prepared)

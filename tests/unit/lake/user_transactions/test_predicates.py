@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edgewater.errors import LimitError, RejectError
-from lake.query.engine import Relation, asking, run
+from lake.query.engine import Relation, open_in_memory_session, run_query
 from lake.transaction_log.records import Column
-from lake.user_transactions.predicates import CHARACTERS_MAX, condition, matchable
+from lake.user_transactions.predicates import CHARACTERS_MAX, find_candidate_files, parse_predicate
 
 COLUMNS = (Column("a", "long"), Column("b", "string"), Column("ts", "timestamp"), Column("v", "double"))
 
@@ -54,13 +54,13 @@ def _time(day: int) -> datetime:
 )
 def test_invalid_condition_is_rejected_with_the_reason(where: str, reason: str) -> None:
     with pytest.raises(RejectError, match=reason):
-        condition("t", where, (), COLUMNS)
+        parse_predicate("t", where, (), COLUMNS)
 
 
 def test_concurrent_sessions_see_only_their_own_tables() -> None:
     columns = (Column("a", "long"),)
     one, other = (Relation("t", columns, None, rows=pa.table({"a": [value]})) for value in (1, 2))
-    with asking([one]) as ask, asking([other]) as ask_other:
+    with open_in_memory_session([one]) as ask, open_in_memory_session([other]) as ask_other:
         assert [each("SELECT a FROM t", None)["a"].to_pylist() for each in (ask, ask_other, ask)] == [[1], [2], [1]]
         with pytest.raises(RejectError):
             ask("SELECT * FROM read_text(?)", [__file__])
@@ -68,11 +68,11 @@ def test_concurrent_sessions_see_only_their_own_tables() -> None:
 
 def test_condition_must_be_a_short_string_with_positional_parameters() -> None:
     with pytest.raises(LimitError, match="give its values as parameters"):
-        condition("t", "a = 1" + " " * CHARACTERS_MAX, (), COLUMNS)
+        parse_predicate("t", "a = 1" + " " * CHARACTERS_MAX, (), COLUMNS)
     with pytest.raises(RejectError, match="where must be a condition as a string"):
-        condition("t", 7, (), COLUMNS)  # type: ignore[arg-type]
+        parse_predicate("t", 7, (), COLUMNS)  # type: ignore[arg-type]
     with pytest.raises(RejectError, match=r"write \? for each, in order"):
-        condition("t", "a = $1", (1,), COLUMNS)
+        parse_predicate("t", "a = $1", (1,), COLUMNS)
 
 
 def _files() -> pa.Table:
@@ -124,7 +124,7 @@ def _files() -> pa.Table:
 def test_files_are_pruned_only_by_comparisons_with_constants(
     where: str, parameters: tuple[Any, ...], paths: str
 ) -> None:
-    found = matchable(condition("t", where, parameters, COLUMNS), COLUMNS, _files())
+    found = find_candidate_files(parse_predicate("t", where, parameters, COLUMNS), COLUMNS, _files())
     assert " ".join(found["path"].to_pylist()) == paths
 
 
@@ -168,7 +168,7 @@ def test_pruning_never_drops_a_file_with_a_match(where: str, files: list[list[tu
         values = [[row[at] for row in rows if row[at] is not None] for rows in files]
         listed[f"min.{column.name}"] = pa.array([min(each, default=None) for each in values], types[at])
         listed[f"max.{column.name}"] = pa.array([max(each, default=None) for each in values], types[at])
-    kept = matchable(condition("t", where, (), columns), columns, pa.table(listed))["path"].to_pylist()
+    kept = find_candidate_files(parse_predicate("t", where, (), columns), columns, pa.table(listed))["path"].to_pylist()
     everything = pa.table(
         {
             "file": [str(at) for at, rows in enumerate(files) for _ in rows],
@@ -179,5 +179,5 @@ def test_pruning_never_drops_a_file_with_a_match(where: str, files: list[list[tu
         }
     )
     relation = Relation("t", (Column("file", "string"), *columns), None, rows=everything)
-    matched = run([relation], f"SELECT DISTINCT file FROM t WHERE {where}").arrow()["file"].to_pylist()
+    matched = run_query([relation], f"SELECT DISTINCT file FROM t WHERE {where}").arrow()["file"].to_pylist()
     assert set(matched) <= set(kept)

@@ -16,10 +16,10 @@ from edgewater.errors import FencedError, LimitError, RejectError, StopError
 from lake.stores.storage import Storage
 from lake.tables.parquet_writer import write_file
 from lake.tables.staging import Removal
-from lake.tables.type_promotion import common_type, exactly
-from lake.transaction_log.log_state import LogState, Parameters, TableState
-from lake.transaction_log.records import Change, Column, Decision, File, RemovedFile
-from lake.transaction_log.schema_rules import grows_only
+from lake.tables.type_promotion import cast_exactly, common_type
+from lake.transaction_log.log_state import LakeParameters, LogState, TableState
+from lake.transaction_log.records import Column, Decision, File, RemovedFile, TableChange
+from lake.transaction_log.schema_rules import keeps_file_types_consistent
 from lake.user_transactions import schema_evolution, table_migration
 
 INT, LONG, DOUBLE = Column("a", "integer"), Column("a", "long"), Column("a", "double")
@@ -54,7 +54,7 @@ def test_common_type_is_the_narrowest_that_holds_both() -> None:
 
 @pytest.mark.parametrize("number", [EXACT + 1, -EXACT - 1, (1 << 63) - 1])
 def test_cast_fails_if_any_integer_has_no_exact_double(number: int) -> None:
-    assert exactly(pa.chunked_array([[1], [number]]), pa.float64()) is None
+    assert cast_exactly(pa.chunked_array([[1], [number]]), pa.float64()) is None
 
 
 def test_wider_rows_widen_the_table_and_leave_old_snapshots_unchanged(here: lake.Lake) -> None:
@@ -139,7 +139,7 @@ def test_each_widening_round_rewrites_only_new_files(here: lake.Lake, monkeypatc
 
     def merge() -> None:
         """Two new files become one, as upkeep does it."""
-        old = list(other._commits._coordinator.view(lambda log_state: log_state.tables["t"].files))[-2:]
+        old = list(other._commits._coordinator.read_state(lambda log_state: log_state.tables["t"].files))[-2:]
         rows = pa.table({"a": pa.array([3, 4], pa.int32())})
         removal = Removal(tuple(RemovedFile(path, 1) for path in old))
         other._commits.commit(other._commits.prepare({"t": rows}, removals={"t": removal}))
@@ -217,26 +217,28 @@ def test_concurrently_created_table_has_the_columns_of_both_writers(tmp_path: Pa
         rows = here.snapshot().query("SELECT n, more FROM t ORDER BY n").arrow().to_pylist()
         assert rows == [{"n": 1, "more": "x"}, {"n": 2, "more": None}]
         number = here._commits.commit(here._commits.prepare({"t": pa.table({"n": [3]})}))
-        assert here._commits._coordinator.view(lambda state: state.tables["t"].schema_number) < number, "no change"
+        assert here._commits._coordinator.read_state(lambda state: state.tables["t"].schema_number) < number, (
+            "no change"
+        )
 
 
 def test_commit_that_would_leave_files_of_old_types_is_rejected() -> None:
-    log_state = LogState(Parameters())
+    log_state = LogState(LakeParameters())
     log_state.number = 9
     log_state.tables["t"] = TableState((INT,), 1, 5, {"x": 1, "y": 2})
     new = (File("n", 1, {"numRecords": 1}),)
 
-    def fits(change: Change, base: int = 5) -> bool:
-        return grows_only(log_state, Decision(f"{base:016x}-{'0' * 32}", {"t": change}))
+    def fits(change: TableChange, base: int = 5) -> bool:
+        return keeps_file_types_consistent(log_state, Decision(f"{base:016x}-{'0' * 32}", {"t": change}))
 
     both = (RemovedFile("x", 1), RemovedFile("y", 1))
-    assert fits(Change((LONG,), new, both))
-    assert not fits(Change((LONG,), new, both[:1]))
-    assert not fits(Change((LONG,), new))
-    assert fits(Change(None, new))
-    assert not fits(Change(None, new), base=4)
-    assert fits(Change(None, (), both), base=4)
-    assert not fits(Change((Column("a", "byte"),), new))
+    assert fits(TableChange((LONG,), new, both))
+    assert not fits(TableChange((LONG,), new, both[:1]))
+    assert not fits(TableChange((LONG,), new))
+    assert fits(TableChange(None, new))
+    assert not fits(TableChange(None, new), base=4)
+    assert fits(TableChange(None, (), both), base=4)
+    assert not fits(TableChange((Column("a", "byte"),), new))
 
 
 def test_widening_stops_if_the_delta_table_has_a_foreign_file(here: lake.Lake) -> None:

@@ -14,7 +14,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from lake.user_transactions import row_deletion
 from lake.user_transactions import transaction as changes
-from lake.user_transactions.predicates import condition
+from lake.user_transactions.predicates import parse_predicate
 from tests.kit.lake_pairs import all_rows, in_block, on_disk, pairs
 from tests.kit.lake_rows import START_US, readings
 
@@ -47,19 +47,19 @@ def test_transaction_changes_several_tables_atomically(here: lake.Lake) -> None:
     assert all_rows(here, "b") == [(1, None), (2, "x")]
     assert here.snapshot().transaction == t.number
     assert len(all_rows(here, "a", before)) == 6
-    assert here._commits.chain("any", 0).transaction == 0
+    assert here._commits.read_position("any", 0).transaction == 0
 
 
 def test_delete_leaves_files_without_a_match_untouched(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = sorted(_files(here, "a"))
     chosen: list[list[str]] = []
-    real = row_deletion._asked
+    real = row_deletion._run_with_predicates
 
     def asked(relation: Any, sql: str, conditions: Any) -> pa.Table:
         chosen.append([Path(file).name for file in relation.files])
         return real(relation, sql, conditions)
 
-    monkeypatch.setattr("lake.user_transactions.row_deletion._asked", asked)
+    monkeypatch.setattr("lake.user_transactions.row_deletion._run_with_predicates", asked)
     with here.transaction() as t:
         t.delete("a", where="id <= 2")
     assert chosen == [[first]]
@@ -73,11 +73,11 @@ def test_delete_leaves_files_without_a_match_untouched(here: lake.Lake, monkeypa
 
 
 def test_per_file_match_counts_equal_those_of_a_single_query(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    conditions = [condition("a", "id IN (1, 2, 4)", (), here.snapshot().columns("a"))]
+    conditions = [parse_predicate("a", "id IN (1, 2, 4)", (), here.snapshot().columns("a"))]
     snapshot = here.snapshot()
-    at_once = row_deletion._matches(snapshot, "a", snapshot.file_list("a"), conditions)
+    at_once = row_deletion._count_matches(snapshot, "a", snapshot.file_list("a"), conditions)
     monkeypatch.setattr(snapshot, "files", lambda table: ["s3://bucket/file"])
-    assert row_deletion._matches(snapshot, "a", snapshot.file_list("a"), conditions) == at_once
+    assert row_deletion._count_matches(snapshot, "a", snapshot.file_list("a"), conditions) == at_once
     assert sorted(at_once.values()) == [1, 2]
 
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from edgewater.errors import SettingsError
-from edgewater.protocol.mqtt_url import broker_urls
-from stream_jobs.bridge.broker_pool import Brokers
+from edgewater.protocol.mqtt_url import parse_broker_urls
+from stream_jobs.bridge.broker_pool import BrokerPool
 from stream_jobs.mqtt_client.connection import MqttConnection
 
 
-class Played:
+class FakeConnection:
     """A fake MQTT connection whose socket and messages the test controls."""
 
     def __init__(self, url: str, receiver: Callable[[str, bytes], bool]) -> None:
@@ -43,7 +43,7 @@ class Played:
             pass
         return 0
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         self.gave_up += 1
 
     def tick(self, now_s: float) -> None:
@@ -57,17 +57,17 @@ class Played:
         return self.takes
 
 
-class Bench:
+class PoolHarness:
     """A pool of three fake brokers. It records which broker delivered each message."""
 
     def __init__(self) -> None:
         self.got: list[tuple[int, bytes]] = []
         self.room = 100
-        self.played: list[Played] = []
-        self.brokers = Brokers(["10", "11", "12"], ["f"], self.receive, self.connect)
+        self.played: list[FakeConnection] = []
+        self.brokers = BrokerPool(["10", "11", "12"], ["f"], self.receive, self.connect)
 
     def connect(self, url: str, _filters: list[str], receiver: Callable[[str, bytes], bool]) -> Any:
-        self.played.append(Played(url, receiver))
+        self.played.append(FakeConnection(url, receiver))
         return self.played[-1]
 
     def receive(self, _topic: str, payload: bytes) -> bool:
@@ -81,7 +81,7 @@ class Bench:
 
 
 def test_pool_reports_which_broker_delivered_each_message() -> None:
-    bench = Bench()
+    bench = PoolHarness()
     for number, played in enumerate(bench.played):
         played.inbox = [bytes([number])]
     bench.exchange()
@@ -89,7 +89,7 @@ def test_pool_reports_which_broker_delivered_each_message() -> None:
 
 
 def test_pool_stops_reading_when_full_and_rotates_the_first_broker() -> None:
-    bench = Bench()
+    bench = PoolHarness()
     for played in bench.played:
         played.inbox = [b"x"] * 100
     for _ in range(30):
@@ -105,7 +105,7 @@ def test_pool_stops_reading_when_full_and_rotates_the_first_broker() -> None:
 
 
 def test_publish_drops_for_a_disconnected_broker_and_fails_for_a_full_one() -> None:
-    bench = Bench()
+    bench = PoolHarness()
     bench.played[1].state = "unreachable"
     bench.played[2].takes = False
     assert [bench.brokers.publish(number, "t", b"") for number in range(3)] == [True, True, False]
@@ -115,7 +115,7 @@ def test_publish_drops_for_a_disconnected_broker_and_fails_for_a_full_one() -> N
 
 
 def test_tick_without_connect_only_keeps_open_connections_alive() -> None:
-    bench = Bench()
+    bench = PoolHarness()
     bench.played[1].state = "unreachable"
     bench.brokers.tick(0.0, connect=False)
     assert [played.ticks for played in bench.played] == [1, 0, 1]
@@ -124,17 +124,17 @@ def test_tick_without_connect_only_keeps_open_connections_alive() -> None:
 
 
 def test_broker_urls_ignores_weights_and_rejects_duplicates_and_too_many() -> None:
-    assert broker_urls("mqtt://a:1;weight=2, mqtt://b") == ["mqtt://a:1", "mqtt://b"]
+    assert parse_broker_urls("mqtt://a:1;weight=2, mqtt://b") == ["mqtt://a:1", "mqtt://b"]
     for wrong in ("", "mqtt://a,mqtt://a", ",".join(f"mqtt://h{n}" for n in range(65))):
         with pytest.raises(SettingsError, match="name 1 to 64"):
-            broker_urls(wrong)
+            parse_broker_urls(wrong)
     with pytest.raises(SettingsError, match="mqtt: endpoint option"):
-        broker_urls("mqtt://a;share=2")
+        parse_broker_urls("mqtt://a;share=2")
 
 
 def test_connecting_broker_is_read_even_without_capacity() -> None:
     """Otherwise its CONNACK would wait for as long as the log is down."""
-    bench = Bench()
+    bench = PoolHarness()
     first = bench.played[0]
     first.state = "connecting"
     wanted: dict[int, int] = {}

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.uplink.send_window import Uplink, UplinkSettings
+from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.limits import LOG_RECORD_BYTES_MAX
 from edgewater.protocol.acknowledgements import decode_acknowledgement, encode
@@ -17,14 +17,14 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic, hello_topic
-from edgewater.protocol.wire import Kind, encode_marker, message_header
-from stream_jobs.bridge.dead_letter_quotas import KEPT_AT_ONCE
-from stream_jobs.bridge.in_flight import Answered, Window
-from stream_jobs.bridge.partition_state import Ticket
+from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
+from stream_jobs.bridge.dead_letter_quotas import DEAD_LETTER_BURST
+from stream_jobs.bridge.in_flight import AppendResult, InFlightWindow
+from stream_jobs.bridge.partition_state import AppendTicket
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.checkpoints.records import decode_checkpoint, encode_checkpoint
-from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.checkpoints.restore import try_decode_header
 from tests.kit.bridge_world import Device, World
 from tests.kit.worker_world import readings_message
 
@@ -92,20 +92,20 @@ def test_batches_are_appended_and_acknowledged_to_their_device(world: World) -> 
     _land(world)
     _deliver(world)
     assert device.trimmed == 3
-    assert _bridge(world)._tally.durable_batches == 3
+    assert _bridge(world)._counters.durable_batches == 3
     assert [record.key for record in world.log.history] == [device.name.encode()] * 3
 
 
 def test_hello_without_sessions_is_answered(world: World) -> None:
     """Without a reply, the device would try other brokers and delay its first row."""
-    uplink = Uplink(UplinkSettings(), random.Random(1), lambda: b"12345678")
-    _bridge(world).receive(hello_topic(world.devices[0].name), encode(uplink.connected(0.0)))
+    uplink = SendWindow(SendWindowSettings(), random.Random(1), lambda: b"12345678")
+    _bridge(world).receive(hello_topic(world.devices[0].name), encode(uplink.on_connected(0.0)))
     world.turn(0)
     ((_, payload),) = world.to_devices
-    assert uplink.received(decode_acknowledgement(payload), 0.1) == []
-    assert uplink.session_answered
-    uplink.appended(world.devices[0].epoch, 1, 1)
-    assert uplink.next_read() is not None
+    assert uplink.on_acknowledgement(decode_acknowledgement(payload), 0.1) == []
+    assert uplink.bridge_responded
+    uplink.on_appended(world.devices[0].epoch, 1, 1)
+    assert uplink.next_send_request() is not None
     world.turn(0)
     assert len(world.to_devices) == 1
 
@@ -118,7 +118,7 @@ def test_paused_bridge_restores_its_state_when_unread_records_were_deleted(world
     out = encode_marker(Kind.OUT, shard=shard_of(device.name), table_number=2)
     world.log.append(LOG_BATCHES, None, out)
     dedup = PartitionDedup(0, first_table(1).partitions)
-    dedup.apply(0, 1, header_of(out)[0])
+    dedup.apply(0, 1, try_decode_header(out)[0])
     world.log.append(LOG_CHECKPOINTS, None, encode_checkpoint(world.log.topic_id, dedup, None))
     world.log.delete_before(LOG_BATCHES, 1)
     _send(world, 1)
@@ -127,9 +127,9 @@ def test_paused_bridge_restores_its_state_when_unread_records_were_deleted(world
     _land(world)
     _deliver(world)
     assert device.trimmed == 0, "the batch is void: trimming it would lose it"
-    assert _bridge(world)._tally.reloads == 1
-    assert _bridge(world)._tally.alarm_count == 1
-    part = _bridge(world)._bridge_log.bridge(0)
+    assert _bridge(world)._counters.reloads == 1
+    assert _bridge(world)._counters.alarm_count == 1
+    part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert not part.dedup.owns(device.name)
 
@@ -145,7 +145,7 @@ def _set_back(world: World, offset: int) -> None:
 def _deduplicated_right(world: World) -> None:
     """Assert that the bridge's deduplication state matches the log and includes all of the device's batches."""
     world.settle()
-    part = _bridge(world)._bridge_log.bridge(0)
+    part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert part.dedup.to_bytes() == world.dedup()[0].to_bytes()
     world.check_end()
@@ -159,7 +159,7 @@ def test_truncation_is_detected_from_an_append_result_at_an_old_offset(world: Wo
     world.log.append(LOG_BATCHES, None, b"nonsense")
     _send(world, 1, 2, 3)
     _land(world)
-    assert _bridge(world)._tally.read_back == 4, "what the answer does not cover was read"
+    assert _bridge(world)._counters.read_back == 4, "what the answer does not cover was read"
     _deliver(world)
     assert device.trimmed == 3
     world.clock.advance(0.01)
@@ -171,8 +171,8 @@ def test_truncation_is_detected_from_an_append_result_at_an_old_offset(world: Wo
     for _ in range(3):
         world.log.append(LOG_BATCHES, None, b"nonsense")
     world.turn(0)
-    assert _bridge(world)._tally.reloads == 1
-    assert "has another record at 3 than was deduplicated: it was rewound" in _bridge(world)._tally.alarms[-1][1]
+    assert _bridge(world)._counters.reloads == 1
+    assert "has another record at 3 than was deduplicated: it was rewound" in _bridge(world)._counters.alarms[-1][1]
     _deliver(world)
     assert device.trimmed == 3
     _deduplicated_right(world)
@@ -196,11 +196,11 @@ def test_batches_of_a_closed_session_lost_by_truncation_are_recorded_as_lost(wor
     _bridge(world).receive(batch_topic(device.name), device.close())
     world.turn(0)
     _land(world)
-    assert _bridge(world)._tally.lost_records == 1
-    assert "no longer has seqs 2 to 3" in _bridge(world)._tally.alarms[-1][1]
-    part = _bridge(world)._bridge_log.bridge(0)
+    assert _bridge(world)._counters.lost_records == 1
+    assert "no longer has seqs 2 to 3" in _bridge(world)._counters.alarms[-1][1]
+    part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
-    assert part.acknowledged(device.name, device.epoch) == 3
+    assert part.acknowledged_seq(device.name, device.epoch) == 3
 
 
 def test_result_on_a_new_connection_is_verified_by_reading_back(world: World) -> None:
@@ -211,7 +211,7 @@ def test_result_on_a_new_connection_is_verified_by_reading_back(world: World) ->
     _send(world, 1, 2, 3)
     _land(world)
     _deliver(world)
-    assert _bridge(world)._tally.read_back == 1, "the first of the connection"
+    assert _bridge(world)._counters.read_back == 1, "the first of the connection"
     world.clock.advance(0.01)
     _set_back(world, 2)
     world.log.starts += 1
@@ -219,7 +219,7 @@ def test_result_on_a_new_connection_is_verified_by_reading_back(world: World) ->
     _send(world, 4)
     _land(world)
     assert [record.offset for record in world.log.records[LOG_BATCHES]] == [0, 1, 2, 3]
-    assert _bridge(world)._tally.reloads == 1
+    assert _bridge(world)._counters.reloads == 1
     _deliver(world)
     assert device.trimmed == 3, "4 is in the log and does not count, since 3 is gone"
     _deduplicated_right(world)
@@ -243,11 +243,13 @@ def test_results_from_an_old_connection_are_not_applied_after_reconnecting(world
     side._disconnect()
     world.log.starts += 1
     side.tick(world.clock.monotonic_s() + 2)
-    part = side.bridge(0)
+    part = side.get_partition_state(0)
     assert part is not None
     assert part.dedup.next_offset == 2
     world.turn(0)
-    assert side.bridge(0) is not part, "taken up again, since an answer has told of what the log no longer has"
+    assert side.get_partition_state(0) is not part, (
+        "taken up again, since an answer has told of what the log no longer has"
+    )
     assert part.dedup.next_offset == 2
     _deduplicated_right(world)
 
@@ -255,18 +257,18 @@ def test_results_from_an_old_connection_are_not_applied_after_reconnecting(world
 def test_idle_bridge_checks_for_truncation_after_the_log_restarts(world: World) -> None:
     """No append result would reveal the truncation, but devices may still ask for their acknowledged seq."""
     _landed(world, accepted=3)
-    _bridge(world)._bridge_log.checkpoint(world.clock.monotonic_s(), all_changed=True)
+    _bridge(world)._bridge_log.write_due_checkpoints(world.clock.monotonic_s(), all_changed=True)
     _land(world)
     world.clock.advance(0.01)
     _set_back(world, 2)
     world.log.append(LOG_BATCHES, None, b"nonsense")
     world.clock.advance(2)
     world.turn(0)
-    assert _bridge(world)._tally.reloads == 0, "a connection that goes on is one to the log as it was"
+    assert _bridge(world)._counters.reloads == 0, "a connection that goes on is one to the log as it was"
     world.log.starts += 1
     world.clock.advance(2)
     world.turn(0)
-    assert _bridge(world)._tally.reloads == 1
+    assert _bridge(world)._counters.reloads == 1
     _deduplicated_right(world)
 
 
@@ -279,7 +281,7 @@ def test_truncation_is_detected_on_reconnect_although_the_length_is_unchanged(wo
     side = _bridge(world)._bridge_log
     side._disconnect()
     side.tick(world.clock.monotonic_s() + 2)
-    assert _bridge(world)._tally.reloads == 1
+    assert _bridge(world)._counters.reloads == 1
     _deduplicated_right(world)
 
 
@@ -289,8 +291,8 @@ def test_state_of_a_truncated_log_is_not_checkpointed(world: World) -> None:
     world.clock.advance(0.01)
     _set_back(world, 2)
     world.log.append(LOG_BATCHES, None, b"nonsense")
-    _bridge(world)._bridge_log.checkpoint(world.clock.monotonic_s(), all_changed=True)
-    assert _bridge(world)._tally.reloads == 1
+    _bridge(world)._bridge_log.write_due_checkpoints(world.clock.monotonic_s(), all_changed=True)
+    assert _bridge(world)._counters.reloads == 1
     assert world.log.end(LOG_CHECKPOINTS) == before
     _deduplicated_right(world)
 
@@ -299,7 +301,7 @@ def test_oversized_checkpoint_after_truncation_alerts_without_stopping_the_bridg
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _landed(world, accepted=3)
-    _bridge(world)._bridge_log.checkpoint(world.clock.monotonic_s(), all_changed=True)
+    _bridge(world)._bridge_log.write_due_checkpoints(world.clock.monotonic_s(), all_changed=True)
     _land(world)
     world.clock.advance(0.01)
     _set_back(world, 2)
@@ -309,7 +311,7 @@ def test_oversized_checkpoint_after_truncation_alerts_without_stopping_the_bridg
         world.turn(0)
         world.turn(0)
         assert _bridge(world).ready
-        assert "cannot be checkpointed" in _bridge(world)._tally.alarms[-1][1]
+        assert "cannot be checkpointed" in _bridge(world)._counters.alarms[-1][1]
         world.kill(0)
     _deduplicated_right(world)
 
@@ -320,7 +322,7 @@ def test_late_checkpoint_from_before_a_truncation_deletes_no_other(world: World)
     _hello(world, device)
     _send(world, 1, 2, 3)
     _land(world)
-    bridge = _bridge(world)._bridge_log.bridge(0)
+    bridge = _bridge(world)._bridge_log.get_partition_state(0)
     assert bridge is not None
     late = encode_checkpoint(world.log.topic_id, bridge.dedup, 12345)
     _send(world, 3)
@@ -344,12 +346,12 @@ def test_older_checkpoint_does_not_delete_a_newer_one(world: World) -> None:
     _hello(world, device)
     _send(world, 1, 2)
     _land(world)
-    newer = _bridge(world)._bridge_log.bridge(0)
+    newer = _bridge(world)._bridge_log.get_partition_state(0)
     assert newer is not None
     dedup = PartitionDedup.from_bytes(newer.dedup.to_bytes())
     for seq in (3, 4, 5):
         record = world.log.append(LOG_BATCHES, None, device.message(seq))
-        dedup.apply(record.offset, record.append_time_ms, header_of(record.value)[0])
+        dedup.apply(record.offset, record.append_time_ms, try_decode_header(record.value)[0])
     world.log.append(LOG_CHECKPOINTS, None, encode_checkpoint(world.log.topic_id, dedup, None))
     world.clock.advance(1)
     world.turn(0)
@@ -376,7 +378,7 @@ def test_killed_bridge_resumes_from_its_checkpoint(world: World) -> None:
     world.turn(0)
     _hello(world, device)
     assert device.trimmed == 8
-    assert _bridge(world)._tally.read_back == 0
+    assert _bridge(world)._counters.read_back == 0
 
 
 def test_undecodable_or_misaddressed_payloads_become_dead_letters(world: World) -> None:
@@ -394,8 +396,8 @@ def test_undecodable_or_misaddressed_payloads_become_dead_letters(world: World) 
     letters = [decode_dead_letter(record.value) for record in world.log.history]
     assert [(letter.topic, letter.payload) for letter in letters] == bad
     assert "somebody-else" in letters[1].reason
-    assert _bridge(world)._tally.dead_letters == len(bad)
-    assert all(header_of(record.value)[0] is None for record in world.log.history)
+    assert _bridge(world)._counters.dead_letters == len(bad)
+    assert all(try_decode_header(record.value)[0] is None for record in world.log.history)
     world.check_now()
 
 
@@ -410,9 +412,9 @@ def test_own_dead_letters_are_applied_without_reading_back(world: World) -> None
     _land(world)
     _deliver(world)
     assert device.trimmed == 20
-    tally = _bridge(world)._tally
+    tally = _bridge(world)._counters
     assert (tally.dead_letters, tally.read_back) == (800, 1), "the first record of a connection is read"
-    part = _bridge(world)._bridge_log.bridge(0)
+    part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert part.dedup.next_offset == 820
     world.check_now()
@@ -425,7 +427,7 @@ def test_dead_letters_between_other_writers_records_are_read_with_the_next_batch
     world.log.append(LOG_BATCHES, None, b"of somebody else")
     _bridge(world).receive(batch_topic(device.name), b"nonsense")
     _land(world)
-    part = _bridge(world)._bridge_log.bridge(0)
+    part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert part.dedup.next_offset == 0
     _send(world, 1)
@@ -433,20 +435,20 @@ def test_dead_letters_between_other_writers_records_are_read_with_the_next_batch
     _deliver(world)
     assert device.trimmed == 1
     assert part.dedup.next_offset == 3
-    assert _bridge(world)._tally.read_back == 3
+    assert _bridge(world)._counters.read_back == 3
     world.check_now()
 
 
 def test_dead_letter_flood_is_rate_limited_and_counted(world: World) -> None:
     bridge = _bridge(world)
     bridge._window._records_max = 10 * RATE_MAX
-    topics = [batch_topic(f"device-{number}") for number in range(2 * RATE_MAX // KEPT_AT_ONCE)]
+    topics = [batch_topic(f"device-{number}") for number in range(2 * RATE_MAX // DEAD_LETTER_BURST)]
     for topic in topics:
-        for _ in range(KEPT_AT_ONCE):
+        for _ in range(DEAD_LETTER_BURST):
             bridge.receive(topic, b"nonsense")
     assert len(world.producers[0].waiting) == RATE_MAX  # type: ignore[union-attr]
-    assert bridge._tally.dead_letters_dropped == RATE_MAX
-    assert bridge._tally.alarm_count == len(topics) // 2
+    assert bridge._counters.dead_letters_dropped == RATE_MAX
+    assert bridge._counters.alarm_count == len(topics) // 2
 
 
 def test_one_senders_dead_letters_do_not_use_up_the_quota_of_others(world: World) -> None:
@@ -454,14 +456,14 @@ def test_one_senders_dead_letters_do_not_use_up_the_quota_of_others(world: World
     loud, other = batch_topic(world.devices[0].name), batch_topic("other")
     for _ in range(500):
         bridge.receive(loud, b"nonsense")
-    assert bridge._tally.dead_letters_dropped == 500 - KEPT_AT_ONCE
+    assert bridge._counters.dead_letters_dropped == 500 - DEAD_LETTER_BURST
     bridge.receive(other, b"nonsense")
     world.clock.advance(2.0)
     for _ in range(10):
         bridge.receive(loud, b"nonsense")
-    assert len(world.producers[0].waiting) == KEPT_AT_ONCE + 1 + 2  # type: ignore[union-attr]
-    assert bridge._tally.alarm_count == 1
-    assert loud in bridge._tally.alarms[0][1]
+    assert len(world.producers[0].waiting) == DEAD_LETTER_BURST + 1 + 2  # type: ignore[union-attr]
+    assert bridge._counters.alarm_count == 1
+    assert loud in bridge._counters.alarms[0][1]
 
 
 def test_batch_with_rows_of_several_devices_becomes_a_dead_letter(world: World) -> None:
@@ -481,14 +483,14 @@ def test_batch_naming_another_device_is_rejected_and_reported(world: World) -> N
     for _ in range(500):
         bridge.receive(batch_topic("stranger"), device.message(1))
         bridge.receive(batch_topic("stranger"), device.message(2))
-    assert (bridge._tally.crossed, bridge._tally.appended, bridge._tally.alarm_count) == (1000, 0, 1)
-    text = bridge._tally.alarms[0][1]
+    assert (bridge._counters.crossed, bridge._counters.appended, bridge._counters.alarm_count) == (1000, 0, 1)
+    text = bridge._counters.alarms[0][1]
     assert "device stranger sent a message of " + device.name in text
     _land(world)
     _deliver(world)
     assert device.trimmed == 0
     letters = [decode_dead_letter(record.value) for record in world.log.history]
-    assert len(letters) == KEPT_AT_ONCE
+    assert len(letters) == DEAD_LETTER_BURST
     assert letters[0].topic == batch_topic("stranger")
     assert device.name in letters[0].reason
     _send(world, 1, 2, 3)
@@ -505,8 +507,8 @@ def test_full_window_first_stops_reading_and_then_drops_messages(world: World) -
     room = [bridge.receive(batch_topic(device.name), device.message(seq)) for seq in range(1, 31)]
     assert room[:15] == [True] * 15
     assert not any(room[15:])
-    assert bridge._tally.appended == 21
-    assert bridge._tally.refused == 9
+    assert bridge._counters.appended == 21
+    assert bridge._counters.refused == 9
 
 
 def test_acknowledgements_for_gaps_are_rate_limited(world: World) -> None:
@@ -528,10 +530,10 @@ def test_recreated_topic_is_detected_at_the_next_checkpoint(world: World) -> Non
     for _ in range(3):
         world.turn(0)
         _land(world)
-    tally = _bridge(world)._tally
+    tally = _bridge(world)._counters
     assert tally.reloads == 1
     assert "was recreated" in tally.alarms[0][1]
-    part = _bridge(world)._bridge_log.bridge(0)
+    part = _bridge(world)._bridge_log.get_partition_state(0)
     assert part is not None
     assert part.dedup.next_offset == 0
 
@@ -545,8 +547,8 @@ def test_seqs_missing_from_device_and_log_are_recorded_as_lost(world: World) -> 
     _land(world)
     _deliver(world)
     assert device.trimmed == 5
-    assert _bridge(world)._tally.lost_records == 1
-    assert "no longer has seqs 1 to 2" in _bridge(world)._tally.alarms[0][1]
+    assert _bridge(world)._counters.lost_records == 1
+    assert "no longer has seqs 1 to 2" in _bridge(world)._counters.alarms[0][1]
 
 
 @pytest.mark.parametrize("text", ["", "x", "0-256", "5-", "-1"])
@@ -567,14 +569,14 @@ def test_dead_letter_truncates_a_long_payload_and_keeps_its_length() -> None:
 
 
 def test_window_counts_appends_until_their_results_are_taken() -> None:
-    window = Window(100, 10)
-    done: list[Any] = [window.started(LOG_BATCHES, 0, None, 60) for _ in range(2)]
-    assert (window.bytes, window.room, window.overfull) == (120, False, False)
-    window.started(LOG_BATCHES, 0, None, 6)
+    window = InFlightWindow(100, 10)
+    done: list[Any] = [window.start_append(LOG_BATCHES, 0, None, 60) for _ in range(2)]
+    assert (window.bytes, window.has_capacity, window.overfull) == (120, False, False)
+    window.start_append(LOG_BATCHES, 0, None, 6)
     assert window.overfull
     done[0](5, 6, None)
-    assert [(answered.offset, answered.append_time_ms) for answered in window.take()] == [(5, 6)]
-    assert (window.bytes, window.records, window.room) == (66, 2, True)
+    assert [(answered.offset, answered.append_time_ms) for answered in window.take_results()] == [(5, 6)]
+    assert (window.bytes, window.records, window.has_capacity) == (66, 2, True)
     window.close()
 
 
@@ -583,14 +585,14 @@ def test_message_over_the_record_size_limit_is_not_appended(world: World) -> Non
     bridge, device = _bridge(world), world.devices[0]
     message = device.message(1)
     bridge.receive(batch_topic(device.name), message + bytes(LOG_RECORD_BYTES_MAX + 1 - len(message)))
-    assert bridge._tally.appended == 0
+    assert bridge._counters.appended == 0
 
 
 def test_marker_is_appended_again_if_truncation_discards_its_result(world: World) -> None:
     side = _bridge(world)._bridge_log
     part = side._partitions[0]
-    side._moves._under_way.add(3)
-    header = message_header(encode_marker(Kind.OUT, shard=3, table_number=2))
-    part.answered.append(Answered(LOG_BATCHES, 0, Ticket(header, 0), 5, 6, None, 0, (0, 0)))
-    side._drop(part)
-    assert 3 not in side._moves._under_way
+    side._moves._in_flight.add(3)
+    header = parse_message_header(encode_marker(Kind.OUT, shard=3, table_number=2))
+    part.pending_results.append(AppendResult(LOG_BATCHES, 0, AppendTicket(header, 0), 5, 6, None, 0, (0, 0)))
+    side._discard_state(part)
+    assert 3 not in side._moves._in_flight

@@ -8,23 +8,29 @@ import pytest
 
 from edgewater import limits
 from edgewater.errors import SettingsError, StopError
-from stream_jobs.bridge.hello_requests import PER_TICK, Invitations
+from stream_jobs.bridge.hello_requests import REQUESTS_PER_TICK, HelloRequests
 from stream_jobs.bridge.settings import BridgeSettings, parse_shards
-from stream_jobs.bridge.shard_assignment import Serving, decode_share, encode_share, ranges, shares
+from stream_jobs.bridge.shard_assignment import (
+    ShardAssignment,
+    assign_shards,
+    decode_assignment,
+    encode_assignment,
+    format_shard_ranges,
+)
 
 ALL = frozenset(range(limits.SHARDS))
 
 
 def decided(**weights: bytes) -> dict[str, frozenset[int]]:
     """Return the shards that each member is assigned."""
-    return {name: decode_share(share) for name, share in shares(weights).items()}
+    return {name: decode_assignment(share) for name, share in assign_shards(weights).items()}
 
 
 def test_assignment_round_trips_through_64_bytes() -> None:
     for share in (frozenset(), ALL, frozenset({0, 7, 8, 255})):
-        assert len(encode_share(share)) == 64
-        assert decode_share(encode_share(share)) == share
-    assert decode_share(b"") == decode_share(b"none") == frozenset()
+        assert len(encode_assignment(share)) == 64
+        assert decode_assignment(encode_assignment(share)) == share
+    assert decode_assignment(b"") == decode_assignment(b"none") == frozenset()
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 10, 40])
@@ -59,25 +65,25 @@ def test_invalid_weight_counts_as_one(said: bytes) -> None:
 
 
 def test_shard_ranges_round_trip_through_text() -> None:
-    assert ranges(frozenset({0, 1, 2, 7, 9, 10})) == "0-2,7,9-10"
-    assert ranges(frozenset()) == ""
+    assert format_shard_ranges(frozenset({0, 1, 2, 7, 9, 10})) == "0-2,7,9-10"
+    assert format_shard_ranges(frozenset()) == ""
     for share in decided(one=b"1", two=b"2").values():
-        assert parse_shards(ranges(share)) == share
+        assert parse_shards(format_shard_ranges(share)) == share
 
 
 @pytest.mark.parametrize("name", ["", "a b", ".", "ä", "x" * 250])
 def test_invalid_member_name_is_rejected_before_connecting(name: str) -> None:
     with pytest.raises(SettingsError, match="name"):
-        Serving(BridgeSettings(name=name), lambda: None)
+        ShardAssignment(BridgeSettings(name=name), lambda: None)
 
 
 def test_fixed_shards_are_assigned_without_a_group() -> None:
-    serving = Serving(BridgeSettings(shards="0-2"), lambda: None)
-    serving.begin()
-    assert serving.follow() == ({0, 1, 2}, frozenset())
-    assert serving.follow() == (frozenset(), frozenset())
-    assert serving.known
-    assert serving.fields() == {"shards": 3, "shard_ranges": "0-2"}
+    serving = ShardAssignment(BridgeSettings(shards="0-2"), lambda: None)
+    serving.start()
+    assert serving.poll_changes() == ({0, 1, 2}, frozenset())
+    assert serving.poll_changes() == (frozenset(), frozenset())
+    assert serving.is_assigned
+    assert serving.status_fields() == {"shards": 3, "shard_ranges": "0-2"}
     serving.close()
 
 
@@ -89,32 +95,32 @@ class _Member:
     state = "joining"
 
 
-def grouped() -> tuple[Serving, _Member]:
+def grouped() -> tuple[ShardAssignment, _Member]:
     """A bridge's shard assignment and its fake group member."""
-    serving, member = Serving(BridgeSettings(), lambda: None), _Member()
+    serving, member = ShardAssignment(BridgeSettings(), lambda: None), _Member()
     serving._member = member  # type: ignore[assignment]
     return serving, member
 
 
 def test_polling_reports_gained_and_lost_shards_of_the_latest_assignment() -> None:
     serving, member = grouped()
-    assert serving.follow() == (frozenset(), frozenset())
-    assert not serving.known
-    member.latest = (1, encode_share(frozenset({1, 2})))
-    assert serving.follow() == ({1, 2}, frozenset())
-    member.latest, member.state = (2, encode_share(frozenset({2, 3}))), "lost"
-    assert serving.follow() == ({3}, {1})
-    assert serving.fields() == {"shards": 2, "shard_ranges": "2-3", "group": "lost", "generation": 2}
-    member.latest = (3, encode_share(frozenset()))
-    assert serving.follow() == (frozenset(), {2, 3})
-    assert serving.known, "a bridge may serve none"
+    assert serving.poll_changes() == (frozenset(), frozenset())
+    assert not serving.is_assigned
+    member.latest = (1, encode_assignment(frozenset({1, 2})))
+    assert serving.poll_changes() == ({1, 2}, frozenset())
+    member.latest, member.state = (2, encode_assignment(frozenset({2, 3}))), "lost"
+    assert serving.poll_changes() == ({3}, {1})
+    assert serving.status_fields() == {"shards": 2, "shard_ranges": "2-3", "group": "lost", "generation": 2}
+    member.latest = (3, encode_assignment(frozenset()))
+    assert serving.poll_changes() == (frozenset(), {2, 3})
+    assert serving.is_assigned, "a bridge may serve none"
 
 
 def test_bridge_stops_when_another_takes_its_name() -> None:
     serving, member = grouped()
     member.failure = StopError("another process has joined")
     with pytest.raises(StopError, match="another process"):
-        serving.follow()
+        serving.poll_changes()
 
 
 def devices_of(count: int) -> Callable[[int], list[str]]:
@@ -123,22 +129,28 @@ def devices_of(count: int) -> Callable[[int], list[str]]:
 
 
 def test_hello_requests_are_rate_limited_and_skip_removed_shards() -> None:
-    invitations, sent = Invitations(), list[str]()
-    invitations.add([3, 1])
-    invitations.add([1, 2])
-    assert invitations.send(devices_of(PER_TICK // 2), lambda device: not sent.append(device)) == PER_TICK
+    invitations, sent = HelloRequests(), list[str]()
+    invitations.add_shards([3, 1])
+    invitations.add_shards([1, 2])
+    assert (
+        invitations.send(devices_of(REQUESTS_PER_TICK // 2), lambda device: not sent.append(device))
+        == REQUESTS_PER_TICK
+    )
     assert {device.partition("/")[0] for device in sent} == {"1", "3"}
-    invitations.add([5, 6])
-    assert invitations.send(devices_of(PER_TICK + 10), lambda device: not sent.append(device)) == PER_TICK
-    invitations.remove([2, 6])
+    invitations.add_shards([5, 6])
+    assert (
+        invitations.send(devices_of(REQUESTS_PER_TICK + 10), lambda device: not sent.append(device))
+        == REQUESTS_PER_TICK
+    )
+    invitations.remove_shards([2, 6])
     rest = invitations.send(devices_of(3), lambda device: not sent.append(device))
     assert sent[-rest:] == ["5/0", "5/1", "5/2"]
     assert invitations.send(devices_of(3), lambda _: True) == 0
 
 
 def test_hello_request_is_retried_when_the_connection_is_full() -> None:
-    invitations, sent = Invitations(), list[str]()
-    invitations.add([1])
+    invitations, sent = HelloRequests(), list[str]()
+    invitations.add_shards([1])
     assert invitations.send(devices_of(2), lambda _: False) == 0
     assert invitations.send(devices_of(2), lambda device: not sent.append(device)) == 2
     assert sent == ["1/0", "1/1"]

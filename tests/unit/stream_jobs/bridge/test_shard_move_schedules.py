@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import encode_table, following
+from edgewater.protocol.shard_tables import encode_table, next_shard_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, batch_topic, hello_topic
-from edgewater.protocol.wire import Kind, encode_marker, message_header
-from stream_jobs.bridge.log_writer import BridgeLog
+from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
+from stream_jobs.bridge.log_writer import BridgeLogWriter
 from tests.kit.moves_world import PARTITIONS, MovesWorld
 
 NAME = "device-0"
 SHARD = shard_of(NAME)
 
 
-class Story:
+class MoveScenario:
     """A deterministic world with one device and two bridges, which the test advances by hand."""
 
     def __init__(self) -> None:
@@ -28,10 +28,10 @@ class Story:
         last = self.world.log.tables()[-1]
         wanted = list(last.partitions)
         wanted[SHARD] = partition
-        self.world.log.append(LOG_TABLES, 0, None, encode_table(following(last, wanted)))
+        self.world.log.append(LOG_TABLES, 0, None, encode_table(next_shard_table(last, wanted)))
         return last.number + 1
 
-    def side(self, index: int) -> BridgeLog:
+    def side(self, index: int) -> BridgeLogWriter:
         """Return a bridge's log writer."""
         bridge = self.world.bridges[index]
         assert bridge is not None
@@ -83,7 +83,7 @@ class Story:
 
 
 def test_device_continues_in_the_new_partition_after_a_move() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 3
     story.go(0)
     assert story.device.trimmed == 3
@@ -98,12 +98,12 @@ def test_device_continues_in_the_new_partition_after_a_move() -> None:
 
 
 def test_paused_bridge_restores_its_state_after_the_out_marker_was_deleted() -> None:
-    story = Story()
+    story = MoveScenario()
     story.go(0, 1, device=False)
     story.table(story.new)
     story.go(1, device=False)
     # The rest of the partition is deduplicated, checkpointed and deleted while bridge 0 sleeps with its old table.
-    story.side(1).checkpoint(story.world.clock.monotonic_s(), all_changed=True)
+    story.side(1).write_due_checkpoints(story.world.clock.monotonic_s(), all_changed=True)
     story.go(1, device=False, rounds=3)
     story.lands()
     end = story.world.log.offsets(LOG_BATCHES, story.old)[1]
@@ -113,16 +113,16 @@ def test_paused_bridge_restores_its_state_after_the_out_marker_was_deleted() -> 
     assert bridge._bridge_log.table_number == 1
     story.device.accepted = 1
     bridge.receive(hello_topic(NAME), story.device.connect())
-    bridge._work()
+    bridge._process_results()
     bridge.receive(batch_topic(NAME), story.device.message(1))
     producer = story.world.producers[0]
     assert producer is not None
     assert [request.partition for request in producer.waiting] == [story.old]
     producer.land(story.world.random, "ok")
     story.world.to_devices.clear()
-    bridge._work()
+    bridge._process_results()
     bridge._flush()
-    assert bridge._tally.reloads == 1
+    assert bridge._counters.reloads == 1
     assert story.world.to_devices == []
     story.world.check_now()
     story.ends_well()
@@ -130,16 +130,16 @@ def test_paused_bridge_restores_its_state_after_the_out_marker_was_deleted() -> 
 
 def test_batch_resent_after_a_move_is_a_duplicate() -> None:
     """The IN marker carries the acknowledged seq to the new partition."""
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 2
     story.go(0)
     story.table(story.new)
     story.go(0)
     bridge = story.world.bridges[0]
     assert bridge is not None
-    before = bridge._tally.duplicates
+    before = bridge._counters.duplicates
     bridge.receive(batch_topic(NAME), story.device.message(2))
-    assert bridge._tally.duplicates == before + 1
+    assert bridge._counters.duplicates == before + 1
     # It is a duplicate even if a bridge appends it anyway.
     story.world.log.append(LOG_BATCHES, story.new, b"", story.device.message(2))
     story.go(0)
@@ -147,7 +147,7 @@ def test_batch_resent_after_a_move_is_a_duplicate() -> None:
 
 
 def test_batch_appended_before_the_in_marker_is_fenced_and_resent() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 1
     story.go(0)
     story.table(story.new)
@@ -160,7 +160,7 @@ def test_batch_appended_before_the_in_marker_is_fenced_and_resent() -> None:
 
 
 def test_repeated_in_and_late_out_markers_are_fenced() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 1
     story.go(0)
     number = story.table(story.new)
@@ -185,7 +185,7 @@ def test_repeated_in_and_late_out_markers_are_fenced() -> None:
 
 
 def test_only_one_of_each_marker_counts_when_two_bridges_move_a_shard() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 1
     story.go(0, 1)
     story.table(story.new)
@@ -200,7 +200,7 @@ def test_only_one_of_each_marker_counts_when_two_bridges_move_a_shard() -> None:
 
 
 def test_next_bridge_finishes_a_move_interrupted_between_out_and_in() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 2
     story.go(0)
     number = story.table(story.new)
@@ -208,7 +208,7 @@ def test_next_bridge_finishes_a_move_interrupted_between_out_and_in() -> None:
     story.world.turn(0)
     producer = story.world.producers[0]
     assert producer is not None
-    assert message_header(producer.waiting[0].value).kind is Kind.OUT
+    assert parse_message_header(producer.waiting[0].value).kind is Kind.OUT
     producer.land(story.world.random, "ok")
     story.world.kill(0)
     assert not story.dedup(story.old).owns(NAME)
@@ -220,12 +220,12 @@ def test_next_bridge_finishes_a_move_interrupted_between_out_and_in() -> None:
 
 
 def test_checkpoint_preserves_the_out_marker() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 2
     story.go(0)
     story.table(story.new)
     story.go(0)
-    story.side(0).checkpoint(story.world.clock.monotonic_s(), all_changed=True)
+    story.side(0).write_due_checkpoints(story.world.clock.monotonic_s(), all_changed=True)
     story.go(0, rounds=3)
     story.lands()
     story.world.kill(0)
@@ -239,7 +239,7 @@ def test_checkpoint_preserves_the_out_marker() -> None:
 
 
 def test_out_marker_lost_by_truncation_is_written_again() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 2
     story.go(0)
     story.table(story.new)
@@ -263,7 +263,7 @@ def test_out_marker_lost_by_truncation_is_written_again() -> None:
 
 
 def test_worker_writes_nothing_twice_after_truncation_undoes_a_move() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 2
     story.go(0)
     kept = {key: list(records) for key, records in story.world.log.all_records.items()}
@@ -299,20 +299,20 @@ def test_worker_writes_nothing_twice_after_truncation_undoes_a_move() -> None:
 
 def test_devices_are_acknowledged_without_a_hello_once_in_is_applied() -> None:
     """Devices that were rejected during the move need not wait for their stall timers."""
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 2
     story.go(0)
     bridge = story.world.bridges[0]
     assert bridge is not None
-    before = bridge._tally.acknowledgements
+    before = bridge._counters.acknowledgements
     story.table(story.new)
     story.go(0, device=False)
-    assert bridge._tally.acknowledgements > before
+    assert bridge._counters.acknowledgements > before
     story.ends_well()
 
 
 def test_hello_between_out_and_in_is_answered_after_in() -> None:
-    story = Story()
+    story = MoveScenario()
     story.device.accepted = 2
     story.go(0)
     story.table(story.new)
@@ -322,18 +322,18 @@ def test_hello_between_out_and_in_is_answered_after_in() -> None:
     assert producer is not None
     story.world.turn(0)
     producer.land(story.world.random, "ok")
-    bridge._work()
+    bridge._process_results()
     assert not story.side(0)._dedups[story.old].owns(NAME)
     bridge.receive(hello_topic(NAME), story.device.connect())
     story.world.to_devices.clear()
-    bridge._work()
+    bridge._process_results()
     bridge._flush()
     assert story.world.to_devices == []
     assert len(bridge._hellos) == 1
     bridge.receive(batch_topic(NAME), story.device.message(2))
-    assert bridge._tally.void == 1
+    assert bridge._counters.void == 1
     producer.land(story.world.random, "ok")
-    bridge._work()
+    bridge._process_results()
     bridge._flush()
     assert not len(bridge._hellos)
     assert len(story.world.to_devices) == 1

@@ -10,9 +10,16 @@ from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from edgewater.protocol.wire import encode_batch
 from edgewater.system.clock import ManualClock
-from stream_jobs.checkpoints.records import END, Checkpoint, Kept, decode_checkpoint, encode_checkpoint, highest
-from stream_jobs.checkpoints.restore import header_of, restore
-from stream_jobs.checkpoints.truncation_check import read_on
+from stream_jobs.checkpoints.records import (
+    END,
+    Checkpoint,
+    StoredCheckpoint,
+    decode_checkpoint,
+    encode_checkpoint,
+    highest_checkpoint,
+)
+from stream_jobs.checkpoints.restore import restore_partition, try_decode_header
+from stream_jobs.checkpoints.truncation_check import read_verified
 from stream_jobs.kafka_client import LogChangedError
 from tests.kit.bridge_world import ModelClient, ModelLog
 
@@ -32,7 +39,7 @@ def _log(batches: int) -> ModelLog:
 def _dedup(log: ModelLog, until: int) -> PartitionDedup:
     dedup = PartitionDedup(0, TABLE.partitions)
     for record in log.records[LOG_BATCHES][:until]:
-        dedup.apply(record.offset, record.append_time_ms, header_of(record.value)[0])
+        dedup.apply(record.offset, record.append_time_ms, try_decode_header(record.value)[0])
     return dedup
 
 
@@ -46,7 +53,7 @@ def _checkpoint(log: ModelLog, until: int, topic_id: str = "topic-1") -> None:
 
 def test_restore_without_a_checkpoint_reads_from_the_start() -> None:
     log = _log(5)
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert (found.dedup.acknowledged("a", EPOCH), found.records_read, found.alarms) == (5, 5, ())
 
 
@@ -54,7 +61,7 @@ def test_restore_uses_the_highest_checkpoint_not_the_last_written() -> None:
     log = _log(5)
     _checkpoint(log, 4)
     _checkpoint(log, 2)
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert found.records_read == 1
     assert found.dedup.to_bytes() == _dedup(log, 5).to_bytes()
 
@@ -63,12 +70,12 @@ def test_restore_stops_if_deleted_records_are_not_covered_by_a_checkpoint() -> N
     log = _log(5)
     log.delete_before(LOG_BATCHES, 3)
     with pytest.raises(StopError, match="records 0 to 2 are deleted"):
-        restore(ModelClient(log), 0, TABLE)
+        restore_partition(ModelClient(log), 0, TABLE)
     _checkpoint(log, 2)
     with pytest.raises(StopError, match="records 2 to 2 are deleted"):
-        restore(ModelClient(log), 0, TABLE)
+        restore_partition(ModelClient(log), 0, TABLE)
     _checkpoint(log, 3)
-    assert restore(ModelClient(log), 0, TABLE).dedup.next_offset == 5
+    assert restore_partition(ModelClient(log), 0, TABLE).dedup.next_offset == 5
 
 
 def test_truncated_log_is_reported_and_restored_from_its_records() -> None:
@@ -76,7 +83,7 @@ def test_truncated_log_is_reported_and_restored_from_its_records() -> None:
     _checkpoint(log, 2)
     _checkpoint(log, 5)
     del log.records[LOG_BATCHES][3:]
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert found.dedup.next_offset == 3
     assert "rewound" in found.alarms[0]
     assert found.replace
@@ -96,7 +103,7 @@ def test_truncated_and_regrown_log_is_detected_by_the_last_record() -> None:
     for seq in (5, 6, 7):
         message = encode_batch(b"x", device="a", epoch=EPOCH, seq=seq, rows=1, stream="readings")
         log.append(LOG_BATCHES, b"a", message)
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert found.dedup.to_bytes() == _dedup(log, 6).to_bytes()
     assert (found.dedup.acknowledged("a", EPOCH), found.records_read) == (3, 4)
     assert found.alarms == (
@@ -116,7 +123,7 @@ def test_resent_batch_at_the_same_offset_counts_as_a_different_record() -> None:
     _rewound(log, 3)
     log.append(LOG_BATCHES, b"b", b"nonsense")
     log.append(LOG_BATCHES, b"a", values[4])
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert (found.dedup.acknowledged("a", EPOCH), found.replace) == (3, True)
 
 
@@ -124,7 +131,7 @@ def test_checkpoint_is_valid_if_its_last_record_is_deleted() -> None:
     log = _log(5)
     _checkpoint(log, 4)
     log.delete_before(LOG_BATCHES, 4)
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert (found.records_read, found.replace) == (1, False)
     assert found.last_crc == _last(log, 5)
 
@@ -133,24 +140,24 @@ def test_resumed_read_verifies_the_preceding_record() -> None:
     log = _log(4)
     client = ModelClient(log)
     last = _last(log, 3)
-    assert [record.offset for record in read_on(client, 0, 3, last, END)] == [3]
-    assert list(read_on(client, 0, 3, last, 3)) == []
-    assert [record.offset for record in read_on(client, 0, 3, None, END)] == [3]
+    assert [record.offset for record in read_verified(client, 0, 3, last, END)] == [3]
+    assert list(read_verified(client, 0, 3, last, 3)) == []
+    assert [record.offset for record in read_verified(client, 0, 3, None, END)] == [3]
     with pytest.raises(LogChangedError, match="has another record at 2 than was deduplicated: it was rewound"):
-        list(read_on(client, 0, 3, _last(log, 2), 3))
+        list(read_verified(client, 0, 3, _last(log, 2), 3))
     with pytest.raises(LogChangedError, match="ends at 4, it had reached 6: it was rewound"):
-        list(read_on(client, 0, 3, last, 6))
+        list(read_verified(client, 0, 3, last, 6))
     log.delete_before(LOG_BATCHES, 3)
-    assert [record.offset for record in read_on(client, 0, 3, _last(log, 2), END)] == [3]
+    assert [record.offset for record in read_verified(client, 0, 3, _last(log, 2), END)] == [3]
     log.delete_before(LOG_BATCHES, 4)
     with pytest.raises(LogChangedError, match="records 3 to 3 are deleted already"):
-        list(read_on(client, 0, 3, last, END))
+        list(read_verified(client, 0, 3, last, END))
 
 
 def test_recreated_topic_is_reported_and_its_old_checkpoints_are_ignored() -> None:
     log = _log(5)
     _checkpoint(log, 5, topic_id="topic-0")
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert found.dedup.next_offset == 5
     assert found.records_read == 5
     assert "was recreated" in found.alarms[0]
@@ -161,7 +168,7 @@ def test_corrupt_checkpoint_is_reported_and_skipped() -> None:
     log = _log(3)
     _checkpoint(log, 2)
     log.append(LOG_CHECKPOINTS, None, b"nonsense")
-    found = restore(ModelClient(log), 0, TABLE)
+    found = restore_partition(ModelClient(log), 0, TABLE)
     assert found.records_read == 1
     assert "not a checkpoint" in found.alarms[0]
 
@@ -171,15 +178,15 @@ def test_checkpoint_of_another_partition_stops_the_bridge() -> None:
     dedup = PartitionDedup(3, first_table(4).partitions)
     log.append(LOG_CHECKPOINTS, None, encode_checkpoint("topic-1", dedup, None))
     with pytest.raises(StopError, match="different partition or offset"):
-        restore(ModelClient(log), 0, TABLE)
+        restore_partition(ModelClient(log), 0, TABLE)
 
 
 def test_first_of_two_checkpoints_at_the_same_offset_wins() -> None:
-    kept = [Kept(position, Checkpoint(1, "t", 7, b"")) for position in (3, 4)]
-    found = highest(kept, "t", 100)
+    kept = [StoredCheckpoint(position, Checkpoint(1, "t", 7, b"")) for position in (3, 4)]
+    found = highest_checkpoint(kept, "t", 100)
     assert found is not None
     assert found.position == 3
-    assert highest(kept, "t", 6) is None
+    assert highest_checkpoint(kept, "t", 6) is None
 
 
 def test_checkpoint_round_trips_and_invalid_ones_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
-from stream_jobs.cli.jobs import _settings_of
+from stream_jobs.cli.jobs import _build_worker_settings
 from stream_jobs.worker.settings import WorkerSettings
 
 
@@ -84,12 +84,14 @@ def test_run_finds_the_lake_and_log_in_a_data_directory(tmp_path: Path) -> None:
     (tmp_path / "run" / "log.json").write_text(json.dumps({"host": "127.0.0.1", "port": 4711}))
     parser = command_parser("jobs")
     words = ["run", "a.py", "--dir", str(tmp_path)]
-    settings = _settings_of(parser.parse_args(words))
+    settings = _build_worker_settings(parser.parse_args(words))
     assert settings.job == "a.py"
     assert settings.lake == str(tmp_path / "lake")
     assert settings.run_dir == str(tmp_path / "run")
     assert settings.bootstrap_servers == "127.0.0.1:4711"
-    settings = _settings_of(parser.parse_args([*words, "--bootstrap-servers", "far:1", "--commit-interval-s", "2"]))
+    settings = _build_worker_settings(
+        parser.parse_args([*words, "--bootstrap-servers", "far:1", "--commit-interval-s", "2"])
+    )
     assert (settings.bootstrap_servers, settings.commit_interval_s) == ("far:1", 2.0)
     assert settings.name == WorkerSettings.name
 

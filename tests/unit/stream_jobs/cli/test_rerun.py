@@ -14,7 +14,7 @@ from edgewater.system.clock import SystemClock
 from lake.commits import open_commits
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.stateful import incremental_reader
-from stream_jobs.stateful.backfill import Past
+from stream_jobs.stateful.backfill import Backfill
 from stream_jobs.stateful.runner import Follower
 from tests.property.test_following import FIRST, table_of
 
@@ -54,7 +54,7 @@ class World:
             self.follower.look()
 
     def past(self, since=None, version="1"):
-        return Past(self.lake, self.job, version, self.folder / "notes", since)
+        return Backfill(self.lake, self.job, version, self.folder / "notes", since)
 
     def column(self, sql="SELECT sum FROM sums ORDER BY device, ts"):
         return self.lake.snapshot().query(sql).arrow()[0].to_pylist()

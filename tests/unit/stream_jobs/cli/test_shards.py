@@ -10,10 +10,10 @@ import pytest
 from edgewater import limits
 from edgewater.cli.main import main
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.shard_tables import Table, encode_table, first_table, following
+from edgewater.protocol.shard_tables import ShardTable, encode_table, first_table, next_shard_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from stream_jobs import kafka_client
-from stream_jobs.checkpoints.restore import header_of
+from stream_jobs.checkpoints.restore import try_decode_header
 from tests.kit.worker_world import readings_message
 
 PARTITIONS = 3
@@ -25,19 +25,19 @@ class Log:
     def __init__(self) -> None:
         self.count = PARTITIONS
         self.records: dict[tuple[str, int], list[bytes]] = {(LOG_TABLES, 0): [encode_table(first_table(PARTITIONS))]}
-        self.race: Table | None = None
+        self.race: ShardTable | None = None
 
     def connect(self, *_: Any, **__: Any) -> Log:
         """Stand in for the constructors of the log client and the producer."""
         return self
 
-    def all_tables(self) -> list[Table]:
+    def all_tables(self) -> list[ShardTable]:
         """Return the valid shard tables."""
-        from edgewater.protocol.shard_tables import counting
+        from edgewater.protocol.shard_tables import decode_valid_tables
 
-        return counting(self.records[LOG_TABLES, 0])
+        return decode_valid_tables(self.records[LOG_TABLES, 0])
 
-    def write_table(self, table: Table, producer: object) -> bool:
+    def write_table(self, table: ShardTable, producer: object) -> bool:
         for each in filter(None, (self.race, table)):
             self.records[LOG_TABLES, 0].append(encode_table(each))
         return self.all_tables()[table.number - 1] == table
@@ -70,7 +70,7 @@ class Log:
         """Return the partition's deduplication state after all its records."""
         dedup = PartitionDedup(partition, first_table(PARTITIONS).partitions)
         for offset, value in enumerate(self.records.get((LOG_BATCHES, partition), ())):
-            header, body = header_of(value)
+            header, body = try_decode_header(value)
             dedup.apply(offset, 0, header, bytes(body))
         return dedup
 
@@ -144,7 +144,7 @@ def test_add_partitions_uses_partitions_from_an_interrupted_run(log: Log) -> Non
 
 
 def test_move_fails_if_another_user_wrote_the_table_first(log: Log, capsys: pytest.CaptureFixture[str]) -> None:
-    log.race = following(first_table(PARTITIONS), [0] * limits.SHARDS)
+    log.race = next_shard_table(first_table(PARTITIONS), [0] * limits.SHARDS)
     assert main(["shards", "move", "0-255", "--to", "1", "--no-wait"]) == 1
     assert "somebody else wrote shard table 2 just now" in capsys.readouterr().err
     assert log.all_tables()[-1] == log.race
@@ -154,7 +154,7 @@ def test_move_fails_if_another_user_wrote_the_table_first(log: Log, capsys: pyte
 def test_finish_applies_several_pending_tables_in_order(log: Log) -> None:
     table = first_table(PARTITIONS)
     for partition in (2, 0, 1):
-        table = following(table, [partition] * limits.SHARDS)
+        table = next_shard_table(table, [partition] * limits.SHARDS)
         log.records[LOG_TABLES, 0].append(encode_table(table))
     assert main(["shards", "finish"]) == 0
     assert all(log.dedup(1).owns_shard(shard) for shard in range(limits.SHARDS))

@@ -11,11 +11,11 @@ import pytest
 from kafka.errors import KafkaError
 
 from edgewater.errors import EdgewaterError, SettingsError, StopError
-from edgewater.settings.loading import flags_from, load
+from edgewater.settings.loading import flags_from, load_settings
 from stream_jobs.cli.service_commands import add_worker_commands
 from stream_jobs.worker import process as worker_process
-from stream_jobs.worker.library_logs import OneLine
-from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.library_logs import OneLineLogFilter
+from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.settings import WorkerSettings
 
 
@@ -25,10 +25,10 @@ def test_settings_are_options_with_checked_bounds() -> None:
     arguments = parser.parse_args(
         ["run", "--bootstrap-servers", "h:1", "--lake", "l", "--run-dir", "r", "--session-timeout-s", "2"]
     )
-    settings = load(WorkerSettings, "worker", flags=flags_from(arguments, WorkerSettings), environment={})
+    settings = load_settings(WorkerSettings, "worker", flags=flags_from(arguments, WorkerSettings), environment={})
     assert (settings.bootstrap_servers, settings.lake, settings.session_timeout_s) == ("h:1", "l", 2.0)
     with pytest.raises(SettingsError, match="commit-interval-s"):
-        load(WorkerSettings, "worker", flags={"commit_interval_s": "0"}, environment={})
+        load_settings(WorkerSettings, "worker", flags={"commit_interval_s": "0"}, environment={})
 
 
 def record(name: str, error: Exception | None = None) -> logging.LogRecord:
@@ -38,7 +38,7 @@ def record(name: str, error: Exception | None = None) -> logging.LogRecord:
 
 
 def test_library_logs_are_shortened_and_rate_limited() -> None:
-    one_line = OneLine()
+    one_line = OneLineLogFilter()
     first = record("aiokafka.consumer", OSError("refused"))
     assert one_line.filter(first)
     assert first.getMessage() == "Commit Offsets x (OSError: refused)"
@@ -68,7 +68,7 @@ def test_worker_exits_even_if_a_task_swallows_its_cancellation(monkeypatch: pyte
         await asyncio.sleep(0)
         return 3
 
-    assert worker_process._run(work()) == 3
+    assert worker_process._run_event_loop(work()) == 3
     assert swallowed == [True]
     loop = tasks[0].get_loop()
     tasks[0].cancel()
@@ -104,15 +104,15 @@ def test_internal_error_exits_70_and_other_failures_exit_1(
         async def run(self) -> None:
             """One record."""
             try:
-                await taker.offer(Record(0, 0, 0, b""))
+                await taker.offer(ConsumedRecord(0, 0, 0, b""))
             except (EdgewaterError, OSError, KafkaError, ValueError) as found:
                 raise StopError(str(found)) from None
 
-    taker = worker_process._Taker(Service())
+    taker = worker_process._ErrorRecordingSink(Service())
     source = AsyncMock() if place == "steps" else Source()
     source.run = source.run if place == "taker" else asyncio.Event().wait
-    process = worker_process._Process(WorkerSettings(), Mock())
-    monkeypatch.setattr(process, "_topics", AsyncMock(return_value=True))
-    monkeypatch.setattr(process, "_parts", lambda: (taker._service, source, taker, None, None, None))
-    monkeypatch.setattr(process, "_watch_orphans", lambda _: asyncio.Event().wait())
+    process = worker_process._WorkerProcess(WorkerSettings(), Mock())
+    monkeypatch.setattr(process, "_wait_for_topics", AsyncMock(return_value=True))
+    monkeypatch.setattr(process, "_build_components", lambda: (taker._service, source, taker, None, None, None))
+    monkeypatch.setattr(process, "_watch_unowned_partitions", lambda _: asyncio.Event().wait())
     assert asyncio.run(process.run()) == status

@@ -17,13 +17,13 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.wire import encode_close
 from edgewater.system.clock import SystemClock
 from lake.commits import open_commits
-from stream_jobs.jobs.append_buffer import Appends
+from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.stateful.runner import Follower
-from stream_jobs.worker.record_buffer import Record
-from stream_jobs.worker.step import Phases, run_step
+from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.step import PhaseTimer, process_micro_batch
 from tests.kit.worker_world import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
 
 _JOB = """
@@ -55,10 +55,12 @@ class World:
         self.folder = folder
         self.lake = lake.open(folder / "lake", create=True)
 
-    def land(self, records: Sequence[Record], *jobs: Job) -> None:
+    def land(self, records: Sequence[ConsumedRecord], *jobs: Job) -> None:
         """Write messages as each job's worker would, in one transaction per job."""
         for job in jobs:
-            result = run_step(job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, Phases(), Appends(self.lake.check))
+            result = process_micro_batch(
+                job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, PhaseTimer(), AppendBuffer(self.lake.check)
+            )
             self.lake.commit(result.appends)
         # Otherwise the replay would wait for this process to publish its transaction.
         self.lake.close()
@@ -117,7 +119,7 @@ def test_replay_reruns_only_the_failed_step_and_only_once(world: World, capsys: 
 def test_replay_advises_a_backfill_for_stateful_steps(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     (file := world.folder / "counting.py").write_text(COUNTING_JOB)
     messages = [*_messages(3), encode_close(device="pi", epoch=epoch(), seq_last=3)]
-    again = Record(0, 4, NOW_US // 1000 + 2 * EPOCH_FORGET_AFTER_S * 1000, messages[1])
+    again = ConsumedRecord(0, 4, NOW_US // 1000 + 2 * EPOCH_FORGET_AFTER_S * 1000, messages[1])
     world.land([*records_of(0, messages), again], default_job)
     with world.lake as here, here.transaction() as change:
         change.delete("readings", "seq = 2")
@@ -156,7 +158,7 @@ def test_replay_of_a_forgotten_epoch_writes_only_new_batches(world: World, capsy
     late_ms = start_ms + EPOCH_FORGET_AFTER_S * 1000 + day_ms
     messages = [first, second, close, second, third, third]
     times = [start_ms] * 3 + [late_ms] * 3
-    world.land([Record(0, offset, times[offset], value) for offset, value in enumerate(messages)], default_job)
+    world.land([ConsumedRecord(0, offset, times[offset], value) for offset, value in enumerate(messages)], default_job)
     assert (world.letters(), len(world.rows("readings"))) == (3, 6)
     assert world.replay("--all") == 0
     out = capsys.readouterr().out

@@ -9,8 +9,22 @@ import pytest
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol import wire
-from edgewater.protocol.columns import Column, booleans, dictionary, floats, integers, strings, timestamps
-from stream_jobs.jobs.arrow_columns import Batch, StreamColumns, arrow_table, check_stream_columns, fitting
+from edgewater.protocol.columns import (
+    Column,
+    boolean_column,
+    dictionary_column,
+    float_column,
+    integer_column,
+    string_column,
+    timestamp_column,
+)
+from stream_jobs.jobs.arrow_columns import (
+    DecodedBatch,
+    StreamColumns,
+    build_arrow_table,
+    check_stream_columns,
+    match_declared_columns,
+)
 from tests.kit.worker_world import NOW_US, epoch
 
 EVERYTHING: StreamColumns = {
@@ -18,19 +32,19 @@ EVERYTHING: StreamColumns = {
 }  # fmt: skip
 
 
-def batch(columns: list[Column], seq: int = 1, device: str = "pi", **fields: object) -> Batch:
+def batch(columns: list[Column], seq: int = 1, device: str = "pi", **fields: object) -> DecodedBatch:
     """Build a batch as it would be decoded from the wire."""
     message = wire.encode_batch(
         wire.encode_columns(columns), device=device, epoch=epoch(), seq=seq, rows=columns[0].rows, stream="s",
         **fields,  # type: ignore[arg-type]
     )  # fmt: skip
     header, body = wire.decode_header(message)
-    return Batch(header, wire.decode_columns(header, body), NOW_US)
+    return DecodedBatch(header, wire.decode_columns(header, body), NOW_US)
 
 
 def text_table(*parts: Column, kind: str = "dictionary") -> list[str | None]:
     """Convert one string column of several batches, and return its Python values."""
-    table = arrow_table([batch([part], seq) for seq, part in enumerate(parts, 1)], {"d": kind})
+    table = build_arrow_table([batch([part], seq) for seq, part in enumerate(parts, 1)], {"d": kind})
     table.validate(full=True)
     found: list[str | None] = table["d"].to_pylist()
     return found
@@ -38,15 +52,15 @@ def text_table(*parts: Column, kind: str = "dictionary") -> list[str | None]:
 
 def test_every_wire_type_converts_to_its_arrow_type_with_and_without_nulls() -> None:
     first = [
-        timestamps("at", [1, None, 3]), floats("f", [0.5, float("inf"), None]),
-        integers("i", [None, 2**63 - 1, -(2**63)]),
-        booleans("b", [True, None, False]), strings("s", ["ä", None, ""]), strings("d", ["x", "x", None]),
+        timestamp_column("at", [1, None, 3]), float_column("f", [0.5, float("inf"), None]),
+        integer_column("i", [None, 2**63 - 1, -(2**63)]),
+        boolean_column("b", [True, None, False]), string_column("s", ["ä", None, ""]), string_column("d", ["x", "x", None]),
     ]  # fmt: skip
     second = [
-        timestamps("at", [5]), floats("f", [1.0]), integers("i", [7]), booleans("b", [True]), strings("s", ["y"]),
-        strings("d", ["x"]),
+        timestamp_column("at", [5]), float_column("f", [1.0]), integer_column("i", [7]), boolean_column("b", [True]), string_column("s", ["y"]),
+        string_column("d", ["x"]),
     ]  # fmt: skip
-    table = arrow_table([batch(first), batch(second, 2)], EVERYTHING)
+    table = build_arrow_table([batch(first), batch(second, 2)], EVERYTHING)
     table.validate(full=True)
     assert table["at"].type == pa.timestamp("us", tz="UTC")
     assert table["at"].cast(pa.int64()).to_pylist() == [1, None, 3, 5]
@@ -61,10 +75,10 @@ def test_every_wire_type_converts_to_its_arrow_type_with_and_without_nulls() -> 
 
 def test_provenance_columns_identify_the_origin_of_each_row() -> None:
     one = batch(
-        [floats("f", [1.0, 2.0])], function="host", function_version=bytes(range(8)), trace=bytes(range(24)),
+        [float_column("f", [1.0, 2.0])], function="host", function_version=bytes(range(8)), trace=bytes(range(24)),
     )  # fmt: skip
-    other = batch([floats("f", [3.0])], 2, "pi-2")
-    rows = arrow_table([one, other], {"f": "float64"}).to_pylist()
+    other = batch([float_column("f", [3.0])], 2, "pi-2")
+    rows = build_arrow_table([one, other], {"f": "float64"}).to_pylist()
     assert [(r["device"], r["epoch"], r["seq"], r["row"]) for r in rows] == [
         ("pi", epoch(), 1, 0), ("pi", epoch(), 1, 1), ("pi-2", epoch(), 2, 0),
     ]  # fmt: skip
@@ -78,17 +92,17 @@ def test_provenance_columns_identify_the_origin_of_each_row() -> None:
 
 def test_dictionaries_with_different_entries_and_widths_are_merged() -> None:
     assert text_table(
-        dictionary("d", array("B", [0, 1, 0]), ("a", "b")),
-        dictionary("d", array("B", [0, 1]), ("a", "b")),
-        dictionary("d", array("h", [1, 0]), ("a", "b")),
-        dictionary("d", array("i", [0, 1, 2]), ("b", "c", "b")),
-        dictionary("d", [None, 0], ("z",)),
-        strings("d", ["plain", "q", None]),
+        dictionary_column("d", array("B", [0, 1, 0]), ("a", "b")),
+        dictionary_column("d", array("B", [0, 1]), ("a", "b")),
+        dictionary_column("d", array("h", [1, 0]), ("a", "b")),
+        dictionary_column("d", array("i", [0, 1, 2]), ("b", "c", "b")),
+        dictionary_column("d", [None, 0], ("z",)),
+        string_column("d", ["plain", "q", None]),
     ) == ["a", "b", "a", "a", "b", "b", "a", "b", "c", "b", None, "z", "plain", "q", None]
 
 
 def test_string_column_accepts_both_encodings() -> None:
-    assert text_table(strings("d", ["x", "x", "x"]), strings("d", ["1", "2"]), kind="string") == [
+    assert text_table(string_column("d", ["x", "x", "x"]), string_column("d", ["1", "2"]), kind="string") == [
         "x",
         "x",
         "x",
@@ -98,7 +112,7 @@ def test_string_column_accepts_both_encodings() -> None:
 
 
 def test_dictionary_column_keeps_its_type_when_sent_as_plain_strings() -> None:
-    table = arrow_table([batch([strings("d", ["x", "y"])])], {"d": "dictionary"})
+    table = build_arrow_table([batch([string_column("d", ["x", "y"])])], {"d": "dictionary"})
     assert table["d"].type == pa.dictionary(pa.int32(), pa.string())
 
 
@@ -117,20 +131,20 @@ def test_dictionary_column_keeps_its_type_when_sent_as_plain_strings() -> None:
 )
 @pytest.mark.parametrize("kind", ["string", "dictionary"])
 def test_invalid_codes_offsets_and_utf8_raise_decode_error(bad: Column, kind: str) -> None:
-    good = dictionary("d", array("B", [0, 1]), ("b", "a"))
+    good = dictionary_column("d", array("B", [0, 1]), ("b", "a"))
     for parts in ([bad], [good, bad], [bad, good]):
         batches = [batch([good], seq)._replace(columns=[part]) for seq, part in enumerate(parts, 1)]
         with pytest.raises(DecodeError, match="column 'd'"):
-            arrow_table(batches, {"d": kind})
+            build_arrow_table(batches, {"d": kind})
 
 
 def test_declared_columns_are_reordered_and_mismatches_raise_decode_error() -> None:
-    columns = [floats("b", [1.0]), integers("a", [1])]
-    assert [column.name for column in fitting(columns, {"a": "int64", "b": "float64"})] == ["a", "b"]
+    columns = [float_column("b", [1.0]), integer_column("a", [1])]
+    assert [column.name for column in match_declared_columns(columns, {"a": "int64", "b": "float64"})] == ["a", "b"]
     with pytest.raises(DecodeError, match="'a', 'b'"):
-        fitting(columns, {"a": "int64"})
+        match_declared_columns(columns, {"a": "int64"})
     with pytest.raises(DecodeError, match="'a' has type int64, the stream's is float64"):
-        fitting(columns, {"a": "float64", "b": "float64"})
+        match_declared_columns(columns, {"a": "float64", "b": "float64"})
 
 
 @pytest.mark.parametrize(

@@ -16,11 +16,11 @@ from edgewater import Job
 from edgewater.system.clock import SystemClock
 from edgewater.testing import JobKit
 from lake.commits import open_commits
-from lake.query.saved_queries import doubts_of
-from lake.tables.staging import Link
-from stream_jobs.jobs.queries import QueryError, check_queries, keep_queries
+from lake.query.saved_queries import lint_query
+from lake.tables.staging import PositionUpdate
+from stream_jobs.jobs.queries import JobQueryError, check_queries, save_views
 from stream_jobs.stateful.runner import Follower
-from stream_jobs.stateful.watermark import Landed
+from stream_jobs.stateful.watermark import WatermarkTracker
 from tests.property.test_following import table_of
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -42,7 +42,7 @@ def test_daily_windows_are_written_once_across_restarts_and_daylight_saving(tmp_
     chance, job = random.Random(seed), final(DAYS)
     sums, late, now = defaultdict(float), 0, first
     with open_commits(tmp_path, create=True) as here:
-        keep_queries(here, job)
+        save_views(here, job)
         follower = Follower(here, job, SystemClock(), lambda _: now)
         for _ in range(8):
             rows = []
@@ -88,15 +88,15 @@ def test_failing_final_query_is_reported_and_skips_no_window(tmp_path: Path) -> 
 def test_watermark_does_not_advance_while_the_lake_lags_the_log(tmp_path: Path) -> None:
     log = SimpleNamespace(partition_count=lambda _: 2, end=lambda _, partition: [0, 7][partition])
     with open_commits(tmp_path, create=True) as here:
-        landed, before = Landed(here, lambda: log, SystemClock()), here.snapshot()
-        assert landed.until(before) is None
+        landed, before = WatermarkTracker(here, lambda: log, SystemClock()), here.snapshot()
+        assert landed.get_watermark(before) is None
         asked = datetime.now(UTC)
-        at = Link(
+        at = PositionUpdate(
             job="readings", partition=1, origin_transaction=0, offset=7, topic_id="", last_record_crc=0, state=b""
         )
         here.write({}, [at])
-        assert landed.until(before) is None
-        assert landed.until(here.snapshot()) <= asked - timedelta(seconds=5)
+        assert landed.get_watermark(before) is None
+        assert landed.get_watermark(here.snapshot()) <= asked - timedelta(seconds=5)
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_watermark_does_not_advance_while_the_lake_lags_the_log(tmp_path: Path) 
     ],
 )
 def test_query_that_cannot_be_final_is_rejected_at_load(query, why) -> None:
-    with pytest.raises(QueryError, match=why):
+    with pytest.raises(JobQueryError, match=why):
         check_queries(final(query))
 
 
@@ -140,5 +140,5 @@ def test_session_ends_only_after_more_than_the_gap() -> None:
 
 
 def test_queries_that_depend_on_arrival_order_or_mix_devices_get_warnings() -> None:
-    found = doubts_of("t", "SELECT last(a), last(a ORDER BY ts), lag(a) OVER (ORDER BY ts), sum(a) OVER () FROM r")
+    found = lint_query("t", "SELECT last(a), last(a ORDER BY ts), lag(a) OVER (ORDER BY ts), sum(a) OVER () FROM r")
     assert [text.split()[0] for text in found] == ["last()", "lag()"]

@@ -24,7 +24,7 @@ def test_decorated_step_stays_callable() -> None:
     assert doubled(ROWS)["value"].to_pylist() == [2.0, 4.0, 6.0, 8.0]
     assert run_steps(job, "readings", ROWS, [2, 1, 1]).appends["doubled"][0]["value"].to_pylist() == [2, 4, 6, 8]
     assert job.tables == ["doubled"]
-    assert job.reads("readings")
+    assert job.reads_stream("readings")
 
 
 def test_step_can_append_to_several_tables_or_none() -> None:

@@ -10,7 +10,7 @@ import pytest
 from edgewater import Job
 from edgewater.errors import RejectError
 from edgewater.testing import JobKit
-from stream_jobs.jobs.keyed_state import EARLIER_MAX, Found, Memory, seconds_of
+from stream_jobs.jobs.keyed_state import STATE_HISTORY_MAX, KeyedStateMachine, StatefulOutput, parse_duration_seconds
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -54,9 +54,9 @@ class TestDeclaring:
         ("text", "seconds"), [("90 days", 7_776_000), ("10 min", 600), ("1.5 h", 5400), (timedelta(seconds=3), 3)]
     )
     def test_durations_are_parsed_or_rejected_with_an_example(self, text: Any, seconds: float) -> None:
-        assert seconds_of(text) == seconds
+        assert parse_duration_seconds(text) == seconds
         with pytest.raises(RejectError, match="90 days"):
-            seconds_of("soon")
+            parse_duration_seconds("soon")
 
 
 class TestResults:
@@ -108,46 +108,46 @@ class TestResults:
 
 
 class TestMemory:
-    def count(self, **options: Any) -> Memory:
+    def count(self, **options: Any) -> KeyedStateMachine:
         """Build the state machine of a step that counts rows."""
 
         def counted(row: Any, state: Any) -> Any:
             state["last"] = (state["last"] or 0) + 1
             return {"number": state["last"]}
 
-        return Memory(job(counted, **options).keyed[0])
+        return KeyedStateMachine(job(counted, **options).stateful_steps[0])
 
     def test_state_is_reset_after_the_forget_period_in_row_time(self) -> None:
-        memory, found = self.count(forget="1 min"), Found()
+        memory, found = self.count(forget="1 min"), StatefulOutput()
         memory.feed([*rows(1, 2), *[{**row, "ts": row["ts"] + timedelta(minutes=5)} for row in rows(3, seq=9)]], found)
         assert [row["number"] for row in found.results["peaks"]] == [1, 2, 1]
 
     def test_late_row_rewinds_its_key_no_further_than_needed(self) -> None:
-        memory, found = self.count(), Found()
+        memory, found = self.count(), StatefulOutput()
         memory.feed(rows(*range(1000), every_s=60), found)
         entry = memory.entries["d",]
-        assert len(entry.earlier) == EARLIER_MAX
+        assert len(entry.earlier) == STATE_HISTORY_MAX
         late = {**rows(1)[0], "ts": FIRST + timedelta(seconds=60 * 990 + 5), "seq": 5000}
         memory.feed([late], found)
         assert found.late == {("d",): late["ts"]}
-        since = memory.again(("d",), late["ts"])
+        since = memory.rewind(("d",), late["ts"])
         assert since is not None
         assert timedelta(0) < late["ts"] - since < timedelta(hours=2)
         assert memory.entries["d",].state == {"last": round((since - FIRST).total_seconds() / 60) + 1}
 
     def test_state_is_the_same_with_and_without_a_restart(self) -> None:
-        step = job(lambda row, state: state.update(last={"at": (row["ts"], row["value"]), 7: b"x"})).keyed[0]
-        memory, restarted = Memory(step), Memory(step)
-        memory.feed(rows(1), Found())
-        restarted.restore(("d",), memory.kept(("d",)))
+        step = job(lambda row, state: state.update(last={"at": (row["ts"], row["value"]), 7: b"x"})).stateful_steps[0]
+        memory, restarted = KeyedStateMachine(step), KeyedStateMachine(step)
+        memory.feed(rows(1), StatefulOutput())
+        restarted.restore(("d",), memory.encode_state(("d",)))
         assert memory.entries["d",].state == restarted.entries["d",].state == {"last": {"at": [FIRST, 1], 7: b"x"}}
 
     def test_restored_state_gains_new_fields_and_drops_removed_ones(self) -> None:
         memory = self.count()
-        memory.feed(rows(1, 2), Found())
+        memory.feed(rows(1, 2), StatefulOutput())
         changed = self.count(state={"last": None, "more": 7})
-        changed.restore(("d",), memory.kept(("d",)))
+        changed.restore(("d",), memory.encode_state(("d",)))
         assert changed.entries["d",].state == {"last": 2, "more": 7}
         dropped = self.count(state={"more": 7})
-        dropped.restore(("d",), memory.kept(("d",)))
+        dropped.restore(("d",), memory.encode_state(("d",)))
         assert dropped.entries["d",].state == {"more": 7}

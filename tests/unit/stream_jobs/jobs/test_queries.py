@@ -12,7 +12,7 @@ from edgewater.testing import JobKit
 from lake.commits import open_commits
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
-from stream_jobs.jobs.queries import QueryError, check_queries, keep_queries
+from stream_jobs.jobs.queries import JobQueryError, check_queries, save_views
 from tests.kit.lake_rows import readings
 
 
@@ -36,7 +36,7 @@ def keep(place: Path, *jobs: Job) -> None:
     """Store the jobs' views, as their workers do at startup."""
     for each in jobs:
         with open_commits(place) as opened:
-            keep_queries(opened, each)
+            save_views(opened, each)
 
 
 class TestReaders:
@@ -119,7 +119,7 @@ class TestWhatIsRefused:
         ],
     )
     def test_invalid_query_is_rejected_with_advice(self, query: str, why: str) -> None:
-        with pytest.raises(QueryError, match=why):
+        with pytest.raises(JobQueryError, match=why):
             check_queries(job(t=query, later="SELECT 1 AS n"))
 
     def test_query_error_names_the_line_of_the_call(self, tmp_path: Path) -> None:

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
-from edgewater_server.kafka.server_properties import Node, tls_properties
-from stream_jobs.kafka_client.acls import rights
+from edgewater_server.kafka.server_properties import KafkaNode, tls_properties
+from stream_jobs.kafka_client.acls import list_acl_rules
 
 
 def granted(service: str) -> set[tuple[str, str]]:
     """Return the (operation, topic or group) pairs that a service is allowed."""
-    return {(right.operation, right.name) for right in rights() if right.service == service and right.allowed}
+    return {(right.operation, right.name) for right in list_acl_rules() if right.service == service and right.allowed}
 
 
 def test_worker_may_read_and_trim_but_not_write() -> None:
@@ -35,10 +35,10 @@ def test_bridge_may_delete_checkpoints_but_not_batches() -> None:
 
 
 def test_only_bridges_may_join_their_group() -> None:
-    assert [right.service for right in rights() if right.name == "edgewater-bridges" and right.allowed] == [
+    assert [right.service for right in list_acl_rules() if right.name == "edgewater-bridges" and right.allowed] == [
         "service:bridge"
     ]
-    assert [right.service for right in rights() if not right.allowed] == ["service:worker"]
+    assert [right.service for right in list_acl_rules() if not right.allowed] == ["service:worker"]
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_only_bridges_may_join_their_group() -> None:
     ],
 )
 def test_principal_is_taken_only_from_the_common_name(subject: str, principal: str | None) -> None:
-    found = tls_properties(Node(number=1, port=1, controller_port=2), "h", Path("i"), Path("a"), ["service:log"])
+    found = tls_properties(KafkaNode(number=1, port=1, controller_port=2), "h", Path("i"), Path("a"), ["service:log"])
     rule = found["ssl.principal.mapping.rules"].removeprefix("RULE:").partition("/")[0]
     match = re.fullmatch(rule, subject)
     assert (match.group(1) if match else None) == principal

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from edgewater.protocol.topics import LOG_BATCHES, LOG_SHARDS
-from stream_jobs.kafka_client import LogClient, LogProducer, Member, MemberSettings, ensure_topics
+from stream_jobs.kafka_client import GroupMembership, LogClient, LogProducer, MemberSettings, ensure_topics
 from stream_jobs.kafka_client.cluster_health import ClusterClient
 from stream_jobs.kafka_client.topic_reader import TopicReader
 from tests.kit.log_thread import LogThread, log_thread
@@ -38,18 +38,18 @@ def reading(servers: str) -> LogClient:
 def looking(servers: str) -> ClusterClient:
     """Return the client that `status` and the console use. It connects on its first request."""
     client = ClusterClient(servers)
-    assert client.nodes()
+    assert client.list_nodes()
     return client
 
 
-def joined(servers: str) -> Member:
+def joined(servers: str) -> GroupMembership:
     """Return a group member that has received its assignment."""
     settings = MemberSettings(
         bootstrap_servers=servers, client_id="m", group="g", topic=LOG_SHARDS, name="one", said=b"",
         session_timeout_s=10,
     )  # fmt: skip
     there = threading.Event()
-    member = Member(settings, lambda members: dict.fromkeys(members, b"all"), there.set)
+    member = GroupMembership(settings, lambda members: dict.fromkeys(members, b"all"), there.set)
     member.start()
     assert there.wait(DEADLINE_S)
     return member

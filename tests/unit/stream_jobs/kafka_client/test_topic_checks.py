@@ -7,24 +7,30 @@ from dataclasses import replace
 import pytest
 
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
-from stream_jobs.kafka_client.topic_checks import FoundTopic, missing_right, new_configs, problem, wanted_topics
+from stream_jobs.kafka_client.topic_checks import (
+    TopicDescription,
+    find_missing_operation,
+    find_topic_problem,
+    required_topics,
+    safe_config_overrides,
+)
 
-WANTED = wanted_topics(4)
+WANTED = required_topics(4)
 SAFE = {"min.insync.replicas": "2", "unclean.leader.election.enable": "false"}
-THREE = FoundTopic(4, 3, {**WANTED[LOG_BATCHES].configs, **SAFE})
-ONE = FoundTopic(4, 1, {**WANTED[LOG_BATCHES].configs, "min.insync.replicas": "1"})
+THREE = TopicDescription(4, 3, {**WANTED[LOG_BATCHES].configs, **SAFE})
+ONE = TopicDescription(4, 1, {**WANTED[LOG_BATCHES].configs, "min.insync.replicas": "1"})
 
 
-def wrong(found: FoundTopic, brokers: int = 3, name: str = LOG_BATCHES) -> str:
+def wrong(found: TopicDescription, brokers: int = 3, name: str = LOG_BATCHES) -> str:
     """Return the topic's problem, or "" if it has none."""
-    return problem(name, WANTED[name], found, brokers) or ""
+    return find_topic_problem(name, WANTED[name], found, brokers) or ""
 
 
 def test_safe_topics_pass() -> None:
     assert wrong(THREE) == ""
     assert wrong(ONE, brokers=1) == ""
     assert wrong(replace(THREE, partitions=9)) == ""
-    assert wrong(FoundTopic(2, 2, {**THREE.configs, "min.insync.replicas": "1"}), brokers=2) == ""
+    assert wrong(TopicDescription(2, 2, {**THREE.configs, "min.insync.replicas": "1"}), brokers=2) == ""
 
 
 @pytest.mark.parametrize("replicas", [1, 2])
@@ -93,11 +99,11 @@ def test_max_message_bytes_is_a_minimum_and_higher_for_checkpoints() -> None:
 def test_new_topics_override_only_unsafe_defaults(
     replicas: int, defaults: dict[str, str], chosen: dict[str, str]
 ) -> None:
-    assert new_configs(replicas, defaults) == chosen
+    assert safe_config_overrides(replicas, defaults) == chosen
 
 
 def test_missing_operation_is_found_unless_the_log_has_no_acls() -> None:
-    assert missing_right(("Read", "DescribeConfigs"), ()) is None
-    assert missing_right(("Read", "DescribeConfigs"), ("READ", "DESCRIBE_CONFIGS")) is None
-    assert missing_right(("Read", "Write"), ("READ", "DESCRIBE")) == "Write"
-    assert missing_right(("Read",), ("ALL",)) is None
+    assert find_missing_operation(("Read", "DescribeConfigs"), ()) is None
+    assert find_missing_operation(("Read", "DescribeConfigs"), ("READ", "DESCRIBE_CONFIGS")) is None
+    assert find_missing_operation(("Read", "Write"), ("READ", "DESCRIBE")) == "Write"
+    assert find_missing_operation(("Read",), ("ALL",)) is None

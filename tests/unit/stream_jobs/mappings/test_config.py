@@ -8,8 +8,8 @@ import pytest
 
 from edgewater.errors import SettingsError
 from stream_jobs.jobs import arrow_columns
-from stream_jobs.mappings.config import PROVENANCE, load_mappings, read_mappings
-from stream_jobs.mappings.decode import Decoder
+from stream_jobs.mappings.config import PROVENANCE, load_mappings, parse_mappings
+from stream_jobs.mappings.decode import MessageDecoder
 
 HEAD = '# a comment\n\n[[mappings]]\nname = "first"\npreset = "number"\n\n[[mappings]]\n'
 
@@ -61,7 +61,7 @@ HEAD = '# a comment\n\n[[mappings]]\nname = "first"\npreset = "number"\n\n[[mapp
 )
 def test_invalid_mapping_is_reported_with_its_line(lines: str, line: int, words: str) -> None:
     with pytest.raises(SettingsError) as caught:
-        read_mappings(Path("m.toml"), HEAD + lines)
+        parse_mappings(Path("m.toml"), HEAD + lines)
     assert str(caught.value).startswith(f"m.toml:{line}: ")
     assert words in str(caught.value)
 
@@ -77,7 +77,7 @@ def test_invalid_mapping_is_reported_with_its_line(lines: str, line: int, words:
 )
 def test_file_without_mappings_is_rejected_with_a_hint(text: str, words: str) -> None:
     with pytest.raises(SettingsError, match=r"m\.toml") as caught:
-        read_mappings(Path("m.toml"), text)
+        parse_mappings(Path("m.toml"), text)
     assert words in str(caught.value)
 
 
@@ -96,7 +96,7 @@ def test_table_extends_its_preset() -> None:
         '[[mappings]]\nname = "a"\npreset = "zigbee2mqtt"\nignore = ["linkquality"]\nvalues = { single = 7 }\n'
         'ignore_topics = ["zigbee2mqtt/test/#"]\n'
     )
-    (mapping,) = read_mappings(Path("m.toml"), text)
+    (mapping,) = parse_mappings(Path("m.toml"), text)
     rule = mapping.rule_for("zigbee2mqtt/lamp")
     assert rule is not None
     assert {"linkquality", "update"} <= set(rule.ignore)
@@ -124,7 +124,7 @@ def test_kafka_record_gets_its_topic_from_the_topic_name_and_key(
     lines: str, key: bytes | None, topic: str, device: str
 ) -> None:
     """With a preset, the key alone is the topic, because MQTT-to-Kafka connectors put the MQTT topic there."""
-    (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "a"\nkafka = "plant"\n{lines}')
-    assert mapping.topic_of(key) == topic
+    (mapping,) = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "a"\nkafka = "plant"\n{lines}')
+    assert mapping.topic_for_key(key) == topic
     payload = b'{"name":"cpu","tags":{"host":"web-1"},"fields":{"idle":5},"timestamp":1767319445}'
-    assert {item.device for item in Decoder(mapping, 1000).decode(topic, payload, 0)} == {device}
+    assert {item.device for item in MessageDecoder(mapping, 1000).decode(topic, payload, 0)} == {device}

@@ -10,18 +10,18 @@ import pytest
 
 from edgewater.errors import DecodeError
 from stream_jobs.mappings import payloads
-from stream_jobs.mappings.config import read_mappings
-from stream_jobs.mappings.decode import Decoder, Item
+from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
 
 RECEIVED_US = 1_790_000_000_000_000
 
 
-def decoder(text: str, payload_bytes_max: int = 65536) -> Decoder:
+def decoder(text: str, payload_bytes_max: int = 65536) -> MessageDecoder:
     """Return a decoder for the mapping whose table has these lines."""
-    return Decoder(read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\n{text}')[0], payload_bytes_max)
+    return MessageDecoder(parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\n{text}')[0], payload_bytes_max)
 
 
-def decode(text: str, topic: str, payload: bytes) -> list[Item]:
+def decode(text: str, topic: str, payload: bytes) -> list[DecodedItem]:
     """Decode one message with the mapping `text`, and return its items."""
     return decoder(text).decode(topic, payload, RECEIVED_US)
 
@@ -238,9 +238,9 @@ def test_device_names_in_any_script_stay_distinct_or_are_reported() -> None:
         "a b",
     ]
     assert len({rooms.decode(f"home/{name}", b"1", RECEIVED_US)[0].device for name in names}) == 5
-    assert rooms.met == {}
+    assert rooms.name_collisions == {}
     rooms.decode("home/a-b", b"1", RECEIVED_US)
-    assert rooms.met == {"a-b": ("a b", "a-b")}
+    assert rooms.name_collisions == {"a-b": ("a b", "a-b")}
 
 
 def test_senml_is_recognized_without_configuration() -> None:
@@ -268,5 +268,5 @@ def test_duplicate_key_among_thousands_is_found_quickly() -> None:
             return super().__eq__(other)
 
     with pytest.raises(DecodeError, match="'699' is there twice"):
-        payloads._object([(Name(number), 1) for number in [*range(700), 699]])
+        payloads._build_object([(Name(number), 1) for number in [*range(700), 699]])
     assert comparisons < 700

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
-from stream_jobs.mappings.config import read_mappings
-from stream_jobs.mappings.decode import Decoder
-from stream_jobs.mappings.inference import Heard, propose
+from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.decode import MessageDecoder
+from stream_jobs.mappings.inference import SampledMessage, propose_mappings
 
 RECEIVED_US = 1_790_000_000_000_000
 AT = "1767319445"
@@ -18,8 +18,8 @@ AT = "1767319445"
 
 def read(preset: str, topic: str, payload: object) -> list[tuple[str, dict[str, float]]]:
     """Decode a message with a preset that subscribes to its topic, and return each item's device and readings."""
-    (mapping,) = read_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\npreset = "{preset}"\ntopic = "#"')
-    items = Decoder(mapping, 65536).decode(topic, json.dumps(payload).encode(), RECEIVED_US)
+    (mapping,) = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\npreset = "{preset}"\ntopic = "#"')
+    items = MessageDecoder(mapping, 65536).decode(topic, json.dumps(payload).encode(), RECEIVED_US)
     return [(item.device, item.readings) for item in items]
 
 
@@ -147,15 +147,15 @@ def test_presets_decode_messages_of_their_systems(
 def test_unknown_systems_get_an_explicit_mapping(heard: dict[str, str], keys: dict[str, object]) -> None:
     import tomllib
 
-    proposal = propose([Heard(topic, payload.encode()) for topic, payload in heard.items()])
+    proposal = propose_mappings([SampledMessage(topic, payload.encode()) for topic, payload in heard.items()])
     table = tomllib.loads(proposal.text)["mappings"][0]
     assert {key: table.get(key) for key in keys} == keys
     assert (proposal.taken, proposal.passed_over) == (len(heard), 0)
 
 
 def test_proposal_reports_device_name_collisions() -> None:
-    heard = [Heard(f"tele/{house}/plug/SENSOR", b'{"A":1}') for house in ("east", "west")]
-    assert "both the device plug: tell them apart" in propose(heard).text
+    heard = [SampledMessage(f"tele/{house}/plug/SENSOR", b'{"A":1}') for house in ("east", "west")]
+    assert "both the device plug: tell them apart" in propose_mappings(heard).text
 
 
 def test_learn_proposes_a_valid_config_from_a_recorded_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

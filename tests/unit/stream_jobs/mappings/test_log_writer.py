@@ -11,21 +11,21 @@ import pytest
 
 from edgewater.errors import EdgewaterError, RetryError, StopError
 from edgewater.protocol.dedup import Outcome, PartitionDedup
-from edgewater.protocol.shard_tables import Table, first_table
+from edgewater.protocol.shard_tables import ShardTable, first_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
 from edgewater.protocol.wire import Kind, decode_header, encode_marker
 from edgewater.system.clock import ManualClock
-from stream_jobs.checkpoints.restore import header_of
-from stream_jobs.kafka_client import Done, LogRecord
-from stream_jobs.mappings.collector import Batch, Collector, Numbers
-from stream_jobs.mappings.config import read_mappings
-from stream_jobs.mappings.decode import Item
-from stream_jobs.mappings.log_writer import Entry, Letter, LogWriter
-from stream_jobs.mappings.pubacks import Taken
+from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.kafka_client import AppendCallback, LogRecord
+from stream_jobs.mappings.collector import BatchCollector, BatchNumbering, MappedBatch
+from stream_jobs.mappings.config import parse_mappings
+from stream_jobs.mappings.decode import DecodedItem
+from stream_jobs.mappings.log_writer import EncodedRecord, LogEntry, MappingLogWriter
+from stream_jobs.mappings.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
 
-MAPPING = read_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]
+MAPPING = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]
 
 
 class FakeLog:
@@ -33,9 +33,9 @@ class FakeLog:
 
     def __init__(self) -> None:
         self.records: list[tuple[int, bytes]] = []
-        self.waiting: list[tuple[int, bytes, Done]] = []
+        self.waiting: list[tuple[int, bytes, AppendCallback]] = []
         self.topic = "one"
-        self.tables: list[Table] = []
+        self.tables: list[ShardTable] = []
         self.down = False
         self.tries = 0
 
@@ -49,12 +49,12 @@ class FakeLog:
     def ensure_topics(self, partitions: int) -> None:
         """Do nothing, because the topics always exist."""
 
-    def ensure_tables(self, partitions: int, producer: object) -> tuple[Table, Table]:
+    def ensure_tables(self, partitions: int, producer: object) -> tuple[ShardTable, ShardTable]:
         """Write table 1 if there is none."""
         self.tables = self.tables or [first_table(2)]
         return self.tables[0], self.tables[-1]
 
-    def all_tables(self) -> list[Table]:
+    def all_tables(self) -> list[ShardTable]:
         return list(self.tables)
 
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]:
@@ -73,7 +73,7 @@ class FakeLog:
             return 0, 0
         return 0, sum(1 for found, _ in self.records if found == partition)
 
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: Done) -> None:
+    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None:
         """Queue the append until the test calls `answer()` or `fail()`."""
         self.waiting.append((partition, bytes(value), done))
 
@@ -105,7 +105,7 @@ class FakeLog:
         """Write a table that moves a shard to the other partition. `mark_out()` and `mark_in()` write the markers."""
         owners = list(self.tables[-1].partitions)
         owners[shard] = 1 - owners[shard]
-        self.tables.append(Table(1, len(self.tables) + 1, tuple(owners)))
+        self.tables.append(ShardTable(1, len(self.tables) + 1, tuple(owners)))
 
     def mark_out(self, shard: int) -> None:
         """Append the OUT marker for the last table to the shard's old partition."""
@@ -118,7 +118,7 @@ class FakeLog:
         dedup = PartitionDedup(old, self.tables[0].partitions)
         out = 0
         for offset, value in enumerate(value for at, value in self.records if at == old):
-            header, body = header_of(value)
+            header, body = try_decode_header(value)
             if dedup.apply(offset, 1, header, bytes(body)).outcome is Outcome.MOVED:
                 out = offset
         marker = encode_marker(
@@ -134,7 +134,7 @@ class FakeLog:
             dedup = PartitionDedup(partition, first_table(2).partitions)
             values = [value for at, value in self.records if at == partition]
             for offset, value in enumerate(values):
-                header, body = header_of(value)
+                header, body = try_decode_header(value)
                 if dedup.apply(offset, 1, header, bytes(body)).outcome is Outcome.ACCEPTED and header is not None:
                     found.append((header.device, header.seq_first))
         return sorted(found)
@@ -156,11 +156,11 @@ class World:
     def __init__(self) -> None:
         self.log = FakeLog()
         self.clock = ManualClock()
-        self.done: list[Entry] = []
+        self.done: list[LogEntry] = []
         self.alarms: list[str] = []
-        self.numbers = Numbers(2, iter(range(1, 1000)).__next__)
+        self.numbers = BatchNumbering(2, iter(range(1, 1000)).__next__)
         settings = MappingSettings(partitions=2)
-        self.side = LogWriter(
+        self.side = MappingLogWriter(
             settings, self.numbers, self.clock, self.done.append, self.alarms.append,
             connect=self.log.connect, connect_producer=self.log.connect, submit=at_once,
         )  # fmt: skip
@@ -171,16 +171,16 @@ class World:
         self.clock.advance(10)
         self.side.tick(self.clock.monotonic_s())
         self.side.send()
-        self.side.settle()
+        self.side.process_results()
         # Acknowledged appends are completed by the next poll of the shard tables.
         self.side.send()
-        self.side.settle()
+        self.side.process_results()
 
     def put(self, device: str) -> None:
         """Queue a batch with one row."""
-        collector = Collector(5000)
-        collector.add(MAPPING, Item(device, 1, False, {"x": 1.0}, (), 10), Taken(1, 0))
-        for batch in collector.take(everything=True):
+        collector = BatchCollector(5000)
+        collector.add(MAPPING, DecodedItem(device, 1, False, {"x": 1.0}, (), 10), PendingMessage(1, 0))
+        for batch in collector.take_batches(everything=True):
             self.side.put(batch)
 
 
@@ -200,7 +200,7 @@ def test_batches_are_numbered_per_device_and_done_when_durable(world: World) -> 
     world.log.answer()
     world.turn()
     assert world.log.deduplicated() == [("a", 1), ("a", 2), ("b", 1)]
-    assert (len(world.done), world.side.bytes, world.side.entries) == (3, 0, 0)
+    assert (len(world.done), world.side.bytes, world.side.pending_count) == (3, 0, 0)
 
 
 @pytest.mark.parametrize("stored", [False, True])
@@ -216,7 +216,7 @@ def test_failed_append_requeues_all_pending_entries_in_order(world: World, store
     world.log.answer()
     world.turn()
     assert world.log.deduplicated() == [("a", 1), ("a", 2), ("a", 3)]
-    assert [entry.seq for entry in world.done if isinstance(entry, Batch)] == [1, 2, 3]
+    assert [entry.seq for entry in world.done if isinstance(entry, MappedBatch)] == [1, 2, 3]
 
 
 def test_entries_wait_while_the_log_is_down(world: World) -> None:
@@ -227,7 +227,7 @@ def test_entries_wait_while_the_log_is_down(world: World) -> None:
     world.turn()
     world.put("a")
     world.turn()
-    assert world.side.entries == 2
+    assert world.side.pending_count == 2
     assert world.side.bytes > 0
     world.log.down = False
     world.turn()
@@ -280,24 +280,24 @@ def test_idle_sessions_beyond_the_limit_are_closed_oldest_first(world: World) ->
     for device in ("a", "b", "c"):
         world.put(device)
     world.turn()
-    assert world.numbers.closed() == []
+    assert world.numbers.close_idle_sessions() == []
     world.log.answer()
     world.turn()
-    ((device, value),) = world.numbers.closed()
+    ((device, value),) = world.numbers.close_idle_sessions()
     header, _ = decode_header(value)
     assert (device, header.kind, header.seq_last) == ("a", Kind.CLOSE, 1)
-    world.side.put(Letter(device, "", value, None))
+    world.side.put(EncodedRecord(device, "", value, None))
     world.put("a")
     world.turn()
     world.log.answer()
     world.turn()
     assert world.log.deduplicated() == [("a", 1), ("a", 1), ("b", 1), ("c", 1)]
-    assert [name for name, _ in world.numbers.closed(everything=True)] == ["b", "c", "a"]
+    assert [name for name, _ in world.numbers.close_idle_sessions(everything=True)] == ["b", "c", "a"]
     assert len(world.numbers) == 0
 
 
 def test_dead_letter_is_partitioned_by_topic_and_ignored_by_deduplication(world: World) -> None:
-    world.side.put(Letter("", "zigbee2mqtt/x", b"\x96 letter", None))
+    world.side.put(EncodedRecord("", "zigbee2mqtt/x", b"\x96 letter", None))
     world.turn()
     world.log.answer()
     world.turn()
@@ -335,7 +335,7 @@ def test_appends_wait_for_the_in_marker_and_continue_in_the_new_partition(world:
     world.log.answer()
     world.turn()
     assert world.log.deduplicated() == [("a", 1), ("kitchen", 1), ("kitchen", 2), ("kitchen", 3)]
-    assert (len(world.done), world.side.entries, world.side.moves) == (4, 0, 1)
+    assert (len(world.done), world.side.pending_count, world.side.moves) == (4, 0, 1)
 
 
 @pytest.mark.parametrize("before_out", [True, False])
@@ -403,13 +403,13 @@ def test_consecutive_offsets_need_no_poll_of_the_shard_tables(world: World) -> N
     world.put("a")
     world.side.send()
     world.log.answer()
-    world.side.settle()
+    world.side.process_results()
     assert len(world.done) == 2
     world.log.records.append((first_table(2).partitions[shard_of("a")], b"of a bridge"))
     world.put("a")
     world.side.send()
     world.log.answer()
-    world.side.settle()
+    world.side.process_results()
     assert len(world.done) == 2
     world.turn()
     assert len(world.done) == 3

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from stream_jobs.mappings.payload_times import time_us
+from stream_jobs.mappings.payload_times import parse_time_us
 
 AT_US = 1_767_319_445_000_000
 
@@ -17,12 +17,14 @@ AT_US = 1_767_319_445_000_000
     ],
 )  # fmt: skip
 def test_every_format_of_the_same_time_parses_alike(value: object) -> None:
-    assert time_us(value, "UTC") == AT_US
+    assert parse_time_us(value, "UTC") == AT_US
 
 
 def test_time_without_an_offset_uses_the_mappings_timezone() -> None:
-    assert time_us("2026-01-02T03:04:05", "Europe/Vienna") == AT_US
-    assert time_us("2026-07-02T04:04:05", "Europe/Vienna") == time_us("2026-07-02T02:04:05Z", "Europe/Vienna")
+    assert parse_time_us("2026-01-02T03:04:05", "Europe/Vienna") == AT_US
+    assert parse_time_us("2026-07-02T04:04:05", "Europe/Vienna") == parse_time_us(
+        "2026-07-02T02:04:05Z", "Europe/Vienna"
+    )
 
 
 @pytest.mark.parametrize(
@@ -31,5 +33,5 @@ def test_time_without_an_offset_uses_the_mappings_timezone() -> None:
      "9999-12-31T23:59:59-23:59", "0001-01-01T00:00:00+23:59", "x" * 100, "nan", "1e400", "²"],
 )  # fmt: skip
 def test_invalid_time_gives_none(value: object) -> None:
-    assert time_us(value, "UTC") is None
-    assert time_us(value, "Europe/Vienna") is None
+    assert parse_time_us(value, "UTC") is None
+    assert parse_time_us(value, "Europe/Vienna") is None

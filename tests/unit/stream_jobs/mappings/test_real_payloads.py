@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from stream_jobs.mappings.config import load_mappings, read_mappings
-from stream_jobs.mappings.decode import Decoder
-from stream_jobs.mappings.inference import Heard, propose
+from stream_jobs.mappings.config import load_mappings, parse_mappings
+from stream_jobs.mappings.decode import MessageDecoder
+from stream_jobs.mappings.inference import SampledMessage, propose_mappings
 
 SHARED = Path(os.environ.get("EDGEWATER_SHARED") or Path(__file__).parents[5] / "shared") / "inputs"
 MISSING = pytest.mark.skipif(not SHARED.exists(), reason=f"no messages at {SHARED}; name them with EDGEWATER_SHARED")
@@ -24,7 +24,7 @@ RECEIVED_US = 1_790_000_000_000_000
 @MISSING
 @pytest.mark.parametrize("name", sorted(name for name in EXPECTED if name.startswith("map-")))
 def test_real_mapping_gives_the_expected_readings(name: str) -> None:
-    decoder = Decoder(load_mappings(SHARED / "files" / f"{name}.toml")[0], 65536)
+    decoder = MessageDecoder(load_mappings(SHARED / "files" / f"{name}.toml")[0], 65536)
     found, devices = [], set()
     for line in (SHARED / "files" / f"{name}.txt").read_text("utf-8").splitlines():
         topic, _, payload = line.partition(" ")
@@ -68,8 +68,10 @@ def wrong(message: dict[str, Any], found: list[tuple[str, str, float, str]]) -> 
 @MISSING
 def test_learned_config_decodes_many_systems_without_overlap() -> None:
     messages = [json.loads(line) for line in (SHARED / "payloads.jsonl").read_text("utf-8").splitlines()]
-    heard = [Heard(message["topic"], message["payload"].encode()) for message in messages]
-    decoders = [Decoder(mapping, 65536) for mapping in read_mappings(Path("m.toml"), propose(heard).text)]
+    heard = [SampledMessage(message["topic"], message["payload"].encode()) for message in messages]
+    decoders = [
+        MessageDecoder(mapping, 65536) for mapping in parse_mappings(Path("m.toml"), propose_mappings(heard).text)
+    ]
     problems = {}
     for number, (message, one) in enumerate(zip(messages, heard, strict=True)):
         taken = [items for decoder in decoders if (items := decoder.decode(*one, RECEIVED_US))]

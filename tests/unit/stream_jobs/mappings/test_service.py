@@ -11,17 +11,17 @@ import pytest
 from edgewater.protocol.dead_letter_records import RATE_MAX
 from edgewater.system.clock import ManualClock
 from edgewater.system.status_file import read_status
-from stream_jobs.mappings.config import read_mappings
+from stream_jobs.mappings.config import parse_mappings
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mqtt_client.packets import Packets
-from stream_jobs.mqtt_client.persistent_session import Arrival, PersistentConnection
+from stream_jobs.mqtt_client.packets import PacketBuffer
+from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
 
 
 @pytest.fixture
 def service(tmp_path: Path) -> Iterator[MappingService]:
     """A service that is not connected and does not try to connect."""
-    mappings = read_mappings(Path("m.toml"), '[[mappings]]\nname = "numbers"\npreset = "number"')
+    mappings = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "numbers"\npreset = "number"')
     made = MappingService(MappingSettings(run_dir=str(tmp_path), in_flight_bytes_max=1 << 20), mappings)
     for session in made._sessions:
         session.connection._retry_at_s = float("inf")
@@ -31,9 +31,9 @@ def service(tmp_path: Path) -> Iterator[MappingService]:
 
 def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_path: Path) -> None:
     connection = service._sessions[0].connection
-    connection._asked[1] = ["sensors/#"]
+    connection._pending_subscribes[1] = ["sensors/#"]
     connection._on_subscribe(connection._client, None, 1, [SimpleNamespace(value=0x80)], None)  # type: ignore[list-item]
-    service._room_at_s = -1e9
+    service._had_capacity_at_s = -1e9
     for _ in range(2):
         service._tick_mqtt(0.0)
     service._write_status("running")
@@ -47,7 +47,7 @@ def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_pat
 def test_service_reports_no_capacity_at_the_in_flight_limit(service: MappingService) -> None:
     payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
     taken = 1
-    while service._receive(service._sessions[0], Arrival("sensors/a/v", payload, taken, 1, False, False)):
+    while service._on_message(service._sessions[0], SessionMessage("sensors/a/v", payload, taken, 1, False, False)):
         taken += 1
         assert taken < 1000
     assert (1 << 20) <= service._collector.bytes < (1 << 20) + 100_000
@@ -57,24 +57,24 @@ def test_service_reports_no_capacity_at_the_in_flight_limit(service: MappingServ
 
 
 def test_non_utf8_topic_is_escaped_and_retained_message_of_a_resumed_session_is_skipped() -> None:
-    arrived: list[Arrival] = []
+    arrived: list[SessionMessage] = []
     acknowledged: list[int] = []
 
-    def take(arrival: Arrival) -> bool:
+    def take(arrival: SessionMessage) -> bool:
         arrived.append(arrival)
         return True
 
     connection = PersistentConnection("mqtt://127.0.0.1:1", "c", ["#"], take, lambda _present: None)
     connection.acknowledge = acknowledged.extend  # type: ignore[method-assign]
 
-    packets = Packets()
+    packets = PacketBuffer()
     packets.add(b"\x32\x08\x00\x03a/\xff\x00\x071")
-    packet = packets.next()
-    assert isinstance(packet, Arrival)
-    connection._take(packet)
+    packet = packets.next_packet()
+    assert isinstance(packet, SessionMessage)
+    connection._on_publish_received(packet)
     assert [arrival.topic for arrival in arrived] == ["a/\\xff"]
     connection._session_present = True
-    connection._take(Arrival("a", b"1", 7, 1, False, True))
+    connection._on_publish_received(SessionMessage("a", b"1", 7, 1, False, True))
     assert (len(arrived), acknowledged) == (1, [7])
 
 
@@ -91,29 +91,29 @@ def test_resumed_session_does_not_subscribe_again() -> None:
 def test_memory_for_messages_and_rows_is_counted_and_released(service: MappingService) -> None:
     session = service._sessions[0]
     for number in range(1, 11):
-        service._receive(session, Arrival("sensors/a/v", b"1.5", number, 1, False, False))
+        service._on_message(session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False))
     assert service._collector.bytes > 1000
     service._flush()
     assert service._collector.bytes == 0
     assert service._log_writer.bytes > 1000
-    assert service._log_writer.entries == 1
+    assert service._log_writer.pending_count == 1
 
 
 def test_ignored_message_is_acknowledged_at_once_but_a_dead_letter_waits(service: MappingService) -> None:
     session = service._sessions[0]
-    service._receive(session, Arrival("sensors/a/v", b"null", 1, 1, False, False))
-    assert list(session.acknowledgements.ready()) == [1]
-    service._receive(session, Arrival("sensors/a/v", b"{", 2, 1, False, False))
-    assert list(session.acknowledgements.ready()) == []
-    assert (session.counts.ignored, session.counts.dead_letters, service._log_writer.entries) == (1, 1, 1)
+    service._on_message(session, SessionMessage("sensors/a/v", b"null", 1, 1, False, False))
+    assert list(session.acknowledgements.take_ready()) == [1]
+    service._on_message(session, SessionMessage("sensors/a/v", b"{", 2, 1, False, False))
+    assert list(session.acknowledgements.take_ready()) == []
+    assert (session.counts.ignored, session.counts.dead_letters, service._log_writer.pending_count) == (1, 1, 1)
 
 
 def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) -> None:
     session = service._sessions[0]
-    session.intake._dead_letters._clock = ManualClock()
+    session.handler._dead_letters._clock = ManualClock()
     for number in range(1, RATE_MAX + 501):
-        service._receive(session, Arrival("sensors/a/v", b"{", number, 1, False, False))
+        service._on_message(session, SessionMessage("sensors/a/v", b"{", number, 1, False, False))
     assert (session.counts.dead_letters, session.counts.dead_letters_dropped) == (RATE_MAX, 500)
-    assert service._log_writer.entries == RATE_MAX
+    assert service._log_writer.pending_count == RATE_MAX
     assert service._alarm_count == 1
     assert "sensors/a/v" in service._alarms[0]["text"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import RejectError
-from stream_jobs.mappings.topic_patterns import Template, matches
+from stream_jobs.mappings.topic_patterns import NameTemplate, topic_matches
 
 
 @pytest.mark.parametrize(
@@ -18,7 +18,7 @@ from stream_jobs.mappings.topic_patterns import Template, matches
     ],
 )  # fmt: skip
 def test_patterns_match_as_in_mqtt_and_allow_a_leading_hash(pattern: str, topic: str, found: bool) -> None:
-    assert matches(pattern, topic) is found
+    assert topic_matches(pattern, topic) is found
 
 
 @pytest.mark.parametrize(
@@ -26,10 +26,10 @@ def test_patterns_match_as_in_mqtt_and_allow_a_leading_hash(pattern: str, topic:
     [("{1}", "b"), ("{-1}", "c"), ("{1:}", "b-c"), ("{:-1}", "a-b"), ("{0}_{field:x.y}", "a_7"), ("fixed", "fixed")],
 )
 def test_templates_fill_in_levels_fields_and_text(template: str, name: str) -> None:
-    assert Template(template).fill("a/b/c", {"x.y": 7}.get) == name
+    assert NameTemplate(template).fill("a/b/c", {"x.y": 7}.get) == name
 
 
 @pytest.mark.parametrize("text", ["", "{}", "{-}", "{x}", "{1:2:3}", "{field:}", "{", "}", "{{1}}", "x" * 257])
 def test_invalid_template_is_rejected(text: str) -> None:
     with pytest.raises(RejectError, match="template"):
-        Template(text)
+        NameTemplate(text)

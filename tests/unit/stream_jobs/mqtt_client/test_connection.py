@@ -97,7 +97,7 @@ def test_messages_are_delivered_once_and_in_order_however_the_bytes_arrive(broke
 
 
 def test_publishes_respect_the_brokers_receive_maximum(broker: Broker) -> None:
-    broker.connection._client.keep_to(3)
+    broker.connection._client.limit_in_flight(3)
     for number in range(10):
         assert broker.connection.publish("a", bytes([number]))
     broker.connection.write()
@@ -164,7 +164,7 @@ def test_aborting_the_connection_clears_the_unread_flag(broker: Broker) -> None:
     """Otherwise the event loop would never sleep again."""
     broker.socket.sendall(publish(1) + publish(2))
     broker.turn(1)
-    broker.connection.give_up()
+    broker.connection.abort()
     assert not broker.connection.unread
     assert broker.connection.fileno() == -1
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from stream_jobs.mqtt_client.packets import PACKET_BYTES_MAX, Packets, Publish
+from stream_jobs.mqtt_client.packets import PACKET_BYTES_MAX, PacketBuffer, Publish
 
 PINGRESP = b"\xd0\x00"
 
@@ -44,12 +44,12 @@ def publishes(draw: st.DrawFn) -> Publish:
 @given(st.lists(st.one_of(publishes(), st.just(PINGRESP)), max_size=8), st.data())
 def test_packets_round_trip_however_the_bytes_are_split(sent: list[Publish | bytes], data: st.DataObject) -> None:
     stream = b"".join(bytes_of(one) if isinstance(one, Publish) else one for one in sent)
-    packets, found, at = Packets(), [], 0
+    packets, found, at = PacketBuffer(), [], 0
     while at < len(stream):
         size = data.draw(st.integers(1, len(stream) - at))
         packets.add(stream[at : at + size])
         at += size
-        while (packet := packets.next()) is not None:
+        while (packet := packets.next_packet()) is not None:
             found.append(packet)
     assert found == sent
     assert len(packets) == 0
@@ -57,10 +57,10 @@ def test_packets_round_trip_however_the_bytes_are_split(sent: list[Publish | byt
 
 @given(st.binary(max_size=60))
 def test_arbitrary_bytes_give_packets_or_a_decode_error(data: bytes) -> None:
-    packets, taken = Packets(), 0
+    packets, taken = PacketBuffer(), 0
     packets.add(data)
     try:
-        while (packet := packets.next()) is not None:
+        while (packet := packets.next_packet()) is not None:
             taken += len(packet) if isinstance(packet, bytes) else 2
     except DecodeError:
         return
@@ -69,11 +69,11 @@ def test_arbitrary_bytes_give_packets_or_a_decode_error(data: bytes) -> None:
 
 def test_message_with_a_three_byte_length_is_parsed() -> None:
     message = Publish("t", bytes(20_000), 5, 1, False, False)
-    packets = Packets()
+    packets = PacketBuffer()
     packets.add(bytes_of(message) + PINGRESP)
-    assert packets.next() == message
-    assert packets.next() == PINGRESP
-    assert packets.next() is None
+    assert packets.next_packet() == message
+    assert packets.next_packet() == PINGRESP
+    assert packets.next_packet() is None
 
 
 @pytest.mark.parametrize(
@@ -86,18 +86,18 @@ def test_message_with_a_three_byte_length_is_parsed() -> None:
     ],
 )
 def test_invalid_packet_raises_decode_error(data: bytes, reason: str) -> None:
-    packets = Packets()
+    packets = PacketBuffer()
     packets.add(data)
     with pytest.raises(DecodeError, match=reason):
-        packets.next()
+        packets.next_packet()
 
 
 def test_clear_discards_a_partial_packet() -> None:
-    packets = Packets()
+    packets = PacketBuffer()
     packets.add(b"\x30\x05\x00")
     packets.clear()
     packets.add(PINGRESP)
-    assert packets.next() == PINGRESP
+    assert packets.next_packet() == PINGRESP
 
 
 @pytest.mark.parametrize("properties", [b"\x00", b"\x05\x02\x00\x00\x00\x3c", b"\x80\x01" + bytes(128)])
@@ -105,9 +105,9 @@ def test_mqtt_5_properties_are_skipped(properties: bytes) -> None:
     for first, packet_id, number in ((0x32, b"\x00\x07", 7), (0x30, b"", 0)):
         body = b"\x00\x01t" + packet_id + properties + b"payload"
         length = bytes([len(body)]) if len(body) < 128 else bytes([len(body) & 0x7F | 0x80, len(body) >> 7])
-        packets = Packets(version_5=True)
+        packets = PacketBuffer(version_5=True)
         packets.add(bytes([first]) + length + body)
-        found = packets.next()
+        found = packets.next_packet()
         assert isinstance(found, Publish)
         assert (found.topic, found.payload, found.packet_id) == ("t", b"payload", number)
 
@@ -116,31 +116,31 @@ def test_mqtt_5_properties_are_skipped(properties: bytes) -> None:
     "body", [b"\x00\x01t\x00\x07", b"\x00\x01t\x00\x07\x05\x00", b"\x00\x01t\x00\x07\xff\xff\xff\xff"]
 )
 def test_mqtt_5_publish_with_invalid_properties_is_rejected(body: bytes) -> None:
-    packets = Packets(version_5=True)
+    packets = PacketBuffer(version_5=True)
     packets.add(bytes([0x32, len(body)]) + body)
     with pytest.raises(DecodeError, match="PUBLISH"):
-        packets.next()
+        packets.next_packet()
 
 
 def test_oversized_publish_is_truncated_in_bounded_memory() -> None:
     head = b"\x32" + length_of(3 + 2 + (64 << 20)) + b"\x00\x01t\x00\x07"
-    packets, piece, most = Packets(), bytes(64 * 1024), 0
+    packets, piece, most = PacketBuffer(), bytes(64 * 1024), 0
     packets.add(head)
     for _ in range(1023):
         packets.add(piece)
-        assert packets.next() is None
+        assert packets.next_packet() is None
         most = max(most, len(packets))
     packets.add(piece + PINGRESP)
-    found = packets.next()
+    found = packets.next_packet()
     assert isinstance(found, Publish)
     assert (found.topic, found.packet_id) == ("t", 7)
     assert len(found.payload) == PACKET_BYTES_MAX - 5
     assert most < PACKET_BYTES_MAX + len(piece)
-    assert packets.next() == PINGRESP
+    assert packets.next_packet() == PINGRESP
 
 
 def test_oversized_packet_other_than_publish_is_rejected_at_once() -> None:
-    packets = Packets()
+    packets = PacketBuffer()
     packets.add(b"\xd0" + length_of(PACKET_BYTES_MAX + 1))
     with pytest.raises(DecodeError, match="not a PUBLISH"):
-        packets.next()
+        packets.next_packet()

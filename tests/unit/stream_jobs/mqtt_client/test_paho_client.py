@@ -16,7 +16,7 @@ def test_tcp_keepalive_is_enabled() -> None:
         socket.TCP_KEEPCNT: listen_addresses.KEEPALIVE_TRIES,
     }
     with socket.socket() as connection:
-        listen_addresses.find_dead_peers(connection)
+        listen_addresses.enable_tcp_keepalive(connection)
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
         assert {name: connection.getsockopt(socket.IPPROTO_TCP, name) for name in wanted} == wanted
 

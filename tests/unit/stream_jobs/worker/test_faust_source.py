@@ -15,7 +15,7 @@ from faust.serializers import codecs
 from faust.transport.consumer import Consumer
 
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.worker.faust_source import FaustSource, _LakeConsumer, _Unread, remove_pickle
+from stream_jobs.worker.faust_source import FaustSource, _DiscardingOffsetMap, _LakeConsumer, remove_pickle_codecs
 from stream_jobs.worker.settings import WorkerSettings
 from tests.kit.wait import DEADLINE_S
 
@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[4]
 
 
 def test_no_pickle_codec_remains_after_removal() -> None:
-    remove_pickle()
+    remove_pickle_codecs()
     assert [name for name in codecs.codecs if "pickle" in name] == []
     with pytest.raises((LookupError, FaustError, ImportError)):
         codecs.loads("pickle", pickle.dumps("x"))
@@ -40,7 +40,7 @@ def test_raw_codec_leaves_bytes_unchanged() -> None:
 
 
 def test_read_offsets_are_discarded_so_that_a_seek_redelivers() -> None:
-    unread = _Unread()
+    unread = _DiscardingOffsetMap()
     unread["tp"] = 5  # type: ignore[index]
     unread.update({"tp": 7})
     assert unread["tp"] is None  # type: ignore[index]

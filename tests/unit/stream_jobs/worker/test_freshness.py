@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from stream_jobs.worker.freshness import WINDOW_S, Freshness
+from stream_jobs.worker.freshness import WINDOW_S, FreshnessTracker
 
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 
@@ -15,24 +15,29 @@ def column(*values: int) -> pa.ChunkedArray:
 
 
 def test_quantiles_cover_only_recent_transactions() -> None:
-    freshness = Freshness()
-    assert freshness.report(0)["p50_s"] is None
-    freshness.published(10_000_000, 0.0, [(column(*range(9_000_000, 9_000_101)), column(*[9_500_000] * 101))])
-    found = freshness.report(1.0)
+    freshness = FreshnessTracker()
+    assert freshness.compute_quantiles(0)["p50_s"] is None
+    freshness.record_publication(10_000_000, 0.0, [(column(*range(9_000_000, 9_000_101)), column(*[9_500_000] * 101))])
+    found = freshness.compute_quantiles(1.0)
     assert found["p50_s"] == 0.99995
     assert found["p99_s"] == 0.999999
     assert found["since_log_p50_s"] == 0.5
-    freshness.published(20_000_000, WINDOW_S, [(column(18_000_000), column(19_000_000))])
-    assert freshness.report(WINDOW_S + 1)["p50_s"] == 2.0
+    freshness.record_publication(20_000_000, WINDOW_S, [(column(18_000_000), column(19_000_000))])
+    assert freshness.compute_quantiles(WINDOW_S + 1)["p50_s"] == 2.0
 
 
 def test_extreme_or_null_device_times_do_not_raise() -> None:
-    freshness = Freshness()
-    freshness.published(1, 0.0, [(column(-(2**63), 2**63 - 1), column(1, 1)), (column(), column())])
-    assert freshness.report(0.0)["since_log_p50_s"] == 0.0
+    freshness = FreshnessTracker()
+    freshness.record_publication(1, 0.0, [(column(-(2**63), 2**63 - 1), column(1, 1)), (column(), column())])
+    assert freshness.compute_quantiles(0.0)["since_log_p50_s"] == 0.0
 
 
 def test_rows_from_an_unset_clock_give_no_latency_and_no_error() -> None:
-    freshness = Freshness()
-    freshness.published(2_000_000, 0.0, [(pa.chunked_array([], _TIMESTAMP), column(1_000_000))])
-    assert freshness.report(0.0) == {"p50_s": None, "p99_s": None, "since_log_p50_s": 1.0, "since_log_p99_s": 1.0}
+    freshness = FreshnessTracker()
+    freshness.record_publication(2_000_000, 0.0, [(pa.chunked_array([], _TIMESTAMP), column(1_000_000))])
+    assert freshness.compute_quantiles(0.0) == {
+        "p50_s": None,
+        "p99_s": None,
+        "since_log_p50_s": 1.0,
+        "since_log_p99_s": 1.0,
+    }

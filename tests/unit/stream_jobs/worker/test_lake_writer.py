@@ -15,13 +15,13 @@ import pytest
 import lake
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
 from edgewater.protocol import wire
-from edgewater.protocol.columns import Column, floats, integers, strings, timestamps
-from edgewater.protocol.wire import Reason
+from edgewater.protocol.columns import Column, float_column, integer_column, string_column, timestamp_column
+from edgewater.protocol.wire import GapReason
 from edgewater.system.clock import ManualClock
 from lake.tables import staging
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.lake_writer import REFUSALS_MAX, LakeWriter
+from stream_jobs.worker.lake_writer import REJECTIONS_MAX, LakeWriter
 from tests.kit.worker_world import NOW_US, Link, MemoryLake, MemoryLog, epoch, readings_message, records_of, value_of
 
 
@@ -40,11 +40,11 @@ class World:
 
     def step(self, *messages: bytes) -> None:
         """Restore partition 0, then write `messages` from it."""
-        partitions = self.writer.take_up([0], lambda: False)
+        partitions = self.writer.restore_partitions([0], lambda: False)
         records = records_of(0, messages, partitions[0].offset)
         for message in messages:
             self.log.append(0, message)
-        self.writer.step(partitions, {0: records}, lambda: False)
+        self.writer.write_micro_batch(partitions, {0: records}, lambda: False)
 
 
 @pytest.fixture
@@ -62,8 +62,8 @@ def test_rejected_commit_is_retried_and_stops_the_worker_only_if_it_persists(wor
             world.step(readings_message("pi", 1))
     world.step(readings_message("pi", 1))
     assert world.lake.row_count("readings") == 3
-    world.lake.prepare_errors = [RejectError("no")] * REFUSALS_MAX
-    for _ in range(REFUSALS_MAX - 1):
+    world.lake.prepare_errors = [RejectError("no")] * REJECTIONS_MAX
+    for _ in range(REJECTIONS_MAX - 1):
         with pytest.raises(FencedError):
             world.step(readings_message("pi", 2))
     with pytest.raises(StopError, match="the lake rejects rows that passed its schema check: no; please report it"):
@@ -92,25 +92,25 @@ def test_records_read_before_a_log_restart_are_dropped(world: World) -> None:
         [readings_message("esp", n) for n in range(1, 6)],
     )
     world.step(*first)
-    partitions = world.writer.take_up([0], lambda: False)
+    partitions = world.writer.restore_partitions([0], lambda: False)
     del world.log.records[0][1:]
     world.log.append(0, *others)
     assert partitions[0].offset == 3
     assert len(world.log) == 6
     late = {0: records_of(0, others[2:], 3)}
-    assert world.writer.split(partitions, late, lambda: False)[0] == late, "nobody knows yet"
+    assert world.writer.split_at_handovers(partitions, late, lambda: False)[0] == late, "nobody knows yet"
     world.log.restart()
     with pytest.raises(FencedError, match="reconnected to the log, which may have been truncated meanwhile"):
-        world.writer.split(partitions, late, lambda: False)
-    partitions = world.writer.take_up([0], lambda: False)
+        world.writer.split_at_handovers(partitions, late, lambda: False)
+    partitions = world.writer.restore_partitions([0], lambda: False)
     assert partitions[0].offset == 0
     assert "another record at 2 than the lake consumed there: the log was rewound" in world.alarms[-1]
     told = len(world.alarms)
-    partitions = world.writer.take_up([0], lambda: False)
+    partitions = world.writer.restore_partitions([0], lambda: False)
     assert len(world.alarms) == told, "it is told once, however often the group moves"
     again = {0: records_of(0, [first[0], *others])}
-    ready, _ = world.writer.split(partitions, again, lambda: False)
-    world.writer.step(partitions, ready, lambda: False)
+    ready, _ = world.writer.split_at_handovers(partitions, again, lambda: False)
+    world.writer.write_micro_batch(partitions, ready, lambda: False)
     found = [(row["device"], row["seq"]) for row in world.lake.rows("readings")]
     assert sorted(set(found)) == [("esp", n) for n in range(1, 6)] + [("pi", n) for n in (1, 2, 3)]
     assert len(found) == 3 * 8
@@ -119,16 +119,16 @@ def test_records_read_before_a_log_restart_are_dropped(world: World) -> None:
 def test_replaced_log_client_counts_as_a_reconnect(world: World) -> None:
     """The log may have been truncated while it was unreachable."""
     world.step(readings_message("pi", 1))
-    partitions = world.writer.take_up([0], lambda: False)
-    world.writer._forget_log()
+    partitions = world.writer.restore_partitions([0], lambda: False)
+    world.writer._close_log_client()
     with pytest.raises(FencedError, match="may have been truncated"):
-        world.writer.split(partitions, {0: records_of(0, [b"x"], 1)}, lambda: False)
-    partitions = world.writer.take_up([0], lambda: False)
-    assert world.writer.split(partitions, {0: records_of(0, [b"x"], 1)}, lambda: False)[0]
+        world.writer.split_at_handovers(partitions, {0: records_of(0, [b"x"], 1)}, lambda: False)
+    partitions = world.writer.restore_partitions([0], lambda: False)
+    assert world.writer.split_at_handovers(partitions, {0: records_of(0, [b"x"], 1)}, lambda: False)[0]
 
 
 def _message(stream: str, seq: int, *columns: Column) -> bytes:
-    body = wire.encode_columns([timestamps("ts", [1]), *columns])
+    body = wire.encode_columns([timestamp_column("ts", [1]), *columns])
     return wire.encode_batch(body, device="pi", epoch=epoch(), seq=seq, rows=1, stream=stream)
 
 
@@ -138,11 +138,11 @@ def test_user_job_stores_only_its_own_dead_letters() -> None:
     job.step(stream="readings", table="r")(print)
     messages = [
         b"nonsense",
-        _message("gas", 1, integers("level", [7])),
-        _message("gas", 2, strings("level", ["high"])),
-        _message("doors", 3, integers("x", [1])),
-        _message("readings", 4, floats("only", [1.0])),
-        wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=5, reason=Reason.LOST),
+        _message("gas", 1, integer_column("level", [7])),
+        _message("gas", 2, string_column("level", ["high"])),
+        _message("doors", 3, integer_column("x", [1])),
+        _message("readings", 4, float_column("only", [1.0])),
+        wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=5, reason=GapReason.LOST),
         wire.encode_batch(b"no columns", device="pi", epoch=epoch(), seq=6, rows=1, stream="gas"),
     ]
     world = World(job)
@@ -167,13 +167,18 @@ def test_batch_with_a_conflicting_type_for_a_new_column_becomes_a_dead_letter(tm
     with lake.open(tmp_path, create=True) as here:
         log = MemoryLog()
         writer = LakeWriter(
-            job=default_job, lake=here._commits, link=staging.Link, open_log=lambda: log, clock=ManualClock(),
+            job=default_job, lake=here._commits, link=staging.PositionUpdate, open_log=lambda: log, clock=ManualClock(),
             alarm=print, check=here.check,
         )  # fmt: skip
-        partitions = writer.take_up([0], lambda: False)
-        columns = [floats("level", [0.5]), strings("level", ["x"]), integers("level", [3]), integers("Level", [3])]
+        partitions = writer.restore_partitions([0], lambda: False)
+        columns = [
+            float_column("level", [0.5]),
+            string_column("level", ["x"]),
+            integer_column("level", [3]),
+            integer_column("Level", [3]),
+        ]
         messages = [_message("gas", seq, column) for seq, column in enumerate(columns, 1)]
-        writer.step(partitions, {0: records_of(0, messages)}, lambda: False)
+        writer.write_micro_batch(partitions, {0: records_of(0, messages)}, lambda: False)
         writer.close()
         rows = here.snapshot().query("SELECT seq, level FROM gas ORDER BY seq").arrow().to_pylist()
         letters = here.snapshot().query("SELECT seq, reason FROM dead_letters ORDER BY seq").arrow().to_pylist()
@@ -196,14 +201,14 @@ def test_partial_aggregates_of_a_job_are_merged_when_read(tmp_path: Path) -> Non
     with lake.open(tmp_path, create=True) as here:
         log = MemoryLog()
         writer = LakeWriter(
-            job=job, lake=here._commits, link=staging.Link, open_log=lambda: log, clock=ManualClock(),
+            job=job, lake=here._commits, link=staging.PositionUpdate, open_log=lambda: log, clock=ManualClock(),
             alarm=print, check=here.check,
         )  # fmt: skip
         for seq in (1, 2, 3):
-            partitions = writer.take_up([0], lambda: False)
+            partitions = writer.restore_partitions([0], lambda: False)
             message = readings_message("pi", seq)
             log.append(0, message)
-            writer.step(partitions, {0: records_of(0, [message], seq - 1)}, lambda: False)
+            writer.write_micro_batch(partitions, {0: records_of(0, [message], seq - 1)}, lambda: False)
         writer.close()
         (row,) = here.snapshot().query("SELECT * FROM totals").arrow().to_pylist()
     values = [value_of("pi", seq, row) for seq in (1, 2, 3) for row in range(3)]
@@ -267,12 +272,14 @@ def test_rows_that_would_exceed_the_table_limit_become_dead_letters(
         here.commit({"gas": pa.table({"level": [0.5]}), "old": pa.table({"a": [1]})})
         log = MemoryLog()
         writer = LakeWriter(
-            job=default_job, lake=here._commits, link=staging.Link, open_log=lambda: log, clock=ManualClock(),
+            job=default_job, lake=here._commits, link=staging.PositionUpdate, open_log=lambda: log, clock=ManualClock(),
             alarm=print, check=here.check, tables=lambda: here.snapshot().tables,
         )  # fmt: skip
         names = ["gas_1", "gas_2", "gas", "gas_1", "gas_3"]
-        messages = [_message(name, seq, floats("level", [1.0])) for seq, name in enumerate(names, 1)]
-        writer.step(writer.take_up([0], lambda: False), {0: records_of(0, messages)}, lambda: False)
+        messages = [_message(name, seq, float_column("level", [1.0])) for seq, name in enumerate(names, 1)]
+        writer.write_micro_batch(
+            writer.restore_partitions([0], lambda: False), {0: records_of(0, messages)}, lambda: False
+        )
         writer.close()
         assert here.snapshot().query("SELECT seq FROM gas_1 ORDER BY seq").arrow()["seq"].to_pylist() == [1, 4]
         assert here.snapshot().query("SELECT max(seq) AS seq FROM gas").arrow()["seq"].to_pylist() == [3]
@@ -283,27 +290,29 @@ def test_rows_that_would_exceed_the_table_limit_become_dead_letters(
 
 def test_unexpected_publish_error_stops_the_worker_even_when_idle(world: World) -> None:
     world.lake.apply_errors = [ValueError("a bug")]
-    world.writer.apply_rest()
-    assert world.writer._applying is not None
-    wait([world.writer._applying])
+    world.writer.publish_pending()
+    assert world.writer._publish_future is not None
+    wait([world.writer._publish_future])
     with pytest.raises(ValueError, match="a bug"):
-        world.writer.apply_rest()
+        world.writer.publish_pending()
 
 
 def test_idle_worker_detects_a_log_restart_or_another_writer(world: World) -> None:
     """Another worker may be waiting for its writes at an IN marker, and no record would trigger the check."""
     world.step(readings_message("pi", 1))
-    partitions = world.writer.take_up([0], lambda: False)
+    partitions = world.writer.restore_partitions([0], lambda: False)
     world.writer.check_idle(partitions)
     world.log.restart()
     with pytest.raises(FencedError, match="reconnected to the log"):
         world.writer.check_idle(partitions)
-    partitions = world.writer.take_up([0], lambda: False)
+    partitions = world.writer.restore_partitions([0], lambda: False)
     other = LakeWriter(
         job=default_job, lake=world.lake, link=Link, open_log=lambda: world.log, clock=ManualClock(), alarm=print
     )
     world.log.append(0, readings_message("pi", 2))
-    other.step(other.take_up([0], lambda: False), {0: records_of(0, [readings_message("pi", 2)], 1)}, lambda: False)
+    other.write_micro_batch(
+        other.restore_partitions([0], lambda: False), {0: records_of(0, [readings_message("pi", 2)], 1)}, lambda: False
+    )
     other.close()
     with pytest.raises(FencedError, match="another worker has written records of partition 0"):
         world.writer.check_idle(partitions)
@@ -316,7 +325,7 @@ def test_expired_rows_are_written_and_raise_one_alert_per_device() -> None:
         world.step(readings_message("pi", seq))
     world.step(readings_message("esp", 1))
     world.writer.close()
-    assert world.writer.past_retention.rows == world.lake.row_count("readings") == 9
+    assert world.writer.expired_rows.rows == world.lake.row_count("readings") == 9
     assert [alarm[:40] for alarm in world.alarms] == [
         "3 rows of 'pi' are older than the 30 day",
         "3 rows of 'esp' are older than the 30 da",

@@ -12,11 +12,17 @@ from hypothesis import strategies as st
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from edgewater.system.clock import ManualClock
-from lake.maintenance.report import Report
-from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, Checkpoint, Kept, encode_checkpoint, positions_kept
+from lake.maintenance.report import MaintenanceReport
+from stream_jobs.checkpoints.records import (
+    CHECKPOINTS_KEPT,
+    Checkpoint,
+    StoredCheckpoint,
+    encode_checkpoint,
+    retained_positions,
+)
 from stream_jobs.kafka_client import LogChangedError, LogRecord
-from stream_jobs.worker.log_trimming import INTERVAL_S, Held, Trimming, lowest
-from stream_jobs.worker.maintenance_thread import UpkeepThread
+from stream_jobs.worker.log_trimming import INTERVAL_S, LogTrimmer, RetentionBound, find_retention_bound
+from stream_jobs.worker.maintenance_thread import MaintenanceThread
 from tests.kit.wait import until
 
 TOPIC = "a1"
@@ -93,10 +99,10 @@ def chain(offset: int, topic_id: str = TOPIC, content: bytes = b"") -> Checkpoin
     return Checkpoint(2, topic_id, offset, b"", crc_at(offset, content))
 
 
-def trimming(log: _Log, written: dict[tuple[str, int], Any], kept_s: float) -> tuple[Trimming, _Clock]:
+def trimming(log: _Log, written: dict[tuple[str, int], Any], kept_s: float) -> tuple[LogTrimmer, _Clock]:
     """Build a trimmer for `log` whose clock is at second 1000."""
     clock = _Clock()
-    return Trimming(lambda: log, lambda: written, kept_s, clock), clock
+    return LogTrimmer(lambda: log, lambda: written, kept_s, clock), clock
 
 
 class TestLowest:
@@ -107,7 +113,7 @@ class TestLowest:
     ) -> None:
         written = {(f"job{n}", 3): offset for n, offset in enumerate(jobs)}
         committed = {f"group{n}": {3: offset} for n, offset in enumerate(groups)}
-        held = lowest(3, written, committed, checkpoint, age)
+        held = find_retention_bound(3, written, committed, checkpoint, age)
         assert held.offset == min([*jobs, *groups, age, checkpoint or 0])
 
     @pytest.mark.parametrize(
@@ -121,7 +127,7 @@ class TestLowest:
     def test_consumer_without_an_offset_in_the_partition_retains_everything(
         self, written: dict[Any, Any], committed: dict[str, dict[int, int]], by: str
     ) -> None:
-        assert lowest(0, written, committed, 80, 70) == Held(0, by)
+        assert find_retention_bound(0, written, committed, 80, 70) == RetentionBound(0, by)
 
 
 class TestTrimming:
@@ -129,69 +135,69 @@ class TestTrimming:
         log = _Log(900, [100, 600, 850])
         log.committed = {"other": {0: 700}}
         subject, clock = trimming(log, {("job", 0): chain(800)}, 100)
-        assert subject.step() == "deleted 99 consumed records from the log"
+        assert subject.trim_if_due() == "deleted 99 consumed records from the log"
         assert (log.start, log.closed) == (99, 1)
         assert subject.fields() == {
             "log_records_deleted": 99, "log_kept_from": {"0": [100, "the bridges' oldest checkpoint"]}
         }  # fmt: skip
         log.values = log.values[1:]
-        assert subject.step() is None
+        assert subject.trim_if_due() is None
         clock.now_s += INTERVAL_S
-        assert subject.step() == "deleted 500 consumed records from the log"
+        assert subject.trim_if_due() == "deleted 500 consumed records from the log"
         assert log.start == 599
 
     def test_recent_records_are_retained_by_append_time(self) -> None:
         log = _Log(900, [900])
         subject, _ = trimming(log, {("job", 0): chain(900)}, 400)
-        assert subject.step() == "deleted 599 consumed records from the log"
+        assert subject.trim_if_due() == "deleted 599 consumed records from the log"
         assert subject.fields()["log_kept_from"] == {"0": [600, "its age"]}
 
     @pytest.mark.parametrize("stands", [chain(800, "gone"), chain(800, content=b"other"), chain(901)])
     def test_position_from_another_log_history_retains_everything(self, stands: Checkpoint) -> None:
         log = _Log(900, [900])
         subject, _ = trimming(log, {("job", 0): stands}, 0)
-        assert subject.step() is None
+        assert subject.trim_if_due() is None
         assert subject.fields()["log_kept_from"] == {"0": [0, "job job"]}
 
     def test_checkpoint_from_another_log_history_retains_everything(self) -> None:
         log = _Log(900, [850])
         log.content = b"other"
         subject, _ = trimming(log, {("job", 0): chain(800, content=b"other")}, 0)
-        assert subject.step() is None
+        assert subject.trim_if_due() is None
         assert subject.fields()["log_kept_from"] == {"0": [0, "the bridges' oldest checkpoint"]}
 
     def test_trimming_tolerates_a_checkpoint_deleted_while_it_is_read(self) -> None:
         log = _Log(1000, [200, 400, 600])
         log.deletes_checkpoint = True
         subject, _ = trimming(log, {("job", 0): chain(900)}, 0)
-        assert subject.step() == "deleted 399 consumed records from the log"
+        assert subject.trim_if_due() == "deleted 399 consumed records from the log"
 
     def test_nothing_is_deleted_before_the_first_commit(self) -> None:
         log = _Log(900, [900])
         subject, _ = trimming(log, {}, 0)
-        assert subject.step() is None
+        assert subject.trim_if_due() is None
         assert log.start == 0
 
 
-def kept(offset: int, position: int, topic_id: str = TOPIC) -> Kept:
+def kept(offset: int, position: int, topic_id: str = TOPIC) -> StoredCheckpoint:
     """Build a checkpoint."""
-    return Kept(position, Checkpoint(2, topic_id, offset, b"", 1))
+    return StoredCheckpoint(position, Checkpoint(2, topic_id, offset, b"", 1))
 
 
 def test_newest_checkpoints_up_to_the_valid_one_are_retained() -> None:
     few = [kept(n, n) for n in range(CHECKPOINTS_KEPT)]
-    assert positions_kept(few, few[-1]) == list(range(CHECKPOINTS_KEPT))
+    assert retained_positions(few, few[-1]) == list(range(CHECKPOINTS_KEPT))
     many = [kept(n, n) for n in range(30)]
-    assert positions_kept(many, many[20]) == list(range(21 - CHECKPOINTS_KEPT, 21))
+    assert retained_positions(many, many[20]) == list(range(21 - CHECKPOINTS_KEPT, 21))
     others = [kept(n, n, "gone") for n in range(5)] + [kept(9, 5)]
-    assert positions_kept(others, others[-1]) == [5]
+    assert retained_positions(others, others[-1]) == [5]
 
 
 class _Busy:
     """Fake maintenance that always has something to compact."""
 
     def __init__(self) -> None:
-        self.report = Report(elected=True)
+        self.report = MaintenanceReport(elected=True)
 
     def step(self, _rest: object) -> str:
         return "merged"
@@ -202,7 +208,7 @@ def test_log_is_trimmed_even_if_maintenance_is_always_busy(monkeypatch: pytest.M
     monkeypatch.setattr("stream_jobs.worker.maintenance_thread._IDLE_S", 0.001)
     log = _Log(900, [850])
     subject, _ = trimming(log, {("job", 0): chain(800)}, 100)
-    upkeep = UpkeepThread(_Busy, 1.0, ManualClock(), pytest.fail, trimming=subject)
+    upkeep = MaintenanceThread(_Busy, 1.0, ManualClock(), pytest.fail, trimming=subject)
     upkeep.start()
     until(lambda: log.start > 0, what="the log to be trimmed")
     upkeep.close()

@@ -10,7 +10,13 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.wire import Kind, decode_header, encode_marker
-from stream_jobs.worker.resume_position import Later, LogFacts, read_facts, restore, resume_at
+from stream_jobs.worker.resume_position import (
+    BridgeCheckpointState,
+    PartitionLogInfo,
+    choose_resume_offset,
+    fetch_partition_info,
+    restore_assigned_partition,
+)
 from tests.kit.worker_world import ALL_MINE, MemoryLog, epoch, readings_message
 
 
@@ -28,22 +34,22 @@ class Head:
 @pytest.mark.parametrize(
     ("head", "facts", "offset", "problem"),
     [
-        (None, LogFacts("t", 0, 0, None), 0, ""),
-        (None, LogFacts("t", 0, 50, None), 0, ""),
-        (None, LogFacts("t", 30, 50, None), 30, "begins at 30"),
-        (Head(), LogFacts("t", 0, 200, 5), 100, ""),
-        (Head(), LogFacts("t", 0, 100, 5), 100, ""),
-        (Head(), LogFacts("t", 100, 100, None), 100, ""),
-        (Head(), LogFacts("u", 0, 200, 5), 0, "made anew"),
-        (Head(), LogFacts("t", 0, 99, None), 0, "rewound"),
-        (Head(), LogFacts("t", 10, 200, 6), 10, "another record at 99"),
-        (Head(), LogFacts("t", 120, 200, None), 120, "20 records were deleted before they were written"),
+        (None, PartitionLogInfo("t", 0, 0, None), 0, ""),
+        (None, PartitionLogInfo("t", 0, 50, None), 0, ""),
+        (None, PartitionLogInfo("t", 30, 50, None), 30, "begins at 30"),
+        (Head(), PartitionLogInfo("t", 0, 200, 5), 100, ""),
+        (Head(), PartitionLogInfo("t", 0, 100, 5), 100, ""),
+        (Head(), PartitionLogInfo("t", 100, 100, None), 100, ""),
+        (Head(), PartitionLogInfo("u", 0, 200, 5), 0, "made anew"),
+        (Head(), PartitionLogInfo("t", 0, 99, None), 0, "rewound"),
+        (Head(), PartitionLogInfo("t", 10, 200, 6), 10, "another record at 99"),
+        (Head(), PartitionLogInfo("t", 120, 200, None), 120, "20 records were deleted before they were written"),
     ],
 )
 def test_resume_offset_is_the_lakes_unless_the_log_no_longer_matches(
-    head: Head | None, facts: LogFacts, offset: int, problem: str
+    head: Head | None, facts: PartitionLogInfo, offset: int, problem: str
 ) -> None:
-    found, text = resume_at(0, head, facts)
+    found, text = choose_resume_offset(0, head, facts)
     assert found == offset
     assert problem in text
     assert bool(text) == bool(problem)
@@ -53,11 +59,11 @@ def test_partition_info_has_topic_id_offsets_and_last_checksum() -> None:
     log = MemoryLog()
     log.append(0, b"a", b"b", b"c")
     second = log.records[0][1]
-    assert read_facts(log, 0, Head(offset=2)) == LogFacts(log.id, 0, 3, second.crc32)
-    assert read_facts(log, 0, None).last_crc is None
+    assert fetch_partition_info(log, 0, Head(offset=2)) == PartitionLogInfo(log.id, 0, 3, second.crc32)
+    assert fetch_partition_info(log, 0, None).last_crc is None
     log.delete_before(0, 2)
-    assert read_facts(log, 0, Head(offset=2)) == LogFacts(log.id, 2, 3, None)
-    assert read_facts(log, 0, Head(offset=9)) == LogFacts(log.id, 2, 3, None)
+    assert fetch_partition_info(log, 0, Head(offset=2)) == PartitionLogInfo(log.id, 2, 3, None)
+    assert fetch_partition_info(log, 0, Head(offset=9)) == PartitionLogInfo(log.id, 2, 3, None)
 
 
 def test_dedup_state_is_restored_and_drops_duplicates_after_a_rewind() -> None:
@@ -65,10 +71,10 @@ def test_dedup_state_is_restored_and_drops_duplicates_after_a_rewind() -> None:
     header, _ = decode_header(readings_message("pi", 1))
     dedup.apply(99, 0, header)
     head = Head(state=dedup.to_bytes())
-    partition, problem = restore(0, head, LogFacts("t", 0, 200, 5), ALL_MINE)
+    partition, problem = restore_assigned_partition(0, head, PartitionLogInfo("t", 0, 200, 5), ALL_MINE)
     assert (partition.offset, partition.transaction, problem) == (100, 7, "")
     assert partition.dedup.to_bytes() == dedup.to_bytes()
-    partition, problem = restore(0, head, LogFacts("t", 0, 60, None), ALL_MINE)
+    partition, problem = restore_assigned_partition(0, head, PartitionLogInfo("t", 0, 60, None), ALL_MINE)
     assert (partition.offset, partition.transaction) == (0, 7)
     assert "rewound" in problem
     assert partition.dedup.apply(0, 0, header).outcome.value == "duplicate"
@@ -88,8 +94,10 @@ def test_marker_lost_from_the_log_is_ignored_when_rereading() -> None:
         dedup.apply(1, 0, given_up)
     lake.apply(4, 0, decode_header(back)[0], b"\x90")
     assert lake.owns("pi")
-    head, facts = Head(offset=5, state=lake.to_bytes()), LogFacts("t", 2, 5, 6)
-    partition, problem = restore(0, head, facts, ALL_MINE, later=lambda _: Later(bridges, [], None))
+    head, facts = Head(offset=5, state=lake.to_bytes()), PartitionLogInfo("t", 2, 5, 6)
+    partition, problem = restore_assigned_partition(
+        0, head, facts, ALL_MINE, later=lambda _: BridgeCheckpointState(bridges, [], None)
+    )
     assert "read again from 2" in problem
     assert partition.offset == 2
     assert not partition.dedup.owns("pi")
@@ -97,11 +105,13 @@ def test_marker_lost_from_the_log_is_ignored_when_rereading() -> None:
 
 
 def test_new_partition_owns_the_shards_of_the_first_table() -> None:
-    partition, problem = restore(3, Head(0, 0, "", None, b""), LogFacts("t", 0, 0, None), tuple(3 for _ in range(256)))
+    partition, problem = restore_assigned_partition(
+        3, Head(0, 0, "", None, b""), PartitionLogInfo("t", 0, 0, None), tuple(3 for _ in range(256))
+    )
     assert (partition.offset, partition.transaction, problem) == (0, 0, "")
     assert partition.dedup.owns("pi")
 
 
 def test_damaged_dedup_state_raises_decode_error() -> None:
     with pytest.raises(DecodeError, match="damaged"):
-        restore(0, Head(), LogFacts("t", 0, 200, 5), ALL_MINE)
+        restore_assigned_partition(0, Head(), PartitionLogInfo("t", 0, 200, 5), ALL_MINE)

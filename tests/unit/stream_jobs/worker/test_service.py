@@ -13,7 +13,7 @@ from edgewater.errors import FencedError, RetryError, StopError
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.lake_writer import LakeWriter
-from stream_jobs.worker.record_buffer import Record
+from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
 from tests.kit.wait import DEADLINE_S, PATIENCE, until_async
@@ -59,7 +59,7 @@ class World:
         for partition in sorted(self.positions):
             for record in list(self.log.read("", partition, self.positions[partition], 1 << 60)):
                 await (service or self.service).offer(
-                    Record(partition, record.offset, record.append_time_ms, record.value)
+                    ConsumedRecord(partition, record.offset, record.append_time_ms, record.value)
                 )
                 self.positions[partition] = record.offset + 1
 
@@ -94,11 +94,11 @@ def test_offered_records_are_written_and_reported_in_the_status() -> None:
     made = world.batches(10)
 
     async def story() -> None:
-        assert await world.service.assigned([0]) == {0: 0}
+        assert await world.service.on_assigned([0]) == {0: 0}
         world.positions = {0: 0}
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
-        await until_async(lambda: world.service.positions([0]) == {0: 10}, "the position")
+        await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 10}, "the position")
 
     run(world, story)
     assert world.lake.identities() == expected_rows(made)
@@ -118,7 +118,7 @@ def test_no_status_is_reported_before_the_first_assignment() -> None:
         await asyncio.sleep(0.02)
         world.service.write_status()
         assert world.reports == []
-        await world.service.assigned([])
+        await world.service.on_assigned([])
         assert world.reports[-1]["partitions"] == {}
 
     run(world, story)
@@ -129,8 +129,8 @@ def test_repeated_records_are_dropped_and_a_skipped_one_causes_a_seek() -> None:
     made = world.batches(6)
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
-        records = [Record(0, r.offset, r.append_time_ms, r.value) for r in world.log.records[0]]
+        world.positions = await world.service.on_assigned([0])
+        records = [ConsumedRecord(0, r.offset, r.append_time_ms, r.value) for r in world.log.records[0]]
         for offset in (0, 1, 0, 1, 4, 5):
             await world.service.offer(records[offset])
         assert world.sought == [{0: 2}]
@@ -147,7 +147,7 @@ def test_full_buffer_blocks_offer_until_the_lake_recovers() -> None:
     world.lake.prepare_errors = [RetryError("disk full")] * 10_000
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         delivery = asyncio.create_task(world.deliver())
         await until_async(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
         await until_async(lambda: world.service._buffer.full, "a full buffer")
@@ -171,9 +171,9 @@ def test_fenced_worker_restores_its_partitions_and_writes_no_duplicates() -> Non
 
     async def story() -> None:
         other = world.worker()
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         stale = dict(world.positions)
-        await other.assigned([0])
+        await other.on_assigned([0])
         other_run = asyncio.create_task(other.run())
         world.positions = {0: 0}
         await world.deliver(other)
@@ -198,15 +198,15 @@ def test_idle_worker_catches_up_with_another_workers_position() -> None:
     made = world.batches(4)
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         other = world.worker()
-        await other.assigned([0])
+        await other.on_assigned([0])
         other_run = asyncio.create_task(other.run())
         await world.deliver(other)
         await until_async(lambda: world.written(made), "the other's rows")
         await other.stop()
         await other_run
-        world.service._look_at_s = 0.0
+        world.service._next_idle_check_s = 0.0
         await until_async(lambda: world.sought == [{0: 4}], "the seek to the chain's offset")
 
     run(world, story)
@@ -218,11 +218,11 @@ def test_revocation_aborts_a_micro_batch_that_waits_for_the_lake() -> None:
     world.lake.decide_errors = [RetryError("no answer")] * 3
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         await world.deliver()
         await until_async(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
-        world.service.revoked()
-        world.positions = await world.service.assigned([0])
+        world.service.on_revoked()
+        world.positions = await world.service.on_assigned([0])
         assert world.positions == {0: 0}
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
@@ -237,8 +237,8 @@ def test_failed_publish_is_retried_without_new_records() -> None:
     made = world.batches(2)
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
-        await until_async(lambda: world.service.writer._applying is not None, "the first applying")
+        world.positions = await world.service.on_assigned([0])
+        await until_async(lambda: world.service.writer._publish_future is not None, "the first applying")
         world.lake.apply_errors = [RetryError("lease"), FencedError("lease")]
         await world.deliver()
         await until_async(lambda: world.written(made), "the decision")
@@ -254,7 +254,7 @@ def test_assignment_retries_an_unavailable_log_until_the_timeout() -> None:
     world.log.failures = 2
 
     async def story() -> None:
-        assert await world.service.assigned([0]) == {0: 0}
+        assert await world.service.on_assigned([0]) == {0: 0}
 
     run(world, story)
     hasty = World(lake_timeout_s=1.0)
@@ -262,7 +262,7 @@ def test_assignment_retries_an_unavailable_log_until_the_timeout() -> None:
 
     async def giving_up() -> None:
         with pytest.raises(StopError, match="could not be restored within 1 s"):
-            await hasty.service.assigned([0])
+            await hasty.service.on_assigned([0])
 
     run(hasty, giving_up)
 
@@ -270,8 +270,8 @@ def test_assignment_retries_an_unavailable_log_until_the_timeout() -> None:
 def test_tick_after_the_writer_was_closed_starts_nothing() -> None:
     writer = World().service.writer
     writer.close()
-    writer.apply_rest()
-    assert writer._applying is None
+    writer.publish_pending()
+    assert writer._publish_future is None
 
 
 def test_new_assignment_aborts_the_pending_one() -> None:
@@ -279,9 +279,9 @@ def test_new_assignment_aborts_the_pending_one() -> None:
     world.log.failures = 10_000
 
     async def story() -> None:
-        first = asyncio.create_task(world.service.assigned([0]))
+        first = asyncio.create_task(world.service.on_assigned([0]))
         await until_async(lambda: world.log.failures < 10_000, "the first attempt")
-        second = asyncio.create_task(world.service.assigned([1]))
+        second = asyncio.create_task(world.service.on_assigned([1]))
         assert await first == {}
         world.log.failures = 0
         assert await second == {1: 0}
@@ -294,10 +294,10 @@ def test_rewound_log_raises_an_alert_and_is_reread_without_duplicates() -> None:
     made = world.batches(6)
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
-        await until_async(lambda: world.service.positions([0]) == {0: 6}, "the position")
+        await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 6}, "the position")
         del world.log.records[0][3:]
         await until_async(lambda: world.sought == [{0: 0}], "the seek to the log's start")
         world.log.append(0, *(readings_message(device, seq) for device, seq, _ in made[3:]))
@@ -312,11 +312,11 @@ def test_rewound_log_raises_an_alert_and_is_reread_without_duplicates() -> None:
 
 def test_records_dropped_by_the_consumer_are_refetched_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     """No later record arrives to reveal the gap."""
-    monkeypatch.setattr("stream_jobs.worker.service._LOOK_INTERVAL_S", 0.01)
+    monkeypatch.setattr("stream_jobs.worker.service._IDLE_CHECK_INTERVAL_S", 0.01)
     world = World()
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         made = world.batches(3)
         await until_async(lambda: {0: 0} in world.sought, "the seek")
         await world.deliver()
@@ -330,14 +330,14 @@ def test_recreated_topic_is_reread_from_the_start_without_duplicates() -> None:
     made = world.batches(4)
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         await world.deliver()
-        await until_async(lambda: world.service.positions([0]) == {0: 4}, "the position")
+        await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 4}, "the position")
         world.log.id = "another"
-        assert await world.service.assigned([0]) == {0: 0}
+        assert await world.service.on_assigned([0]) == {0: 0}
         world.positions = {0: 0}
         await world.deliver()
-        await until_async(lambda: world.service.positions([0]) == {0: 4}, "the position again")
+        await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 4}, "the position again")
 
     run(world, story)
     assert world.lake.identities() == expected_rows(made)
@@ -356,9 +356,9 @@ def test_each_row_is_written_once_despite_random_kills_and_lake_failures(seed: i
         services = [world.service] if last else [world.service, world.worker()]
         tasks = [asyncio.create_task(service.run()) for service in services]
         for service in services:
-            await service.assigned([0])
+            await service.on_assigned([0])
         for service in services if rng.random() < 0.5 or last else services[:1]:
-            world.positions = service.positions([0])
+            world.positions = service.get_consumed_offsets([0])
             await world.deliver(service)  # a worker that is fenced meanwhile seeks, for a later delivery
         if last:
             while not world.written(made):
@@ -371,7 +371,7 @@ def test_each_row_is_written_once_despite_random_kills_and_lake_failures(seed: i
                 await service.stop()
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
-            service.revoked()
+            service.on_revoked()
 
     log = MemoryLog()
     for turn in range(8):
@@ -392,7 +392,7 @@ def test_micro_batch_that_is_queued_at_shutdown_is_not_an_error() -> None:
     world = World()
 
     async def story() -> None:
-        await world.service.assigned([0])
+        await world.service.on_assigned([0])
         await world.service.stop()
         await asyncio.wait_for(world.service.run(), DEADLINE_S)
 
@@ -404,7 +404,7 @@ def test_stop_error_in_a_micro_batch_propagates_from_run() -> None:
     world.batches(2)
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         running = asyncio.create_task(world.service.run())
         world.lake.prepare_errors = [StopError("the lake is damaged")]
         await world.deliver()
@@ -421,14 +421,14 @@ def test_low_traffic_spaces_micro_batches_further_apart(rows: int, intervals: in
     world.service._clock = clock
 
     async def story() -> None:
-        world.positions = await world.service.assigned([0])
+        world.positions = await world.service.on_assigned([0])
         made = world.batches(1)
         await world.deliver()
         clock.advance(0.05)
         await until_async(lambda: world.written(made), "the first rows, at once after a pause")
         world.log.append(0, readings_message("dev-0", 2, rows=rows))
         await world.deliver()
-        due_s = world.service._due_at_s()
+        due_s = world.service._get_next_due_s()
         assert due_s == pytest.approx(clock.monotonic_s() + intervals * 0.05)
         clock.advance(due_s - clock.monotonic_s() + 0.001)
         await until_async(lambda: world.lake.row_count("readings") == 3 + rows, "the other rows")

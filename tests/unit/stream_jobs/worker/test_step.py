@@ -13,14 +13,14 @@ import pytest
 
 from edgewater.limits import EPOCH_FORGET_AFTER_S
 from edgewater.protocol import wire
-from edgewater.protocol.columns import Column, dictionary, floats, integers, timestamps
+from edgewater.protocol.columns import Column, dictionary_column, float_column, integer_column, timestamp_column
 from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX, encode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup
-from edgewater.protocol.wire import Reason, Skipped
+from edgewater.protocol.wire import GapReason, SkippedBatch
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.record_buffer import Record
-from stream_jobs.worker.step import Phases, StepResult, run_step
+from stream_jobs.worker.record_buffer import ConsumedRecord
+from stream_jobs.worker.step import MicroBatchResult, PhaseTimer, process_micro_batch
 from tests.kit.worker_world import (
     ALL_MINE,
     NOW_US,
@@ -32,19 +32,23 @@ from tests.kit.worker_world import (
 )  # fmt: skip
 
 
-def step(records: list[Record], dedup: PartitionDedup | None = None, job: Job | None = None) -> StepResult:
+def step(
+    records: list[ConsumedRecord], dedup: PartitionDedup | None = None, job: Job | None = None
+) -> MicroBatchResult:
     """Process records of partition 0 as one micro-batch of the default job."""
-    return run_step(job or default_job, {0: dedup or PartitionDedup(0, ALL_MINE)}, {0: records}, Phases())
+    return process_micro_batch(
+        job or default_job, {0: dedup or PartitionDedup(0, ALL_MINE)}, {0: records}, PhaseTimer()
+    )
 
 
-def written(result: StepResult) -> list[tuple[Any, ...]]:
+def written(result: MicroBatchResult) -> list[tuple[Any, ...]]:
     """Return the identities and values of the rows in `readings`."""
     table = result.appends.get("readings")
     rows = [] if table is None else table.to_pylist()
     return sorted((r["device"], r["epoch"], r["seq"], r["row"], r["value"]) for r in rows)
 
 
-def letters(result: StepResult) -> list[dict[str, Any]]:
+def letters(result: MicroBatchResult) -> list[dict[str, Any]]:
     """Return the rows of `dead_letters`."""
     table = result.appends.get("dead_letters")
     found: list[dict[str, Any]] = [] if table is None else table.to_pylist()
@@ -73,11 +77,15 @@ def _message(stream: str, seq: int, columns: list[Column]) -> bytes:
 def test_rows_from_an_unset_clock_keep_their_mark_and_are_not_aggregated() -> None:
 
     def levels(seq: int, *marks: Column) -> bytes:
-        return _message("levels", seq, [timestamps("ts", [1, 2]), floats("level", [0.5, 1.5]), *marks])
+        return _message("levels", seq, [timestamp_column("ts", [1, 2]), float_column("level", [0.5, 1.5]), *marks])
 
-    mark = dictionary("unset_clock", [None, 0], ("b0/1",))
-    plain = [timestamps("ts", [3, 4]), dictionary("name", [0, 0], ("a",)), floats("value", [1.0, 2.0])]
-    messages = [levels(1), levels(2, mark), levels(3, integers("unset_clock", [1, 2]))]
+    mark = dictionary_column("unset_clock", [None, 0], ("b0/1",))
+    plain = [
+        timestamp_column("ts", [3, 4]),
+        dictionary_column("name", [0, 0], ("a",)),
+        float_column("value", [1.0, 2.0]),
+    ]
+    messages = [levels(1), levels(2, mark), levels(3, integer_column("unset_clock", [1, 2]))]
     messages += [_message("readings", 4, [*plain, mark]), _message("readings", 5, plain)]
     result = step(records_of(0, messages))
     for table, seqs in (("levels", (1, 2)), ("readings", (5, 4))):
@@ -119,9 +127,9 @@ def test_rows_and_state_do_not_depend_on_micro_batch_boundaries() -> None:
 def test_default_job_aggregates_per_device_name_and_minute() -> None:
     body = wire.encode_columns(
         [
-            timestamps("ts", [NOW_US, NOW_US + 1, NOW_US + 120_000_000]),
-            dictionary("name", array("B", [0, 0, 0]), ("t",)),
-            floats("value", [1.0, 3.0, 10.0]),
+            timestamp_column("ts", [NOW_US, NOW_US + 1, NOW_US + 120_000_000]),
+            dictionary_column("name", array("B", [0, 0, 0]), ("t",)),
+            float_column("value", [1.0, 3.0, 10.0]),
         ]
     )
     message = wire.encode_batch(body, device="pi", epoch=epoch(), seq=1, rows=3, stream="readings")
@@ -133,8 +141,8 @@ def test_default_job_aggregates_per_device_name_and_minute() -> None:
 
 def test_undecodable_records_become_dead_letters_and_the_rest_is_written() -> None:
     good = readings_message("pi", 1)
-    no_columns = wire.encode_columns([integers("value", [1])])
-    wrong_type = [timestamps("ts", [1]), floats("name", [1.0]), floats("value", [1.0])]
+    no_columns = wire.encode_columns([integer_column("value", [1])])
+    wrong_type = [timestamp_column("ts", [1]), float_column("name", [1.0]), float_column("value", [1.0])]
     pointing = readings_body("pi", 7, 3).replace(bytes([0, 1, 2]), bytes([0, 1, 99]))
     poison = [
         (damaged(good, 20), "checksum", None),
@@ -198,12 +206,12 @@ def test_pickled_message_becomes_a_dead_letter_and_is_not_executed(tmp_path: Pat
 
 def test_gap_record_counts_only_newly_covered_seqs() -> None:
     skip = wire.encode_skip(
-        device="pi", epoch=epoch(), seq_first=1, seq_last=4, reason=Reason.DROPPED,
+        device="pi", epoch=epoch(), seq_first=1, seq_last=4, reason=GapReason.DROPPED,
         skipped=[
-            Skipped(1, "readings", 10), Skipped(2, "events", 5), Skipped(3, "readings", 7), Skipped(4, "events", 1),
+            SkippedBatch(1, "readings", 10), SkippedBatch(2, "events", 5), SkippedBatch(3, "readings", 7), SkippedBatch(4, "events", 1),
         ],
     )  # fmt: skip
-    unknown = wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=9, reason=Reason.LOST)
+    unknown = wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=9, reason=GapReason.LOST)
     result = step(records_of(0, [readings_message("pi", 1), skip, skip, unknown]))
     rows = result.appends["skipped"].to_pylist()
     assert [(r["stream"], r["rows"], r["seq_first"], r["seq_last"], r["reason"]) for r in rows] == [
@@ -214,7 +222,12 @@ def test_gap_record_counts_only_newly_covered_seqs() -> None:
 
 def test_damaged_gap_record_still_covers_its_seqs() -> None:
     skip = wire.encode_skip(
-        device="pi", epoch=epoch(), seq_first=1, seq_last=1, reason=Reason.DAMAGED, skipped=[Skipped(1, "readings", 10)]
+        device="pi",
+        epoch=epoch(),
+        seq_first=1,
+        seq_last=1,
+        reason=GapReason.DAMAGED,
+        skipped=[SkippedBatch(1, "readings", 10)],
     )
     result = step(records_of(0, [damaged(skip, -1), readings_message("pi", 2)]))
     assert [(r["stream"], r["rows"]) for r in result.appends["skipped"].to_pylist()] == [(None, None)]
@@ -269,7 +282,7 @@ def test_rows_that_every_step_rejects_are_not_counted() -> None:
 
 def test_batch_that_arrow_rejects_is_isolated_from_valid_ones() -> None:
     bad = Column("name", "dictionary", 3, None, (bytes([0, 1, 3]),), ("cpu", "memory", "disk"), 1)
-    columns = [timestamps("ts", [1, 2, 3]), bad, floats("value", [1.0, 2.0, 3.0])]
+    columns = [timestamp_column("ts", [1, 2, 3]), bad, float_column("value", [1.0, 2.0, 3.0])]
     message = wire.encode_batch(
         wire.encode_columns(columns), device="pi", epoch=epoch(), seq=5, rows=3, stream="readings"
     )
@@ -281,9 +294,9 @@ def test_batch_that_arrow_rejects_is_isolated_from_valid_ones() -> None:
 
 @pytest.mark.parametrize("rows", [1, 1000])
 def test_every_phase_is_timed(rows: int) -> None:
-    phases = Phases()
+    phases = PhaseTimer()
     records = records_of(0, [readings_message("pi", 1, rows=rows)])
-    run_step(default_job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, phases)
+    process_micro_batch(default_job, {0: PartitionDedup(0, ALL_MINE)}, {0: records}, phases)
     assert set(phases.cpu_s) == set(phases.elapsed_s) == {"fold", "decode", "arrow", "steps"}
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from edgewater.errors import RetryError, StopError
-from stream_jobs.worker.unowned_partitions import watch_orphans
+from stream_jobs.worker.unowned_partitions import watch_unowned_partitions
 
 
 def answering(answers: list[set[int] | Exception]) -> Callable[[], set[int]]:
@@ -40,7 +40,7 @@ def watched(owns_any: bool, answers: list[set[int] | Exception]) -> None:
         return owns_any
 
     with pytest.raises(EnoughError):
-        asyncio.run(watch_orphans(counting, answering(answers), 0.001))
+        asyncio.run(watch_unowned_partitions(counting, answering(answers), 0.001))
 
 
 def test_worker_stops_when_a_partition_is_unowned_twice_in_a_row() -> None:

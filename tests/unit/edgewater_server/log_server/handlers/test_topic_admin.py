@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from edgewater_server.log_server.error_codes import Code, ProtocolError
-from edgewater_server.log_server.handlers.topic_admin import _changed, describe_configs
+from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
+from edgewater_server.log_server.handlers.topic_admin import _apply_config_operation, describe_configs
 from edgewater_server.log_server.settings import LogSettings
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
@@ -29,16 +29,21 @@ SET, DELETE, APPEND, SUBTRACT = range(4)
 def test_list_setting_operations_match_apache_kafka(
     before: str | None, operation: int, given: str | None, after: str | None
 ) -> None:
-    assert _changed(before, SimpleNamespace(name="cleanup.policy", config_operation=operation, value=given)) == after
+    assert (
+        _apply_config_operation(before, SimpleNamespace(name="cleanup.policy", config_operation=operation, value=given))
+        == after
+    )
 
 
 @pytest.mark.parametrize(
     ("name", "operation", "code"),
-    [("retention.ms", APPEND, Code.INVALID_CONFIG), ("cleanup.policy", 9, Code.INVALID_REQUEST)],
+    [("retention.ms", APPEND, ErrorCode.INVALID_CONFIG), ("cleanup.policy", 9, ErrorCode.INVALID_REQUEST)],
 )
-def test_unknown_operation_or_list_operation_on_a_number_is_rejected(name: str, operation: int, code: Code) -> None:
+def test_unknown_operation_or_list_operation_on_a_number_is_rejected(
+    name: str, operation: int, code: ErrorCode
+) -> None:
     with pytest.raises(ProtocolError) as raised:
-        _changed("1", SimpleNamespace(name=name, config_operation=operation, value="2"))
+        _apply_config_operation("1", SimpleNamespace(name=name, config_operation=operation, value="2"))
     assert raised.value.code is code
 
 
