@@ -9,14 +9,14 @@ import re
 from datetime import UTC, datetime, timedelta
 
 from edgewater.errors import RejectError, RetryError, quote_value
+from edgewater.text.durations import match_duration
 from lake.snapshot import TableVersion, parse_timestamp
 from lake.transaction_log.log_state import LogState, PublishedSnapshot
 
 __all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_AGO = re.compile(r"(\d{1,9}(?:\.\d{1,6})?)\s*(s|sec|second|min|minute|h|hour|d|day)s?\s+ago", re.IGNORECASE)
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+_AGO = re.compile(r"(.*\S)\s+ago", re.IGNORECASE)
 
 
 def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
@@ -27,8 +27,7 @@ def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
     text = text.strip()
     if text.isdecimal():
         return int(text)
-    if match := _AGO.fullmatch(text):
-        seconds = float(match[1]) * _SECONDS[match[2][0].lower()]
+    if (match := _AGO.fullmatch(text)) and (seconds := match_duration(match[1])) is not None:
         try:
             return _EPOCH + timedelta(microseconds=now_us) - timedelta(seconds=seconds)
         except OverflowError:

@@ -4,7 +4,7 @@
     convert_setting(float, "stall_s", "1500ms", "...")                                  1.5
 
 A number may have a unit if the setting's name says what it counts. A name that contains `bytes` accepts B, kB, MB, GB,
-TB, KiB, MiB, GiB and TiB. A name that ends in `_s` or `_ms` accepts ms, s, min, h and d.
+TB, KiB, MiB, GiB and TiB. A name that ends in `_s` or `_ms` accepts any unit of time, such as min or days.
 
 Numbers must be finite, and an integer setting rejects fractions.
 """
@@ -18,24 +18,31 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import SettingsError, quote_value
+from edgewater.text.durations import seconds_per_unit
 
 __all__ = ["check_value", "convert_setting", "format_with_unit", "get_units"]
 
 _BYTES = {"B": 1} | {f"{letter}iB": 1024**power for power, letter in enumerate("KMGT", 1)}
 _BYTES |= {f"{letter}B": 1000**power for power, letter in enumerate("kMGT", 1)}
-_SECONDS = {"ms": Fraction(1, 1000), "s": Fraction(1), "min": Fraction(60), "h": Fraction(3600), "d": Fraction(86_400)}
+_USUAL_TIME_UNITS = ("ms", "s", "min", "h", "d")
 _NUMBER = re.compile(r"([+-]?[0-9][0-9_]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]{1,3})?)\s*([A-Za-z]*)")
 _DIGITS_MAX = 40
 _NUMBER_MAX = 10**_DIGITS_MAX
 
 
-def get_units(name: str) -> dict[str, Fraction]:
-    """Return the units that setting `name` accepts, each with its factor to the setting's own unit."""
-    if name.endswith("_s"):
-        return _SECONDS
-    if name.endswith("_ms"):
-        return {unit: factor * 1000 for unit, factor in _SECONDS.items()}
-    return {unit: Fraction(factor) for unit, factor in _BYTES.items()} if "bytes" in name.split("_") else {}
+def get_units(name: str) -> tuple[str, ...]:
+    """Return the units that help texts and errors suggest for setting `name`."""
+    if name.endswith(("_s", "_ms")):
+        return _USUAL_TIME_UNITS
+    return tuple(_BYTES) if "bytes" in name.split("_") else ()
+
+
+def _unit_factor(name: str, unit: str) -> Fraction | int | None:
+    """Return the factor from `unit` to the own unit of setting `name`, or None if the setting rejects that unit."""
+    if name.endswith(("_s", "_ms")):
+        seconds = seconds_per_unit(unit)
+        return seconds and seconds * (1000 if name.endswith("_ms") else 1)
+    return _BYTES[unit] if unit in get_units(name) else None
 
 
 def format_with_unit(name: str, value: Any) -> str:
@@ -75,7 +82,7 @@ def _parse_number(kind: type[int | float], name: str, raw: object, where: str) -
     if isinstance(raw, bool) or not isinstance(raw, (int, float, str)):
         raise SettingsError(f"{where} is {quote_value(raw)}; use a number")
     units = get_units(name)
-    exact = _parse_exact(raw, units)
+    exact = _parse_exact(raw, name)
     expected = "a whole number" if kind is int else "a number"
     if exact is None:
         example = ", or one with a unit (" + ", ".join(units) + ")" if units else ""
@@ -87,7 +94,7 @@ def _parse_number(kind: type[int | float], name: str, raw: object, where: str) -
     return int(exact)
 
 
-def _parse_exact(raw: float | str, units: dict[str, Fraction]) -> Fraction | None:
+def _parse_exact(raw: float | str, name: str) -> Fraction | None:
     """Return the exact number in the setting's own unit, or None if `raw` is not a valid number."""
     if not isinstance(raw, str):
         return Fraction(raw) if abs(raw) < _NUMBER_MAX else None  # The comparison is also false for NaN and infinity.
@@ -96,9 +103,10 @@ def _parse_exact(raw: float | str, units: dict[str, Fraction]) -> Fraction | Non
         return None
     number = Fraction(match.group(1).replace("_", ""))
     unit = match.group(2)
-    if unit and unit not in units:
+    factor = _unit_factor(name, unit) if unit else 1
+    if factor is None:
         return None
-    number *= units[unit] if unit else 1
+    number *= factor
     return number if abs(number) < _NUMBER_MAX else None
 
 

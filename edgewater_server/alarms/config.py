@@ -18,8 +18,8 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
+from edgewater.text.durations import parse_duration_seconds
 from lake.query.saved_queries import parse_query
-from stream_jobs.jobs.keyed_state import parse_duration_seconds
 from stream_jobs.jobs.loader import load_module
 
 from .config_types import FIELD, SECRET_PREFIXES, AlarmRule, DeviceFilter, Receiver, ResultExport

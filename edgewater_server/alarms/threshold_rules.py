@@ -46,7 +46,7 @@ _EVENT_TIME_SQL = """CASE WHEN r.unset_clock IS NULL AND r.ts BETWEEN '1970-01-0
 _SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({_EVENT_TIME_SQL})) AS first, min(r.value) AS low, max(r.value) AS high,
     r.epoch, max(r.seq) AS seq, max(r.received_at) AS received"""
 _VALUES = f"""SELECT r.device, r.name, {_EVENT_TIME_SQL} AS time, r.value, r.received_at FROM readings r JOIN wanted w USING (device, name)
-    WHERE r.received_at >= ? AND time >= w.start AND NOT isnan(r.value) ORDER BY time, r.epoch, r.seq, r."row" """  # noqa: S608, E501 - constants
+    WHERE r.received_at >= ? AND time >= w.start AND NOT isnan(r.value) ORDER BY time, r.epoch, r.seq, r."row" """  # noqa: S608 - constants
 _START_COLUMNS = (Column("device", "string"), Column("name", "string"), Column("start", "timestamp"))
 _PARTITION_LAG_MAX = timedelta(days=1)
 """How much later one partition of the message log may reach the lake than another."""

@@ -11,7 +11,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
 
-from edgewater.errors import RejectError, SettingsError, StopError
+from edgewater.errors import SettingsError, StopError
+from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.plurals import count_of
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
@@ -133,12 +134,8 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
 
 def _parse_start_time(text: str) -> datetime:
     from lake.cli.since_option import parse_since
-    from stream_jobs.jobs.keyed_state import parse_duration_seconds
 
-    try:
-        return datetime.now(UTC) - timedelta(seconds=parse_duration_seconds(text))
-    except RejectError:
-        return parse_since(text, datetime.now(UTC))
+    return parse_since(text, datetime.now(UTC))
 
 
 def _send_test_notification(arguments: argparse.Namespace) -> int:
@@ -188,7 +185,6 @@ def _acknowledge(arguments: argparse.Namespace) -> int:
 
 def _mute(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.table import mute_alarm
-    from stream_jobs.jobs.keyed_state import parse_duration_seconds
 
     with open_stack_lake(arguments.dir) as lake:
         mute_alarm(lake, arguments.number, parse_duration_seconds(arguments.time))

@@ -6,13 +6,12 @@ import re
 from datetime import UTC, datetime, time, timedelta
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.text.durations import match_duration
 
 __all__ = ["parse_since"]
 
-_AGE_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*(s|min|h|d)")
 _DATE_PATTERN = re.compile(r"\d{4}-\d\d-\d\d")
 _DAY_NAMES = ("today", "yesterday")
-_SECONDS_BY_UNIT = {"s": 1, "min": 60, "h": 3600, "d": 86_400}
 
 
 def parse_since(text: str, now: datetime, option: str = "--since") -> datetime:
@@ -24,14 +23,14 @@ def parse_since(text: str, now: datetime, option: str = "--since") -> datetime:
 
     if text in _DAY_NAMES:
         return datetime.combine(now.astimezone(UTC) - timedelta(_DAY_NAMES.index(text)), time(), UTC)
-    ago = _AGE_PATTERN.fullmatch(text.strip().removesuffix(" ago"))
-    if ago is None:
+    age_s = match_duration(text.strip().removesuffix(" ago"))
+    if age_s is None:
         try:
             return parse_timestamp(f"{text}T00:00Z" if _DATE_PATTERN.fullmatch(text) else text)
         except RejectError as error:
             raise RejectError(f"{option} {quote_value(text)}: {error}; or how long ago, as 30min, 2h or 7d") from None
     try:
-        return now - timedelta(seconds=float(ago[1]) * _SECONDS_BY_UNIT[ago[2]])
+        return now - timedelta(seconds=age_s)
     except OverflowError:
         raise RejectError(
             f"{option} {quote_value(text)} is before the calendar begins; give less, or leave it out"

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 
 from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.streams import UNSET_CLOCK
+from edgewater.text.durations import match_duration
 from lake.maintenance.compaction_plan import FileStats
 from lake.transaction_log.records import Column
 
@@ -32,10 +33,10 @@ __all__ = [
 
 RECEIVED_AT = "received_at"
 
-_UNITS_S = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_536_000}
-_AGE = re.compile(r"([a-z][a-z0-9_]*) *= *(\d{1,12})(s|min|h|d|w|y)")
+_TABLE_AND_AGE = re.compile(r"([a-z][a-z0-9_]*) *=(.*)")
+_AMBIGUOUS_AGE = re.compile(r"[^A-Za-z]*[mM]")
 AGE_S_MIN = 3600
-_AGE_S_MAX = 1000 * _UNITS_S["y"]
+_AGE_S_MAX = 1000 * 365 * 86_400
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +51,16 @@ def parse_retention(text: str) -> dict[str, int]:
     """Return the maximum age in seconds by table name. Raise SettingsError if `text` is invalid."""
     ages: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
-        match = _AGE.fullmatch(part)
-        if match is None or match[1] in ages:
+        match = _TABLE_AND_AGE.fullmatch(part)
+        seconds = match_duration(match[2]) if match else None
+        if match is None or seconds is None or match[1] in ages:
             raise SettingsError(
                 f"retention {quote_value(part)} is not TABLE=AGE, or its table is there twice; "
                 "write it like readings=30d,readings_1m=2y (s, min, h, d, w, y)"
             )
-        age_s = int(match[2]) * _UNITS_S[match[3]]
+        if _AMBIGUOUS_AGE.fullmatch(match[2]):
+            raise SettingsError(f"retention {quote_value(part)} could mean minutes or months; use min, d or y")
+        age_s = round(seconds)
         if not AGE_S_MIN <= age_s <= _AGE_S_MAX:
             raise SettingsError(f"retention {quote_value(part)} is {age_s} s; give an age from {AGE_S_MIN} s to 1000y")
         ages[match[1]] = age_s

@@ -29,6 +29,7 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 from edgewater.protocol import streams
 from edgewater.protocol.names import check_stream
+from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.editor_encodings import decode_edited_file
 from lake.snapshot import WIDE
 from lake.stores.paths import check_table_name
@@ -36,7 +37,7 @@ from lake.tables.schema import BUILTIN_TABLES, JOB_MEMORY, JOB_TABLES
 
 from .append_buffer import AppendBuffer, Rows, SchemaCheck
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
-from .keyed_state import StatefulStep, parse_duration_seconds
+from .keyed_state import StatefulStep
 from .step_watchdog import call_with_watchdog
 
 __all__ = [

@@ -12,7 +12,6 @@ rewind to.
 from __future__ import annotations
 
 import copy
-import re
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -37,7 +36,6 @@ __all__ = [
     "StatefulOutput",
     "StatefulStep",
     "build_results_table",
-    "parse_duration_seconds",
 ]
 
 STATE_BYTES_MAX = 64 * KIB
@@ -48,34 +46,9 @@ _TIE_BREAK_COLUMNS = ("device", "epoch", "seq", "row")
 _PRIMITIVE_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 _SCALAR_TYPES = _PRIMITIVE_TYPES | {datetime}
 _HISTORY_INTERVAL_S = 60.0
-_SECONDS_BY_UNIT = {
-    "ms": 0.001,
-    "s": 1,
-    "sec": 1,
-    "second": 1,
-    "m": 60,
-    "min": 60,
-    "minute": 60,
-    "h": 3600,
-    "hour": 3600,
-    "d": 86_400,
-    "day": 86_400,
-    "week": 604_800,
-}
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|[a-z]+?)s?", re.IGNORECASE)
 
 Key = tuple[Any, ...]
 Row = Mapping[str, Any]
-
-
-def parse_duration_seconds(duration: str | timedelta) -> float:
-    """Convert a timedelta or a string like "90 days" to seconds. Raise RejectError if the string is invalid."""
-    if isinstance(duration, timedelta):
-        return duration.total_seconds()
-    match = _DURATION.fullmatch(duration.strip())
-    if match is None or match[2].lower() not in _SECONDS_BY_UNIT:
-        raise RejectError(f"{quote_value(duration)} is not a duration; write it like '90 days' or '10 min'")
-    return float(match[1]) * _SECONDS_BY_UNIT[match[2].lower()]
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,8 @@ import pytest
 from edgewater import Job
 from edgewater.errors import RejectError
 from edgewater.testing import JobKit
-from stream_jobs.jobs.keyed_state import STATE_HISTORY_MAX, KeyedStateMachine, StatefulOutput, parse_duration_seconds
+from edgewater.text.durations import parse_duration_seconds
+from stream_jobs.jobs.keyed_state import STATE_HISTORY_MAX, KeyedStateMachine, StatefulOutput
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 
