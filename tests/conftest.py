@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import random
 import shutil
@@ -174,6 +175,17 @@ def executed(monkeypatch: pytest.MonkeyPatch) -> None:
 def seed() -> int:
     """The seed of this run (see `tests.kit.seeds`)."""
     return current_seed()
+
+
+@pytest.fixture(autouse=True)
+def _restore_log_levels() -> Iterator[None]:
+    """Undo the levels that a command sets when it runs in the test's process; they would hide a later test's logs."""
+    root_level = logging.root.level
+    yield
+    logging.root.setLevel(root_level)
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if name.startswith("edgewater") and isinstance(logger, logging.Logger) and logger.level:
+            logger.setLevel(logging.NOTSET)
 
 
 @pytest.fixture(autouse=True)
