@@ -92,7 +92,7 @@ class ResultExporter:
         )
         # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
         sql = f"""FROM (SELECT *, md5({quote_literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row))) AS edgewater_id
-            FROM {quote_identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608 - trusted
+            FROM {quote_identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608, E501 - trusted
         sent = [SENT_ROWS] if SENT_ROWS in snapshot.tables else []
         if sent:
             sql += f" ANTI JOIN (FROM {SENT_ROWS} WHERE receiver = {quote_literal(self._result.receiver)}) s"

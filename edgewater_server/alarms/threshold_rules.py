@@ -43,9 +43,10 @@ _CLOCK_AHEAD_MAX = timedelta(minutes=1)
 _EVENT_TIME_SQL = """CASE WHEN r.unset_clock IS NULL AND r.ts BETWEEN '1970-01-02' AND r.received_at + INTERVAL 1 MINUTE
     THEN r.ts ELSE r.received_at END"""
 """The time at which a row is evaluated: its timestamp, or its arrival time if the device's clock is clearly wrong."""
-_SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({_EVENT_TIME_SQL})) AS first, min(r.value) AS low, max(r.value) AS high,
-    r.epoch, max(r.seq) AS seq, max(r.received_at) AS received"""
-_VALUES = f"""SELECT r.device, r.name, {_EVENT_TIME_SQL} AS time, r.value, r.received_at FROM readings r JOIN wanted w USING (device, name)
+_SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({_EVENT_TIME_SQL})) AS first, min(r.value) AS low,
+    max(r.value) AS high, r.epoch, max(r.seq) AS seq, max(r.received_at) AS received"""
+_VALUES = f"""SELECT r.device, r.name, {_EVENT_TIME_SQL} AS time, r.value, r.received_at
+    FROM readings r JOIN wanted w USING (device, name)
     WHERE r.received_at >= ? AND time >= w.start AND NOT isnan(r.value) ORDER BY time, r.epoch, r.seq, r."row" """  # noqa: S608 - constants
 _START_COLUMNS = (Column("device", "string"), Column("name", "string"), Column("start", "timestamp"))
 _PARTITION_LAG_MAX = timedelta(days=1)
@@ -158,7 +159,8 @@ class ThresholdEvaluator:
         first_times: dict[_Key, datetime] = {}
         if not self._range_by_reading:
             return first_times
-        tail = f"""AND r.name IN ({", ".join(map(quote_literal, self._range_by_reading))}) AND r.device IS NOT NULL AND NOT isnan(r.value)
+        tail = f"""AND r.name IN ({", ".join(map(quote_literal, self._range_by_reading))})
+            AND r.device IS NOT NULL AND NOT isnan(r.value)
             AND r.received_at >= {quote_literal(self._start.isoformat())}::TIMESTAMPTZ GROUP BY ALL"""
         for batch in self._rows.select_new(snapshot, _SUMMARY_COLUMNS, tail):
             self._rows.mark_read(batch)

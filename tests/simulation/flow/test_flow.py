@@ -112,7 +112,7 @@ def test_sabotage_that_only_breaks_the_code_does_not_count_as_detected() -> None
         kind, events = plan_of(0)
         found = shrunk(run(kind, events), kind, runs_max=10)
     assert str(found).startswith("seed 0: KeyError: 'nothing', after ")
-    assert "in stalled" in str(found)
+    assert "in check_stalls" in str(found)
 
 
 def test_sabotages_page_lists_every_sabotage() -> None:

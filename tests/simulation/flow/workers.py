@@ -105,11 +105,16 @@ def run_step(
             sums.append([header.rows, value * header.rows])
             result.batches += 1
     letters = [
-        [each.header.device if each.header else None, each.header.epoch if each.header else None,
-         each.header.seq_first if each.header else None, each.header.seq_last if each.header else None,
-         each.record.partition, each.record.offset]
+        [
+            each.header.device if each.header else None,
+            each.header.epoch if each.header else None,
+            each.header.seq_first if each.header else None,
+            each.header.seq_last if each.header else None,
+            each.record.partition,
+            each.record.offset,
+        ]
         for each in deduplicated.dead_letters + decoded.dead_letters
-    ]  # fmt: skip
+    ]
     skipped = [
         [each.header.device, each.header.epoch, each.seq_first, each.seq_last, each.header.reason.name, each.rows]
         for each in decoded.skipped
@@ -240,9 +245,13 @@ class Worker:
 
             def writer(clock: Any, alarm: Any) -> LakeWriter:
                 return LakeWriter(
-                    job=default_job, lake=self.lake, link=PositionUpdate, open_log=lambda: Client(world.log, self._fails),
-                    clock=clock, alarm=alarm,
-                )  # fmt: skip
+                    job=default_job,
+                    lake=self.lake,
+                    link=PositionUpdate,
+                    open_log=lambda: Client(world.log, self._fails),
+                    clock=clock,
+                    alarm=alarm,
+                )
 
             self.service = WorkerService(settings, writer, self.source, lambda _: None, world.clock)
             self.service.raise_alert = self.service.writer._alarm = lambda text: world.checks.alarmed(self.name, text)  # type: ignore[method-assign]

@@ -452,7 +452,7 @@ class TestMessages:
         )
         polled(found, lambda: found.functions[0].state == "running")
         for number in range(30):
-            found.message("big", bytes(600_000) + f"{number:03}".encode())
+            found.on_message("big", bytes(600_000) + f"{number:03}".encode())
         missed = found.describe_functions()[0]["missed"]
         polled(found, lambda: sum(batch.rows for batch in taken) + missed == 30)
         rows = [row for batch in taken for row in decode_rows(batch.body, batch.rows)]
@@ -468,7 +468,7 @@ class TestMessages:
         )
         polled(found, lambda: found.functions[0].state == "running")
         for _ in range(INPUTS_IN_FLIGHT_MAX + 5):
-            found.message("a", b"")
+            found.on_message("a", b"")
         polled(found, lambda: found.functions[0].inputs_in_flight_count == INPUTS_IN_FLIGHT_MAX)
         assert found.describe_functions()[0]["waiting"] == 5
         (tmp_path / "go").touch()

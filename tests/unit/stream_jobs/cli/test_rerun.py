@@ -83,7 +83,7 @@ def test_rows_that_arrive_during_a_backfill_count_once(world, since, first) -> N
     past.compute()
     world.send(3)
     world.send(0, 3, device="b")
-    past.replace()
+    past.commit()
     world.send(4)
     assert world.column() == [first, 20, 30, 40, 50, 10, 20]
 
@@ -100,7 +100,7 @@ def test_interrupted_backfill_resumes_only_for_the_same_job_version(world, monke
         notes.write(b"\0\0\0\x09torn...")
     past, told = world.past(), []
     past.compute(told.append)
-    past.replace()
+    past.commit()
     assert (told, world.column()) == ([3], [10, 20, 30])
     assert (world.past().rows, world.past(version="2").rows) == (3, 0)
 
@@ -113,7 +113,7 @@ def test_results_of_expired_rows_survive_a_rewind_and_a_backfill(world) -> None:
     assert world.column("SELECT sum FROM sums ORDER BY 1") == [1, 10, 20, 30]
     past = world.past()
     past.compute()
-    past.replace()
+    past.commit()
     assert world.column("SELECT sum FROM sums ORDER BY 1") == [1, 10, 20, 30]
 
 

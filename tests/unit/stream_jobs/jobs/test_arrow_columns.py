@@ -28,16 +28,26 @@ from stream_jobs.jobs.arrow_columns import (
 from tests.kit.worker_world import NOW_US, epoch
 
 EVERYTHING: StreamColumns = {
-    "at": "timestamp", "f": "float64", "i": "int64", "b": "bool", "s": "string", "d": "dictionary",
-}  # fmt: skip
+    "at": "timestamp",
+    "f": "float64",
+    "i": "int64",
+    "b": "bool",
+    "s": "string",
+    "d": "dictionary",
+}
 
 
 def batch(columns: list[Column], seq: int = 1, device: str = "pi", **fields: object) -> DecodedBatch:
     """Build a batch as it would be decoded from the wire."""
     message = wire.encode_batch(
-        wire.encode_columns(columns), device=device, epoch=epoch(), seq=seq, rows=columns[0].rows, stream="s",
+        wire.encode_columns(columns),
+        device=device,
+        epoch=epoch(),
+        seq=seq,
+        rows=columns[0].rows,
+        stream="s",
         **fields,  # type: ignore[arg-type]
-    )  # fmt: skip
+    )
     header, body = wire.decode_header(message)
     return DecodedBatch(header, wire.decode_columns(header, body), NOW_US)
 
@@ -52,14 +62,21 @@ def text_table(*parts: Column, kind: str = "dictionary") -> list[str | None]:
 
 def test_every_wire_type_converts_to_its_arrow_type_with_and_without_nulls() -> None:
     first = [
-        timestamp_column("at", [1, None, 3]), float_column("f", [0.5, float("inf"), None]),
+        timestamp_column("at", [1, None, 3]),
+        float_column("f", [0.5, float("inf"), None]),
         integer_column("i", [None, 2**63 - 1, -(2**63)]),
-        boolean_column("b", [True, None, False]), string_column("s", ["ä", None, ""]), string_column("d", ["x", "x", None]),
-    ]  # fmt: skip
+        boolean_column("b", [True, None, False]),
+        string_column("s", ["ä", None, ""]),
+        string_column("d", ["x", "x", None]),
+    ]
     second = [
-        timestamp_column("at", [5]), float_column("f", [1.0]), integer_column("i", [7]), boolean_column("b", [True]), string_column("s", ["y"]),
+        timestamp_column("at", [5]),
+        float_column("f", [1.0]),
+        integer_column("i", [7]),
+        boolean_column("b", [True]),
+        string_column("s", ["y"]),
         string_column("d", ["x"]),
-    ]  # fmt: skip
+    ]
     table = build_arrow_table([batch(first), batch(second, 2)], EVERYTHING)
     table.validate(full=True)
     assert table["at"].type == pa.timestamp("us", tz="UTC")
@@ -75,18 +92,25 @@ def test_every_wire_type_converts_to_its_arrow_type_with_and_without_nulls() -> 
 
 def test_provenance_columns_identify_the_origin_of_each_row() -> None:
     one = batch(
-        [float_column("f", [1.0, 2.0])], function="host", function_version=bytes(range(8)), trace=bytes(range(24)),
-    )  # fmt: skip
+        [float_column("f", [1.0, 2.0])],
+        function="host",
+        function_version=bytes(range(8)),
+        trace=bytes(range(24)),
+    )
     other = batch([float_column("f", [3.0])], 2, "pi-2")
     rows = build_arrow_table([one, other], {"f": "float64"}).to_pylist()
     assert [(r["device"], r["epoch"], r["seq"], r["row"]) for r in rows] == [
-        ("pi", epoch(), 1, 0), ("pi", epoch(), 1, 1), ("pi-2", epoch(), 2, 0),
-    ]  # fmt: skip
+        ("pi", epoch(), 1, 0),
+        ("pi", epoch(), 1, 1),
+        ("pi-2", epoch(), 2, 0),
+    ]
     assert [r["function"] for r in rows] == ["host", "host", None]
     assert [r["function_version"] for r in rows] == ["0001020304050607", "0001020304050607", None]
     assert [r["trace"] for r in rows] == [
-        "000102030405060708090a0b0c0d0e0f-1011121314151617", "000102030405060708090a0b0c0d0e0f-1011121314151617", None,
-    ]  # fmt: skip
+        "000102030405060708090a0b0c0d0e0f-1011121314151617",
+        "000102030405060708090a0b0c0d0e0f-1011121314151617",
+        None,
+    ]
     assert {r["received_at"].timestamp() for r in rows} == {NOW_US / 1e6}
 
 

@@ -29,7 +29,7 @@ from tests.kit.worker_world import (
     readings_body,
     readings_message,
     records_of,
-)  # fmt: skip
+)
 
 
 def step(
@@ -135,8 +135,9 @@ def test_default_job_aggregates_per_device_name_and_minute() -> None:
     message = wire.encode_batch(body, device="pi", epoch=epoch(), seq=1, rows=3, stream="readings")
     rows = step(records_of(0, [message])).appends["readings_1m"].to_pylist()
     assert sorted((r["device"], r["name"], r["count"], r["sum"], r["min"], r["max"]) for r in rows) == [
-        ("pi", "t", 1, 10.0, 10.0, 10.0), ("pi", "t", 2, 4.0, 1.0, 3.0),
-    ]  # fmt: skip
+        ("pi", "t", 1, 10.0, 10.0, 10.0),
+        ("pi", "t", 2, 4.0, 1.0, 3.0),
+    ]
 
 
 def test_undecodable_records_become_dead_letters_and_the_rest_is_written() -> None:
@@ -154,12 +155,13 @@ def test_undecodable_records_become_dead_letters_and_the_rest_is_written() -> No
             wire.encode_batch(
                 wire.encode_columns(wrong_type), device="pi", epoch=epoch(), seq=6, rows=1, stream="readings"
             ),
-            "'name' has type float64", 6,
+            "'name' has type float64",
+            6,
         ),
         (wire.encode_batch(pointing, device="pi", epoch=epoch(), seq=7, rows=3, stream="readings"), "'name'", 7),
         (readings_message("pi", 8, stream="readings_1M"), "would go to table readings_1m", 8),
         (b"", "0 bytes", None),
-    ]  # fmt: skip
+    ]
     messages = [good, *(message for message, _, _ in poison), readings_message("pi", 9)]
     result = step(records_of(0, messages, first_offset=100), dedup := PartitionDedup(0, ALL_MINE))
     assert written(result) == expected_rows([("pi", 1, 3), ("pi", 9, 3)])
@@ -180,8 +182,9 @@ def test_bridge_dead_letter_says_if_its_payload_was_truncated() -> None:
         step(records_of(0, [encode_dead_letter(each, topic="t", reason="odd", time_us=1) for each in kept]))
     )
     assert [letter["reason"] for letter in sorted(found, key=lambda letter: letter["offset"])] == [
-        "odd", f"odd (the first {PAYLOAD_BYTES_MAX} of its {PAYLOAD_BYTES_MAX + 1} bytes are kept)"
-    ]  # fmt: skip
+        "odd",
+        f"odd (the first {PAYLOAD_BYTES_MAX} of its {PAYLOAD_BYTES_MAX + 1} bytes are kept)",
+    ]
 
 
 class _Armed:
@@ -206,17 +209,26 @@ def test_pickled_message_becomes_a_dead_letter_and_is_not_executed(tmp_path: Pat
 
 def test_gap_record_counts_only_newly_covered_seqs() -> None:
     skip = wire.encode_skip(
-        device="pi", epoch=epoch(), seq_first=1, seq_last=4, reason=GapReason.DROPPED,
+        device="pi",
+        epoch=epoch(),
+        seq_first=1,
+        seq_last=4,
+        reason=GapReason.DROPPED,
         skipped=[
-            SkippedBatch(1, "readings", 10), SkippedBatch(2, "events", 5), SkippedBatch(3, "readings", 7), SkippedBatch(4, "events", 1),
+            SkippedBatch(1, "readings", 10),
+            SkippedBatch(2, "events", 5),
+            SkippedBatch(3, "readings", 7),
+            SkippedBatch(4, "events", 1),
         ],
-    )  # fmt: skip
+    )
     unknown = wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=9, reason=GapReason.LOST)
     result = step(records_of(0, [readings_message("pi", 1), skip, skip, unknown]))
     rows = result.appends["skipped"].to_pylist()
     assert [(r["stream"], r["rows"], r["seq_first"], r["seq_last"], r["reason"]) for r in rows] == [
-        ("events", 6, 2, 4, "dropped"), ("readings", 7, 3, 3, "dropped"), (None, None, 5, 9, "lost"),
-    ]  # fmt: skip
+        ("events", 6, 2, 4, "dropped"),
+        ("readings", 7, 3, 3, "dropped"),
+        (None, None, 5, 9, "lost"),
+    ]
     assert result.skipped_rows == 13
 
 
