@@ -193,8 +193,8 @@ def dictionary_column(name: str, codes: Sequence[int | None] | array[int], names
     if len(names) > limits.DICTIONARY_ENTRIES_MAX:
         raise LimitError(f"column {name} entries", len(names), limits.DICTIONARY_ENTRIES_MAX, "use plain text")
     for entry in names:
-        if len(_utf8(name, entry)) > limits.STRING_BYTES_MAX:
-            raise LimitError(f"column {name} text bytes", len(entry), limits.STRING_BYTES_MAX, "shorten it")
+        if (size := len(_utf8(name, entry))) > limits.STRING_BYTES_MAX:
+            raise LimitError(f"column {name} text bytes", size, limits.STRING_BYTES_MAX, "shorten it")
     widths = {"B": 1, "h": 2, "i": 4}
     if isinstance(codes, array):
         if codes.typecode not in widths:
