@@ -1,6 +1,15 @@
 """Open, lock and validate the spool's SQLite database.
 
-docs/internals/spool.md describes the format. These pragmas are set:
+The spool is a device's on-disk queue of batches that are not yet acknowledged. docs/internals/spool.md describes the
+format. The tables are:
+
+    properties   key-value pairs, such as the name of the device that owns the file
+    epochs       one row per producer session (a numbered series of batches): `epoch` is its id, and `watermark` is
+                 the sequence number (seq) up to which its batches are acknowledged
+    messages     the queued batches, and the gap records that stand for lost ones
+    ledger       a copy of every accepted batch, never trimmed, and written only if the setting `ledger` is on
+
+These pragmas are set:
 
     journal_mode=WAL, synchronous=FULL       a commit costs one fsync and survives a power failure
     journal_size_limit, wal_autocheckpoint   keep the write-ahead log small
@@ -8,9 +17,11 @@ docs/internals/spool.md describes the format. These pragmas are set:
     auto_vacuum=INCREMENTAL                  the pages of deleted batches can be freed a few at a time
     cache_size, temp_store                   memory is scarce on small devices, and each blob is read only once
 
-Guarantees: a file from a newer version, another device or another program is rejected and left unchanged.
+Guarantees: a file from a newer version, another device or another program is rejected, and its tables are not changed.
+The device is checked last, so another device's file has already had the pragmas set, including the journal mode.
 
-Limits: one process per folder (flock). The write-ahead log holds about WAL_BYTES and the page cache CACHE_KIB.
+Limits: one process per folder (flock). The page cache takes CACHE_KIB. The write-ahead log is checkpointed at about
+4 MB. A large transaction or a slow reader can make it grow further, and it is cut back to WAL_BYTES when it is reused.
 """
 
 from __future__ import annotations
@@ -152,7 +163,10 @@ class SpoolFile:
         self._check_owner(device)
 
     def _describe_wal_damage(self, frames_written: int) -> str:
-        """Return a warning if the write-ahead log had commits after a damaged frame, or else an empty string."""
+        """Checkpoint the write-ahead log, and return a warning if it had commits after a damaged frame, or else "".
+
+        The checkpoint reports how many frames SQLite recovered, which is compared with `frames_written`.
+        """
         _, frames_recovered, _ = self.database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
         if frames_written <= frames_recovered:
             return ""
@@ -174,7 +188,9 @@ class SpoolFile:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """Run the block in one transaction. A block that has changed nothing may roll back by itself.
+        """Run the block in one transaction, which is committed at the end or rolled back on an exception.
+
+        The block may execute ROLLBACK itself if it has nothing to save. The commit is then skipped.
 
         Raise RetryError if the disk is full or failing, and StopError if the file is corrupt.
         """

@@ -72,7 +72,7 @@ class _Identity(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ConsumerPosition:
-    """How far a job has consumed a partition, and its state at that offset.
+    """The offset up to which a job has consumed a partition, and its state at that offset.
 
     `transaction` last advanced the position; 0 means that none has. `state` is the last full state followed by the
     deltas since (see `edgewater.protocol.state_deltas`). `PositionUpdate` describes the other fields.

@@ -1,10 +1,11 @@
-"""Collect one device's replayed rows until there are enough to submit to its spool.
+"""Collect the rows that a replay reads from a file for one device, until there are enough to submit to its spool.
 
-The spool accepts a chunk in one transaction: batches of `readings`, a batch of `dead_letters`, and the file position
-after the last row.
+A replay imports a recorded file by sending its rows as if the device had produced them. The spool, the device's on-disk
+queue, accepts a chunk in one transaction: batches of `readings`, a batch of `dead_letters` (unreadable rows), and the
+file position after the last row.
 
 Limits: a chunk is full at READINGS_FULL readings, DEAD_LETTERS_FULL dead letters or DEAD_LETTER_CHARACTERS_FULL
-characters of dead letters. A batch has at most READINGS_MAX readings.
+characters of dead letters. The caller must check `full`; adding never fails. A batch has at most READINGS_MAX readings.
 """
 
 from __future__ import annotations
@@ -25,10 +26,14 @@ READINGS_FULL = 8192
 READINGS_MAX = 16_384
 DEAD_LETTERS_FULL = 256
 DEAD_LETTER_CHARACTERS_FULL = 64 * limits.KIB
+# A batch names the function that produced it. Replayed rows have none, so their batches carry this fixed name.
 FUNCTION = REPLAYED
-# The largest batch must fit uncompressed, with names that total `replay_file.NAMES_BYTES_MAX`.
+# The largest batch of readings fits uncompressed. A reading takes 8 bytes for its timestamp, 8 for its value and up to
+# 4 for the code of its name. The names themselves take up to 128 KiB (`replay_file.NAMES_BYTES_MAX`).
 assert READINGS_MAX * (8 + 8 + 4) + 128 * limits.KIB < limits.BATCH_BYTES_MAX
-# Dead letters must fit as UTF-8, including the last one, which takes the chunk over its limit.
+# This estimates a full batch of dead letters, at up to 4 bytes per character of UTF-8. The last dead letter takes the
+# chunk over its limit with up to 3 texts: payload, reason and place. It is not a strict bound, because the places of
+# the earlier ones are not counted.
 assert 4 * (DEAD_LETTER_CHARACTERS_FULL + 3 * DEAD_LETTER_CHARACTERS_MAX) < limits.BATCH_BYTES_MAX
 
 
@@ -82,6 +87,7 @@ class ReplayBatcher:
         return len(present)
 
     def add_dead_letter(self, ts_us: int, payload: str, reason: str, place: str) -> None:
+        """Add an unreadable row. `place` is its file and line. Pass `payload` through `to_storable_text()` first."""
         reason = reason[:DEAD_LETTER_CHARACTERS_MAX]
         self._dead_letters.append((ts_us, payload, reason, place[-DEAD_LETTER_CHARACTERS_MAX:]))
         self._characters += len(payload) + len(reason)

@@ -24,13 +24,19 @@ class ReplayThrottle:
         self._flushed_at_s = clock.monotonic_s()
 
     def due_s(self, ts_us: int) -> float:
-        """Return the monotonic time at which a row with this timestamp is due."""
+        """Return the monotonic time at which a row with this timestamp is due.
+
+        The first call starts the schedule: its row is due now, and all later rows are timed relative to it.
+        """
         if self._first is None:
             self._first = (ts_us, self._clock.monotonic_s())
         return self._first[1] + (ts_us - self._first[0]) / 1e6 / self._speed
 
     def flush_due(self, interval_s: float) -> bool:
-        """Return True if at least `interval_s` has passed since this method last returned True."""
+        """Return True, and restart the interval, if at least `interval_s` has passed. The caller must then flush.
+
+        The first interval starts when the throttle is created.
+        """
         now_s = self._clock.monotonic_s()
         if now_s - self._flushed_at_s < interval_s:
             return False

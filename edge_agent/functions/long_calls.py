@@ -1,8 +1,11 @@
-"""Keep a function's process responsive while user code is in a long call.
+"""Send a function's buffered rows on time while its user code is in a long call.
 
-The main thread runs user code, so it cannot flush the rows of earlier calls or see a Stop until the call returns. A
-second thread does both for it. The two never work at the same time: the second one acts only during a call, and the
-main thread waits for it when the call returns.
+The main thread runs user code. Until a call returns, it cannot flush the rows of earlier calls, or read the `Stop`
+message with which the agent asks the process to exit. A second thread does both for it, but only during calls that
+began with rows in the buffer. In any other call, `Stop` is not seen until the call returns.
+
+The second thread runs alongside user code, but never alongside the main thread's own flushing and reading. It acts only
+during a call, and the main thread waits for it when the call returns.
 
 Limits: an extension that holds the GIL for the whole call blocks the second thread too.
 """

@@ -1,7 +1,13 @@
-"""Rewrite spooled batches that have never been sent.
+"""Rewrite batches in the spool (the device's on-disk queue) that have never been sent.
 
-This corrects timestamps once the clock is set, renumbers epochs, and splits batches that are too large for a broker. A
-message that may have been sent is never changed, because the log accepts only one message for each seq.
+Each batch belongs to a producer session, which is a series of batches numbered 1, 2, 3 and so on. That number is the
+batch's seq. The session's id is its epoch, a number that embeds the time at which the session was created.
+
+A device can record data before its clock is set. Once the clock is set, this module corrects the timestamps in those
+batches and gives their sessions new epochs. It also splits batches that are too large for a broker.
+
+Callers must pass only batches that have never been sent; this module does not check that. The message log keeps only
+the first message for each (epoch, seq), so it could discard the changed version of a sent batch as a duplicate.
 """
 
 from __future__ import annotations
@@ -28,7 +34,10 @@ __all__ = ["BatchRewriter", "BodyTransform"]
 BodyTransform: TypeAlias = Callable[[wire.Header, bytes], bytes]
 """Receives a batch's header and uncompressed body, and returns a new body, or the same object to leave it unchanged."""
 RENUMBER_BYTES_MAX = 16 * MIB
-"""An SD card writes this much in a few seconds. The batches that wait for a clock rarely reach 1 % of it."""
+"""The most that one renumbering may rewrite. An SD card writes this much in a few seconds.
+
+The batches that are held back until the device's clock is set rarely reach 1 % of it.
+"""
 
 
 class BatchRewriter:
@@ -41,9 +50,9 @@ class BatchRewriter:
         self._compress = compress
 
     def rewrite_bodies(self, epoch: int, seq: int, bytes_max: int, transform: BodyTransform) -> int | None:
-        """Apply `transform` to about `bytes_max` bytes of batches of `epoch`, starting at `seq`, in one transaction.
+        """Apply `transform` to about `bytes_max` bytes of the batches of session `epoch`, in one transaction.
 
-        Return the seq at which to continue, or None at the end of the epoch.
+        Start at `seq`. Return the seq at which to continue, or None at the end of the session.
         """
         change = PendingChanges()
         next_seq: int | None = seq
@@ -120,11 +129,15 @@ class BatchRewriter:
         return True
 
     def renumber_sessions(self, epochs: Collection[int], properties: Mapping[str, str | None]) -> None:
-        """Give the sessions new epochs that contain the current time, and write `properties` in the same transaction.
+        """Give each of the sessions `epochs` a new epoch, whose embedded creation time comes from the current clock.
 
-        Raise RetryError and change nothing if more than RENUMBER_BYTES_MAX would be rewritten or the disk is full.
+        The batches keep their seqs, and a session that still accepts new batches (`own`) continues to do so.
+        `properties` are written in the same transaction.
+
+        Raise RetryError and change nothing if more than RENUMBER_BYTES_MAX would be rewritten or the disk is full. The
+        error message calls renumbered sessions "renewed".
         """
-        sessions = [self._sessions.by_epoch[number] for number in sorted(epochs) if number in self._sessions.by_epoch]
+        sessions = [self._sessions.by_epoch[epoch] for epoch in sorted(epochs) if epoch in self._sessions.by_epoch]
         replacements = []
         with self._file.transaction() as database:
             size = sum(self._messages.sum_message_bytes(session.epoch) for session in sessions)

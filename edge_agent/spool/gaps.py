@@ -1,6 +1,7 @@
-"""Encode and merge gap records, which tell the message log that a range of seqs will never arrive.
+"""Encode and merge gap records, which tell the message log that a range of batches will never arrive.
 
-A merged record covers exactly the seqs of its parts. The caller limits how many seqs a record may list.
+A batch is identified by the id of its producer session (the epoch) and by its sequence number in that session (the
+seq). A merged record covers exactly the seqs of its parts. The caller limits how many seqs a record may list.
 """
 
 from __future__ import annotations

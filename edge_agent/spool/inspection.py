@@ -1,11 +1,14 @@
-"""Inspect a spool's backlog without locking or changing it, even while an agent has it open.
+"""Inspect the backlog of a spool (a device's on-disk queue) without locking or changing it, even while it is in use.
+
+The backlog is reported per producer session, which is a series of batches with consecutive sequence numbers (seqs). A
+session's id is called its epoch.
 
 A spool that was closed cleanly has no write-ahead log and is read as an immutable file. A spool that is open, or was
 left by a crash, is read through a read-only snapshot, which never blocks the writer.
 
 Guarantees: the result is a consistent view of the last commit.
 
-Limits: at most SKIPS_MAX gap records are listed per epoch, and only the oldest batch of each epoch is decoded.
+Limits: at most SKIPS_MAX gap records are listed per session, and only the oldest batch of each session is decoded.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The spool's `messages` table, which holds batches and gap records in order, and the running totals of their sizes.
+"""The `messages` table of the spool (the device's on-disk queue), and the running totals of the messages' sizes.
+
+A message is a batch, or a gap record that stands for batches that were lost. Messages are ordered by epoch, which is
+the id of their producer session, and then by seq, which is a batch's sequence number in that session.
 
 Every method runs inside the caller's transaction. Changes to the totals are collected in a `PendingChanges`, which the
 caller applies after the commit.
@@ -315,8 +318,9 @@ class MessageTable:
         return size
 
     def drop_batches(self, epoch: int, seq: int, missing: int, count_max: int, change: PendingChanges) -> None:
-        """Replace consecutive batches from `seq` on with a gap record, until `missing` bytes are freed or `count_max`
-        is reached.
+        """Replace consecutive batches, starting at `seq`, with a gap record.
+
+        Stop once they add up to `missing` bytes or `count_max` batches.
         """
         skipped: list[SkippedBatch] = []
         for batch_seq, stream, rows, size in self._execute(_BATCHES_FROM, (epoch, seq, count_max)).fetchall():

@@ -1,4 +1,7 @@
-"""Key-value properties that producers store in the spool, such as a replayed file's position or the clock's state."""
+"""Key-value properties that are stored with the batches in the spool, the device's on-disk queue.
+
+Examples are the position reached in a replayed file and the state of the clock.
+"""
 
 from __future__ import annotations
 

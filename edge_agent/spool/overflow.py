@@ -1,12 +1,15 @@
-"""Decide what a full spool does with a new batch, according to the setting `spool_policy`.
+"""Decide what a full spool (the device's on-disk queue) does with a new batch, according to `spool_policy`.
 
     reject                 The caller waits until there is space.
     drop-oldest            The oldest batches are dropped.
     drop-lowest-priority   The oldest batches of the lowest priority are dropped, but never any with a higher priority
-    than the new batch.
+                           than the new batch.
 
-A gap record replaces the dropped batches. When gap records fill an eighth of the spool, the oldest ones lose their
-lists of batches.
+A gap record, which tells the message log that they will never arrive, replaces the dropped batches. When gap records
+fill an eighth of the spool, the oldest ones lose their lists of batches.
+
+A batch is identified by the id of its producer session (the epoch) and by its sequence number in that session (the
+seq).
 """
 
 from __future__ import annotations
@@ -40,8 +43,9 @@ class OverflowPolicy:
     def ensure_space(
         self, needed: int, priority: int, epochs: Collection[SpoolSession], change: PendingChanges
     ) -> None:
-        """Ensure space for `needed` bytes of `priority`. Raise RetryError if that is impossible now, LimitError if
-        always.
+        """Make space for a batch of `needed` bytes and this `priority`, by dropping batches if the policy allows it.
+
+        Raise RetryError if there is no space now, and LimitError if the batch is larger than the whole spool.
         """
         if needed > self._bytes_max:
             raise LimitError("batch bytes", needed, self._bytes_max, "raise spool_bytes_max")
@@ -61,8 +65,10 @@ class OverflowPolicy:
 
     def _can_free(self, missing: int, droppable: list[SpoolSession]) -> bool:
         """Return True if enough bytes may be dropped. Nothing is dropped for a batch that would still not fit."""
-        for epoch in droppable:
-            missing -= self._messages.count_droppable_bytes(epoch.epoch, self.protected.get(epoch.epoch, 0), missing)
+        for session in droppable:
+            missing -= self._messages.count_droppable_bytes(
+                session.epoch, self.protected.get(session.epoch, 0), missing
+            )
             if missing <= 0:
                 return True
         return False

@@ -1,6 +1,7 @@
-"""The producer sessions of a spool. Each time an agent opens its spool, it starts one session per priority in use.
+"""The producer sessions of a spool, the device's on-disk queue.
 
-A session is a numbered series of batches, and is identified by a number called its epoch.
+A session is a series of batches with the sequence numbers (seqs) 1, 2, 3 and so on. Its id, the epoch, is a number that
+embeds its creation time. After the spool is opened, the first batch of each priority starts a new session.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The spool: a durable queue that keeps batches on the device's disk until the message log has them.
 
-Each time the spool is opened, it starts a new producer session for each priority. A session is identified by its epoch,
-and numbers its batches 1, 2, 3 and so on (the seq). Sessions from earlier openings are only sent and emptied. So a
-spool that was copied or restored from a backup never gives the same number to two different batches. A gap record
+After the spool is opened, the first batch of each priority starts a new producer session. A session has an id (the
+epoch), and numbers its batches 1, 2, 3 and so on (the seq). Sessions from earlier openings are only sent and emptied.
+So a spool that was copied or restored from a backup never gives the same number to two different batches. A gap record
 replaces any batch that was dropped or is corrupt.
 
     accepted  ->  unacknowledged  ->  acknowledged by a bridge  ->  trimmed (deleted)
@@ -285,9 +285,7 @@ class Spool:
             write_properties(database, properties)
 
     def protect_in_flight(self, positions: Mapping[int, int]) -> None:
-        """Exempt the seqs up to `positions[epoch]` from being dropped. They are in flight, and most of them will
-        arrive.
-        """
+        """Exempt the seqs up to `positions[epoch]` from being dropped. They are in flight, and most will arrive."""
         self._overflow.protected = dict(positions)
 
     # -- read --------------------------------------------------------------------------------------------------

@@ -1,7 +1,7 @@
 """Detect committed transactions that were lost to corruption of a spool's write-ahead log (WAL).
 
-SQLite recovers the WAL up to the first invalid frame and silently discards the rest, although those frames may have
-been committed and acknowledged.
+The spool, the device's on-disk queue, is an SQLite database. SQLite recovers the WAL up to the first invalid frame and
+silently discards the rest, although those frames may have been committed and acknowledged.
 
 The format is described at https://www.sqlite.org/fileformat2.html#the_write_ahead_log. A 32-byte header is followed by
 frames, each with a 24-byte header and a page. Frames of the current generation carry the header's two salts.

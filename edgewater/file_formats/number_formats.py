@@ -145,7 +145,7 @@ def is_number(shape: str) -> bool:
 
 @dataclass(slots=True)
 class SeparatorEvidence:
-    """What the cells of one column reveal about its separators and units."""
+    """The evidence that the cells of one column give about its separators and units."""
 
     proven: set[str] = field(default_factory=set)
     """Separators that can only be decimal separators."""

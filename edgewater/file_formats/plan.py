@@ -96,7 +96,7 @@ class TableFormat(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ColumnPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """How to read one column of readings."""
+    """The plan for reading one column of readings."""
 
     name: str
     """The name of the reading."""
@@ -187,7 +187,7 @@ class FileBatch(NamedTuple):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """How to convert one file to readings. `plan_file` derives it from the whole file."""
+    """The plan for converting one file to readings. `plan_file` derives it from the whole file."""
 
     version: int = 1
     table: TableFormat

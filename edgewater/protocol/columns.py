@@ -9,9 +9,10 @@ least significant bit first, with 1 for valid.
     int64        8 bytes a row
     bool         bitmap, 1 bit a row
     string       int32 offsets (rows + 1), then UTF-8 data
-    dictionary   codes (uint8, int16 or int32 by width), then the names
+    dictionary   one code a row (uint8, int16 or int32 by `width`), which is an index into `Column.names`
 
-Decoding checks only the buffer sizes. The values are validated later, vectorised, when a column is converted to Arrow.
+Decoding checks a column's name length, type, buffer sizes and number of dictionary entries, but not the buffers'
+contents. Those are validated later, vectorised, when the column is converted to Arrow.
 
 Limits: the limits on rows, columns, names and bytes in `edgewater/limits.py` are checked before a batch is built.
 """
@@ -59,7 +60,7 @@ class Column(msgspec.Struct, frozen=True, gc=False):
 
 
 def check_column(column: Column) -> Column:
-    """Return `column` if its buffer sizes match its type and row count. Otherwise raise DecodeError."""
+    """Return `column` if its name, type, buffer sizes and dictionary size are valid. Otherwise raise DecodeError."""
     if not 1 <= len(column.name) <= limits.COLUMN_NAME_CHARACTERS_MAX:
         raise DecodeError(
             f"column name {quote_value(column.name)}: use 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters"
@@ -157,7 +158,11 @@ def boolean_column(name: str, values: Sequence[bool | None]) -> Column:
 
 
 def string_column(name: str, values: Sequence[str | None]) -> Column:
-    """Build a column of strings. It is dictionary-encoded if the values repeat enough to make that smaller."""
+    """Build a column of strings.
+
+    Its type is "dictionary" if there is just one distinct string, or at most half as many as there are rows. Otherwise
+    its type is "string".
+    """
     distinct = dict.fromkeys(value for value in values if value is not None)
     if len(distinct) * 2 <= len(values) or len(distinct) == 1:
         codes = {value: code for code, value in enumerate(distinct)}
@@ -219,5 +224,9 @@ _BUILDERS: dict[str, Callable[[str, Sequence[Any]], Column]] = {
 
 
 def build_column(name: str, type_name: str, values: Sequence[Any]) -> Column:
-    """Build a column of the named type. Strings are dictionary-encoded if that is smaller."""
+    """Build a column of the named type.
+
+    "string" and "dictionary" are treated alike: `string_column` chooses between them from the values, so asking for
+    either may return the other.
+    """
     return _BUILDERS[type_name](name, values)

@@ -98,7 +98,7 @@ class Kind(IntEnum):
 
 
 class Coding(IntEnum):
-    """How the body is compressed."""
+    """The compression method of the body."""
 
     NONE = 0
     ZLIB = 1

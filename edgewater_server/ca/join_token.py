@@ -1,4 +1,8 @@
-"""Build the command line with which other machines join a stack, each under its own name."""
+"""Build the command line with which other machines join a stack, each under its own name.
+
+A stack is the set of server processes that `edgewater up` runs, including the MQTT broker and the certificate authority
+(CA).
+"""
 
 from __future__ import annotations
 
@@ -14,9 +18,12 @@ JOIN_TOKEN_LIFE_S = 24 * 3600
 
 
 def create_join_command(authority: CertificateAuthority, life_s: int, now_s: int) -> str:
-    """Return the command to run on other machines, with a new token for any device.
+    """Return an example command to run on other machines, with a new token that any device may use for `life_s`.
 
-    Raise SettingsError if the addresses of the CA and the broker have not been recorded yet.
+    `boiler.py` in the command is a placeholder for the user's own file.
+
+    Raise SettingsError if the addresses of the CA and the broker have not been recorded yet. `edgewater up --host
+    0.0.0.0` starts a broker that other machines can reach, records both addresses and prints this command.
     """
     url, broker_address = authority.store.setting("url"), authority.store.setting("mqtt")
     if not url or not broker_address:

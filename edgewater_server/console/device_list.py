@@ -1,4 +1,7 @@
-"""Cache the device list of `edgewater devices`, and search and truncate it on the server for pages that poll.
+"""Serve the console's list of devices, which is the same list that `edgewater devices` prints.
+
+The console's pages poll for it, so the list is cached. Searches run here, and only the first matches go to the browser.
+A device's `register` key holds its values from the device registry.
 
 Limits: the list expires after CACHE_TTL_S plus ten times the time that it took to build. An expired list is still
 served while it is rebuilt in the background, unless it expired more than STALE_MAX_S ago.
@@ -22,7 +25,14 @@ ROWS_MAX = 1000
 
 
 class _CachedDeviceList(NamedTuple):
-    """The devices by name, the search text of each, the time since which rows were counted, and the expiry time."""
+    """One version of the device list.
+
+    Attributes:
+        devices: The devices by name.
+        texts: The case-folded text in which a search looks, for each device in the same order.
+        since: The Unix time from which the devices' rows were counted, or None if all rows were.
+        until_s: The monotonic time at which this version expires.
+    """
 
     devices: dict[str, dict[str, Any]]
     texts: list[str]
@@ -78,10 +88,11 @@ class DeviceListCache:
             return cached
 
     def search(self, text: str, state: str, rows: int) -> dict[str, Any]:
-        """Return the first `rows` matching devices, and the number of matches in each state.
+        """Return the first matching devices, and the number of matches in each state.
 
-        A device matches if every word of `text` occurs in its name, readings or registry values. `state` is "trouble",
-        "silent", or "" for all.
+        A device matches if every word of `text` occurs in its name, readings or registry values. `state` is "trouble"
+        (which includes silent devices), "silent", or "" for all. `rows` is the maximum number of devices to return, and
+        is capped at ROWS_MAX.
         """
         cached = self._get_list()
         words = text.casefold().split()

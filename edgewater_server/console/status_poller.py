@@ -1,6 +1,6 @@
 """Poll a stack's status files, to derive rates, the start time of each problem, and half an hour of history.
 
-The values are informational, because they come from the services' status files.
+The values are for display only. They are what each service last wrote to its status file, so they may be out of date.
 
 Limits: the history has HISTORY_POINTS_MAX points. The lake is read only while someone has the overview open, because
 its libraries take a lot of memory.
@@ -99,7 +99,10 @@ class StatusPoller:
         return self._overview
 
     def get_status(self) -> dict[str, Any]:
-        """Return the latest status document. It is empty if no stack was ever started in the directory."""
+        """Return the latest status document.
+
+        It is empty if the latest poll met a StopError, for example because the directory holds no stack.
+        """
         if not self._overview:
             self.poll()
         return self._document

@@ -7,8 +7,10 @@ A frame is an int32 length followed by that many bytes (https://kafka.apache.org
 API key (int16), version (int16), correlation id (int32) and client id (int16 length, or -1). In flexible versions,
 tagged fields follow.
 
-Supported versions stop below the flexible ones unless a feature would be lost. Produce and Fetch stay below version 13,
-which uses topic ids instead of names. The new consumer group protocol (KIP-848) and transactions are not offered.
+`SUPPORTED` lists the versions. Most APIs are supported up to their last version before the flexible encoding. Only
+Metadata, ApiVersions and DescribeCluster are supported in flexible versions too. Produce and Fetch therefore always
+identify topics by name; Kafka switches to topic ids in their version 13. The new consumer group protocol (KIP-848) and
+transactions are not offered.
 
 Limits: `request_validation.py` checks each request before the library decodes it. The caller limits the frame size.
 """
@@ -246,6 +248,7 @@ def decode_request(frame: memoryview, client_host: str = "") -> KafkaRequest:
     if not min_version <= version <= max_version:
         raise UnsupportedRequestError(key, version, correlation_id)
     position = _HEAD.size + max(0, client_bytes)
+    # The client id's declared length must neither exceed the limit nor reach past the end of the frame.
     if client_bytes > _CLIENT_ID_BYTES_MAX or position > len(frame):
         raise DecodeError(f"client id of {client_bytes} bytes; at most {_CLIENT_ID_BYTES_MAX}, within the request")
     try:

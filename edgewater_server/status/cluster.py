@@ -30,23 +30,26 @@ def build_cluster_report(
     table: ShardTable | None,
     now_s: float,
 ) -> dict[str, Any]:
-    """Return the report as JSON-compatible values. `problems` is empty if the cluster is healthy."""
+    """Return the report as JSON-compatible values. `problems` is empty if the cluster is healthy.
+
+    `table` is the shard table, which assigns each shard (a group of devices) to a partition of the batches topic.
+    """
     topics = _describe_topics(partitions)
     bridges = next((group for group in groups if group.name == GROUP), None)
     workers = [group for group in groups if group.name != GROUP]
-    batches = [state.partition for state in partitions if state.topic == LOG_BATCHES]
+    batch_partitions = [state.partition for state in partitions if state.topic == LOG_BATCHES]
     report: dict[str, Any] = {
         "nodes": [{"id": node.id, "address": node.address, "fenced": node.fenced} for node in nodes],
         "quorum": None if quorum is None else _describe_quorum(quorum),
         "topics": topics,
         "table": None if table is None else _describe_shard_table(table),
         "bridges": None if bridges is None or bridges.state == "Dead" else _describe_bridges(bridges),
-        "workers": [_describe_workers(group, batches) for group in workers],
+        "workers": [_describe_workers(group, batch_partitions) for group in workers],
     }
     report["problems"] = [
         *_find_quorum_problems(nodes, quorum, now_s),
         *_find_partition_problems(partitions),
-        *_find_group_problems(report, batches),
+        *_find_group_problems(report, batch_partitions),
     ]
     return report
 
@@ -69,6 +72,11 @@ def _describe_quorum(quorum: Quorum) -> dict[str, Any]:
 
 
 def _describe_topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any]]:
+    """Summarize each topic.
+
+    The lists of partitions overlap: `unwritable` includes those that are `offline`, and `under_replicated` has every
+    partition with a replica that is out of sync, whether or not it accepts writes.
+    """
     names = list(dict.fromkeys(state.topic for state in partitions))
     topics = []
     for name in names:
@@ -97,28 +105,31 @@ def _describe_topics(partitions: Sequence[PartitionState]) -> list[dict[str, Any
     return topics
 
 
-def _describe_shard_table(table: ShardTable) -> dict[str, Any]:
-    counts = Counter(table.partitions)
-    return {"number": table.number, "shards": {str(number): count for number, count in sorted(counts.items())}}
+def _describe_shard_table(shard_table: ShardTable) -> dict[str, Any]:
+    shards_by_partition = Counter(shard_table.partitions)
+    return {
+        "number": shard_table.number,
+        "shards": {str(number): count for number, count in sorted(shards_by_partition.items())},
+    }
 
 
 def _describe_bridges(group: ConsumerGroupState) -> dict[str, Any]:
     members = []
     for member in group.members:
-        share = decode_assignment(member.share)
+        shards = decode_assignment(member.share)
         members.append(
             {
                 "bridge": member.name,
                 "host": member.host,
-                "shards": len(share),
-                "shard_ranges": format_shard_ranges(share),
+                "shards": len(shards),
+                "shard_ranges": format_shard_ranges(shards),
             }
         )
-    served = frozenset().union(*(decode_assignment(member.share) for member in group.members))
-    return {"state": group.state, "members": members, "unserved": limits.SHARDS - len(served)}
+    served_shards = frozenset().union(*(decode_assignment(member.share) for member in group.members))
+    return {"state": group.state, "members": members, "unserved": limits.SHARDS - len(served_shards)}
 
 
-def _describe_workers(group: ConsumerGroupState, batches: Iterable[int]) -> dict[str, Any]:
+def _describe_workers(group: ConsumerGroupState, batch_partitions: Iterable[int]) -> dict[str, Any]:
     members = [
         {
             "worker": member.name,
@@ -132,7 +143,7 @@ def _describe_workers(group: ConsumerGroupState, batches: Iterable[int]) -> dict
         "job": group.name.removeprefix(WORKER_GROUP_PREFIX),
         "state": group.state,
         "members": members,
-        "unowned": sorted(set(batches) - owned),
+        "unowned": sorted(set(batch_partitions) - owned),
     }
 
 
@@ -168,34 +179,36 @@ def _find_quorum_problems(nodes: Sequence[BrokerNode], quorum: Quorum | None, no
 
 
 def _find_partition_problems(partitions: Sequence[PartitionState]) -> list[str]:
+    """Describe the unhealthy partitions. Unlike in `_describe_topics`, each counts only under its worst problem."""
+
     def format_names(states: Sequence[PartitionState]) -> str:
         return _format_list([f"{state.topic}/{state.partition}" for state in states])
 
     offline = [state for state in partitions if state.leader < 0]
-    unwritable = [s for s in partitions if s.leader >= 0 and len(s.in_sync) < s.in_sync_min]
-    under_replicated = [s for s in partitions if s.leader >= 0 and s.in_sync_min <= len(s.in_sync) < len(s.replicas)]
+    below_isr = [s for s in partitions if s.leader >= 0 and len(s.in_sync) < s.in_sync_min]
+    degraded = [s for s in partitions if s.leader >= 0 and s.in_sync_min <= len(s.in_sync) < len(s.replicas)]
     problems = []
     if offline:
         problems.append(
             f"{count_of(len(offline), 'partition has', 'partitions have')} no leader ({format_names(offline)}): "
             "start the nodes that hold the replicas"
         )
-    if unwritable:
+    if below_isr:
         problems.append(
-            f"{count_of(len(unwritable), 'partition rejects', 'partitions reject')} writes, with fewer replicas in "
-            f"sync than min.insync.replicas ({format_names(unwritable)}): "
+            f"{count_of(len(below_isr), 'partition rejects', 'partitions reject')} writes, with fewer replicas in "
+            f"sync than min.insync.replicas ({format_names(below_isr)}): "
             "devices keep their rows; start the missing nodes"
         )
-    if under_replicated:
+    if degraded:
         problems.append(
-            f"{count_of(len(under_replicated), 'partition is', 'partitions are')} under-replicated "
-            f"({format_names(under_replicated)}): writes work, but fewer node failures can be tolerated; "
+            f"{count_of(len(degraded), 'partition is', 'partitions are')} under-replicated "
+            f"({format_names(degraded)}): writes work, but fewer node failures can be tolerated; "
             "start the missing nodes"
         )
     return problems
 
 
-def _find_group_problems(report: Mapping[str, Any], batches: Sequence[int]) -> list[str]:
+def _find_group_problems(report: Mapping[str, Any], batch_partitions: Sequence[int]) -> list[str]:
     problems = []
     bridges = report["bridges"]
     if bridges is not None and bridges["state"] == "Stable" and bridges["unserved"]:
@@ -208,6 +221,6 @@ def _find_group_problems(report: Mapping[str, Any], batches: Sequence[int]) -> l
     for workers in report["workers"]:
         if workers["state"] == "Empty":
             problems.append(f"job {workers['job']} has no worker: start one, `edgewater worker run`")
-        elif workers["state"] == "Stable" and workers["unowned"] and batches:
+        elif workers["state"] == "Stable" and workers["unowned"] and batch_partitions:
             problems.append(f"job {workers['job']}: partitions {_format_list(workers['unowned'])} have no worker")
     return problems

@@ -1,1 +1,1 @@
-"""What the lake knows about devices: the registry, last contact and completeness."""
+"""Information about devices in the lake: the registry, last contact and completeness."""

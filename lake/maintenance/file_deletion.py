@@ -1,5 +1,8 @@
 """Vacuum: delete the files that nothing needs any more. `vacuum_plan.py` decides which they are.
 
+A file's name contains the staging id of the transaction that wrote it. An orphan is a file whose transaction was
+aborted. A committed transaction is published when it becomes visible to readers.
+
 Guarantees: files are deleted one by one according to the transaction log's state, so any process can continue after a
 crash. A staging id is aborted in the log before the first of its files is deleted.
 

@@ -7,6 +7,8 @@ Partial rows with equal keys are then merged in chunks of `MERGE_CHUNK_ROWS`, be
 aggregates only in memory. Rows with a null among their first or last values stay separate, since merging them depends
 on the order. A key may also be split across two chunks. Queries merge whatever remains.
 
+The new file is named after `staging`, the staging id of the transaction that will commit it.
+
 Guarantees: when `write_merged_file()` returns, the file is durable but not committed. Its row count is checked against
 the Delta log's statistics, and a mismatch fails the merge.
 

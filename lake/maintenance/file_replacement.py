@@ -1,5 +1,7 @@
 """Replace files of a table: write their rows to one new file, and commit the swap.
 
+A staging id (`staging`) identifies the transaction before it is committed, and is part of the new file's name.
+
 Limits: a table whose files cannot be read is skipped for a time that doubles up to `SUSPENSION_S_MAX`. After a merge
 runs out of memory, merges get half as many rows for the next `SUSPENSION_S_MAX`.
 """
@@ -82,9 +84,9 @@ class MaintenanceContext:
         return rows if self.clock.monotonic_s() < until_s else _ROWS_MAX
 
     def reduce_row_limit(self, view: CachedTable, rows: int) -> int | None:
-        """Halve the limit after a merge of `rows` rows ran out of memory.
+        """Limit the table's merges to half of `rows`, after a merge of that many rows ran out of memory.
 
-        Return it, or None if it is at its minimum.
+        Return the new limit, or None if `rows` is already at or below the minimum.
         """
         limit = max(_ROWS_MIN, rows // 2)
         if limit >= rows:

@@ -4,6 +4,8 @@ A file in which all rows have expired is removed without being read. A file that
 more than half of its rows have expired. These rows are counted, because a single wrong clock makes a file's time bounds
 meaningless.
 
+Each change is a transaction. Its staging id (`staging`) identifies it before the commit and names its new file.
+
 Limits: one commit removes at most `REMOVES_MAX` files. A table is checked every minute, or every hundredth of its
 maximum age if that is longer. Each check counts the rows of each straddling file once.
 """

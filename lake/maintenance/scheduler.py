@@ -3,14 +3,15 @@
 Only the holder of the leader lease does maintenance. The lease is acquired when it is free and there is work to do. A
 compaction or deletion has these steps:
 
-1. Choose among the published files.
-2. Write their rows to one new file under a new staging id, and sync it.
+1. Choose among the published files, which are those that readers see.
+2. Write their rows to one new file, and sync it. Its name contains a new staging id, which identifies the transaction.
 3. Commit the replacement. If an old file is gone, the commit is rejected, the id is aborted and the new file is
-deleted. The next step then chooses again.
-4. Apply and publish the commit like any other.
+   deleted. The next step then chooses again.
+4. Apply the commit to the Delta table and publish it to readers, like any other.
 
-Guarantees: `kill -9` before step 3 leaves only an orphan. After step 3, the next leader finishes the work. Two
-processes that both believe that they hold the lease slow each other down, but never duplicate a row.
+Guarantees: `kill -9` before step 3 leaves only an unused file, which vacuum deletes. After step 3, the next leader
+finishes the work. Two processes that both believe that they hold the lease slow each other down, but never duplicate a
+row.
 
 Limits: a step is one merge of up to `MaintenancePolicy.file_bytes`, one removal, or a batch of file deletions.
 """

@@ -1,6 +1,7 @@
 """Cache each table's published files for maintenance, and reload them when enough has changed.
 
-A cached file may be gone by the time it is used. The commit is then rejected.
+The published files are those in the latest snapshot that readers see. A cached file may have been removed from its
+table by the time it is used. A commit that replaces it is then rejected.
 
 Limits: memory holds one entry per file. A changed table is reloaded after `RELOAD_COMMITS` commits or
 `RELOAD_INTERVAL_S`.
@@ -58,8 +59,9 @@ class TableCache:
         self._views: dict[str, CachedTable] = {}
 
     def refresh(self, throttle: Callable[[], None]) -> None:
-        """Reload the tables that have changed enough, calling `throttle` after each. May raise RejectError or
-        RetryError.
+        """Reload the tables that have changed enough, and call `throttle` after each.
+
+        Raise RejectError or RetryError if a table's file list cannot be read.
         """
         now_s = self._clock.monotonic_s()
         for name, version in self._coordinator.read_state(_get_published_versions).items():

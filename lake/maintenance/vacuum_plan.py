@@ -1,9 +1,15 @@
-"""Decide which files to delete now, and which stale staging ids to abort so that their files can be deleted later.
+"""Decide which files to delete now, and which abandoned transactions to abort so that their files can be deleted later.
 
-`transaction_log/file_liveness.py` defines which files are deletable. An id that is neither committed nor aborted is
-aborted once it is older than `snapshots_kept_s`. Its age follows from its base, which was the log's last record number
-when it was staged: it is older than any publication with a higher number. Until such a publication exists, its age is
-unknown.
+A transaction writes its files before it commits. Their names contain its staging id, and the transaction log records
+whether that id was committed or aborted. The files of an aborted id are called orphans (`FileState.GIVEN_UP`). An id
+expires, and can no longer be committed, once `staging_expires_after` more records have been logged.
+`transaction_log/file_liveness.py` defines which files are deletable.
+
+An id that is still open is aborted once it is older than `snapshots_kept_s`. An id contains no time, but it does
+contain its base: the number of the log's last record when the id was created.
+
+A publication is a log record that makes a snapshot visible to readers, and it has a time. An id is older than the first
+publication after its base, so its age is counted from there. Until that publication exists, its age is unknown.
 
 Guarantees: a deletable file stays deletable forever, so using an outdated log state is safe.
 
@@ -30,7 +36,7 @@ class VacuumPlan:
     """The result of `plan_vacuum()`.
 
     Attributes:
-        files: Deletable files of committed or expired staging ids.
+        files: Deletable files whose staging id was committed, or has become too old to commit.
         orphans: Deletable files of aborted staging ids.
         to_abort: The staging ids that can be aborted now.
         undated: Whether any file was staged after the last publication, so that its age is unknown.
@@ -45,7 +51,7 @@ class VacuumPlan:
 
 
 def plan_vacuum(log_state: LogState, file_paths: Iterable[str], now_us: int) -> VacuumPlan:
-    """Decide which files can be deleted and which stale staged transactions to abort.
+    """Decide which files can be deleted and which staging ids to abort.
 
     `file_paths` are relative to the lake's root.
     """
@@ -62,19 +68,23 @@ def plan_vacuum(log_state: LogState, file_paths: Iterable[str], now_us: int) -> 
         elif state is FileState.UNNEEDED:
             files.append(path)
         elif state is FileState.OPEN:
-            staging = paths.parse_staging_id(path) or ""
-            time_us = _get_abort_time_us(log_state, paths.staging_base(staging) or 0)
-            if time_us is None:
+            staging_id = paths.parse_staging_id(path) or ""
+            abort_time_us = _get_abort_time_us(log_state, paths.staging_base(staging_id) or 0)
+            if abort_time_us is None:
                 undated = True
-            elif time_us < now_us and len(to_abort) < ABORTS_MAX:
-                to_abort[staging] = None
+            elif abort_time_us < now_us and len(to_abort) < ABORTS_MAX:
+                to_abort[staging_id] = None
             else:
-                next_abort_us = min(time_us, next_abort_us or time_us)
+                next_abort_us = min(abort_time_us, next_abort_us or abort_time_us)
     return VacuumPlan(tuple(files), tuple(orphans), tuple(to_abort), undated, next_abort_us)
 
 
 def _get_abort_time_us(log_state: LogState, base: int) -> int | None:
-    """Return when staging ids with this `base` can be aborted, or None if nothing has been published since."""
+    """Return when staging ids with this `base` can be aborted, or None if nothing has been published since.
+
+    Return 0, meaning at once, if the base is below `forgotten_through`. A snapshot that was published after such an id
+    has already been discarded for its age, so the id is old enough too.
+    """
     if base < log_state.forgotten_through:
         return 0
     first = bisect_right(log_state.publications, base, key=lambda published: published.number)

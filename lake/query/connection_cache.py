@@ -1,13 +1,17 @@
-"""Cache DuckDB instances with a snapshot's views, because setting one up takes longer than most queries.
+"""Cache DuckDB instances for reuse, because setting one up takes longer than most queries.
 
-One query at a time uses an instance, on its own connection and with its own temporary folder. The instance is cached
-afterwards only if the query was read to its end, needed no temporary files, and cannot have left state behind.
+An instance has views of the lake's tables as of one snapshot, which is the state of all tables at one moment.
 
-Edgewater's internal queries, for the console and for `where` conditions, share instances through
+One query at a time borrows an instance, together with its temporary folder. The first query uses the instance's root
+connection, and each later one gets a connection of its own. The instance is cached afterwards only if the query was
+read to its end, needed no temporary files, and cannot have left state behind.
+
+Edgewater's internal queries, for the console and for `where` conditions, use separate, shared instances through
 `open_shared_cursor()`.
 
-Limits: a process caches the last `CACHED_DATABASES_MAX` instances. Each has idle threads, about 20 MB of memory and no
-open file. They are closed before a fork, because the child would wait for threads that it does not have.
+Limits: a process caches the last `CACHED_DATABASES_MAX` instances, not counting the shared ones. Each has idle threads,
+about 20 MB of memory and no open file. Instances that no query is using are closed before a fork, because the child
+would wait for threads that it does not have.
 """
 
 from __future__ import annotations
@@ -36,7 +40,10 @@ __all__ = [
 CACHED_DATABASES_MAX = 4
 
 _STATEFUL_FUNCTION = re.compile(r"resource|logs|query|serialized|u&", re.IGNORECASE)
-"""Matches the names of DuckDB functions that register something, clear its log, or execute a string."""
+"""Matches parts of the names of DuckDB functions that register something, clear its log, or execute a string.
+
+`u&` starts an identifier with Unicode escapes (`U&"..."`), which could spell such a name in disguise.
+"""
 
 
 @dataclass(slots=True)
@@ -66,7 +73,11 @@ _lock = Lock()
 
 
 def is_stateless_query(sql: str) -> bool:
-    """Return True if the SELECT cannot affect the results of later queries on the same instance."""
+    """Return True if the SELECT cannot affect the results of later queries on the same instance.
+
+    The check is a conservative substring search. A harmless query that mentions a table `logs` also returns False,
+    which only means that its instance is not reused.
+    """
     return _STATEFUL_FUNCTION.search(sql) is None
 
 
@@ -85,7 +96,8 @@ def borrow_database(key: object, connect: Callable[[], Any]) -> Iterator[Borrowe
         if entry is None:
             spill = folder.enter_context(spill_folder())
             entry = _CachedDatabase(key, connect(), spill)
-        # Per-connection settings, such as the seed of random(), end with the query's own connection.
+        # A new instance lends its root connection. A cached one lends a fresh connection, so that per-connection
+        # settings of earlier queries, such as the seed of random(), do not apply.
         borrowed = BorrowedDatabase(entry.connection if is_new else entry.connection.cursor(), entry.spill, is_new)
         try:
             yield borrowed
@@ -119,9 +131,7 @@ def _add_to_cache(entry: _CachedDatabase) -> None:
 
 @contextmanager
 def open_shared_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
-    """Open a connection to the shared instance `name` for internal queries. `connect` creates the instance on first
-    use.
-    """
+    """Open a connection to the shared instance `name`, which `connect` creates on first use."""
     with _lock:
         if name not in _shared_databases:
             _shared_databases[name] = connect()
@@ -145,7 +155,7 @@ def _close_all_locked() -> None:
 
 
 def _before_fork() -> None:
-    """Close all instances, and hold the lock until after the fork so that none is cached in the meantime."""
+    """Close the idle instances, and hold the lock until after the fork so that none is cached in the meantime."""
     _lock.acquire()
     _close_all_locked()
 

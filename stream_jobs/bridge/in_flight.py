@@ -1,6 +1,7 @@
 """Count the appends in flight to the message log, and pass their results from the producer's thread to the bridge's.
 
-Guarantees: a result that is never collected has the same effect as a failed append.
+Guarantees: if a result is never collected, its batch is not acknowledged to the device, just as if the append had
+failed. The device then sends the batch again.
 
 Limits: the bridge stops reading messages once `bytes_max` or `records_max` is reached; see `has_capacity`.
 """
@@ -26,7 +27,8 @@ __all__ = ["AppendResult", "InFlightWindow"]
 class AppendResult(msgspec.Struct, frozen=True):
     """The result of one append to `topic`.
 
-    Dead letters and checkpoints have no `ticket`. `connection` identifies the connection on which the result arrived.
+    `ticket` holds the header of the device's message that was appended. It is None for dead letters and checkpoints.
+    `connection` identifies the connection on which the result arrived.
     """
 
     topic: str
@@ -57,7 +59,10 @@ class InFlightWindow(Wakeup):
 
     @property
     def overfull(self) -> bool:
-        """Whether a limit is exceeded by more than a quarter, in which case incoming messages are dropped."""
+        """Whether a limit is exceeded by more than a quarter, in which case incoming messages are dropped.
+
+        Messages can arrive without capacity, because a broker connection that is still being set up is read regardless.
+        """
         return 4 * self.bytes > 5 * self._bytes_max or 4 * self.records > 5 * self._records_max
 
     def start_append(
@@ -94,7 +99,7 @@ class InFlightWindow(Wakeup):
 
     def take_results(self) -> list[AppendResult]:
         """Remove and return the results in order of arrival. Their appends no longer count as in flight."""
-        self.clear()
+        self.clear()  # This resets the wakeup signal, not the queue.
         results: list[AppendResult] = []
         while self._results:
             result, size = self._results.popleft()

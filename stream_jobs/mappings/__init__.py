@@ -5,7 +5,9 @@ the mappings, `decode.py` turns a message into rows, `collector.py` batches the 
 batches. `service.py` is the process; it runs a thread from `kafka_source.py` for each Kafka topic. docs/sources.md is
 the user's guide.
 
-In the code, `epoch` is the id of a producer session.
+A mapping is a set of rules that says which topics to read and how their payloads become rows. A producer session is a
+series of batches from one sender. Its id is the `epoch`, and `seq` is a batch's sequence number in it. The log's
+readers recognize duplicates by (device, epoch, seq). A producer session is unrelated to an MQTT session.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Collect rows into batches, and give each batch its (device, epoch, seq). No I/O.
+"""Collect the rows of third-party messages into batches, and give each batch its (device, epoch, seq). No I/O.
 
-A device gets a new producer session each time the process starts, and after it was evicted for being idle. Its batches
-are numbered 1, 2, 3 and so on in append order, across all mappings.
+A batch's `device` is its sender's name, which may be a producer name that many devices share (see `sessions.py`). Each
+sender has a producer session, whose id is the epoch. The seq numbers the session's batches 1, 2, 3 and so on in append
+order, across all mappings. A sender gets a new session each time the process starts, and after it was evicted for being
+idle.
 
-Guarantees: a number is never used for two batches. If the log loses records, every device gets a new session.
+Guarantees: a number is never used for two batches. If the log loses records, every sender gets a new session.
 
-Limits: `devices_max` devices are tracked, and more only while none of them is idle.
+Limits: `devices_max` senders are tracked, and more only while none of them is idle.
 """
 
 from __future__ import annotations
@@ -170,8 +172,10 @@ class BatchNumbering:
         return epoch
 
     def mark_durable(self, batch: MappedBatch) -> bool:
-        """Record that the batch is in the log. Return False if an earlier one is missing, so deduplication will skip
-        it.
+        """Record that the batch is in the log.
+
+        Return False and record nothing unless it is the next batch of its sender's current session. Deduplication skips
+        a batch whose predecessor is missing.
         """
         device = self._devices[batch.device]
         if batch.epoch != device.epoch or batch.seq != device.durable + 1:

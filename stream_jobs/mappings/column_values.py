@@ -1,4 +1,4 @@
-"""Convert a message to a row, for mappings that declare their own columns. No I/O."""
+"""Convert a third-party message to a row, for mappings (see `rules.py`) that declare their own columns. No I/O."""
 
 from __future__ import annotations
 

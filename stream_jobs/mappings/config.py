@@ -1,4 +1,4 @@
-"""Parse and validate the `[[mappings]]` tables of a settings file.
+"""Parse and validate the `[[mappings]]` tables of a settings file. Each says how third-party messages become rows.
 
     [[mappings]]
     name = "boilers"

@@ -1,5 +1,7 @@
 """Propose mappings for sampled messages: presets for known systems, and explicit mappings for the rest. No I/O.
 
+A mapping is a set of rules that turns third-party messages into rows, and a preset is a built-in mapping.
+
 A known system is recognized by its topics and the structure of its payloads. In other topics, generic levels such as
 `sensor` and `state` are skipped. If the payload is a plain value, the last remaining level names the reading and the
 one before it the device; otherwise the last one names the device. Each topic is matched by one mapping.

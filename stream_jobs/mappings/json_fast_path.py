@@ -36,7 +36,7 @@ It raises RejectError if the object needs more than the fast path can do.
 
 
 class _ObjectLayout(NamedTuple):
-    """How to read all objects that have the same fields and types."""
+    """A plan for reading all objects that have the same fields and types."""
 
     quotes: int
     """The expected number of quote characters. More could mean a duplicate field, which msgspec would silently

@@ -5,6 +5,8 @@ together with the offset of the chunk's first record. The plan says where the ch
 numbered. If the process is killed, the next one finds the plan and builds the same batches with the same numbers, and
 deduplication drops those that are already in the log.
 
+A batch's numbers are the id of its producer session (the epoch) and its sequence number in that session (the seq).
+
 A plan takes a few bytes for each stream in the chunk.
 """
 

@@ -1,7 +1,8 @@
-"""Run a mapping that reads a Kafka topic, in its own thread.
+"""Run a mapping (a set of rules that turns third-party messages into rows) on a Kafka topic, in its own thread.
 
-The rows of a chunk share batches, under a producer name for the topic's partition, because a batch costs the same for
-one row as for thousands. If the topic does not exist, the mapping waits for it.
+Records are processed in chunks, each from one partition of the topic. Every batch has a fixed overhead, so the rows of
+a chunk share batches, whichever devices they come from. In place of a device, these batches carry a made-up producer
+name for the topic's partition. If the topic does not exist, the mapping waits for it.
 
 Guarantees: each record becomes rows exactly once, even if the process is killed at any time (see
 `kafka_checkpoints.py`). An undecodable record may become two dead letters. Offsets are committed once the rows are in

@@ -1,5 +1,7 @@
 """Append the batches of third-party devices to the message log, in order, and retry after failures.
 
+A batch is identified by its device, the id of its producer session (the epoch) and its sequence number (the seq).
+
 After a failed append, the producer is replaced and all unconfirmed entries are appended again, in the same order and
 with the same (device, epoch, seq). Deduplication drops any that arrive twice. When a shard moves, its unconfirmed
 entries wait until the new partition owns the shard, and are then appended there.

@@ -1,9 +1,13 @@
-"""Decode a mapping's messages, whether they come from MQTT or Kafka, and count and report the problems.
+"""Decode third-party messages from MQTT or Kafka by the rules of a mapping, and count and report the problems.
 
-Guarantees: each message yields items, a dead letter, or nothing; it is counted in every case.
+An undecodable message is encoded as a dead letter, a record with its payload and the reason, which the caller appends
+to the log. Problems are reported through the `alarm` callback. It raises a service alert, which is a warning in the
+service's status and has nothing to do with users' alarm rules.
 
-Limits: all mappings together store at most RATE_MAX dead letters per second. Dropped dead letters and skipped values
-each raise at most one alert per minute.
+Guarantees: each message yields decoded items, a dead letter, or nothing; it is counted in every case.
+
+Limits: all mappings together encode at most RATE_MAX dead letters per second, and raise at most one alert per minute
+about those that are dropped. Each mapping raises at most one alert per minute about invalid values that it left out.
 """
 
 from __future__ import annotations
@@ -30,16 +34,16 @@ class MappingCounters:
     messages: int = 0
     rows: int = 0
     ignored: int = 0
-    """Messages in which nothing is mapped."""
+    """The number of messages in which nothing is mapped."""
     dead_letters: int = 0
     dead_letters_dropped: int = 0
-    """Undecodable messages that were discarded because there were more than RATE_MAX per second."""
+    """The number of undecodable messages that were discarded because there were more than RATE_MAX per second."""
     values_left_out: int = 0
-    """Invalid values that were skipped in otherwise valid messages."""
+    """The number of invalid values that were left out of otherwise valid messages."""
     redelivered: int = 0
-    """Messages that the broker redelivered and that were recognized as duplicates."""
+    """The number of messages that the broker redelivered and that were recognized as duplicates."""
     times_of_receipt: int = 0
-    """Rows that got the time of receipt, because their payload had no valid time."""
+    """The number of rows that were stamped with the time of receipt, because their payload had no valid time."""
     last_message_at: float | None = None
 
 
@@ -147,7 +151,7 @@ class MappingMessageHandler:
             self._unreported_rows = {}
 
     def _report_skipped_values(self, topic: str, reasons: tuple[str, ...]) -> None:
-        """Count the skipped values, and raise an alert at most once a minute."""
+        """Count the invalid values that were left out of a message, and raise an alert at most once a minute."""
         self.counts.values_left_out += len(reasons)
         now_s = self._clock.monotonic_s()
         if now_s >= self._left_out_alarm_at_s:

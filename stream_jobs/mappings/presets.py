@@ -1,4 +1,7 @@
-"""Built-in mappings for common systems: Zigbee2MQTT, Tasmota, Shelly, Victron, LoRaWAN servers, SenML and others."""
+"""Built-in mappings for common systems: Zigbee2MQTT, Tasmota, Shelly, Victron, LoRaWAN servers, SenML and others.
+
+A mapping is a set of rules that turns third-party messages into rows.
+"""
 
 from __future__ import annotations
 

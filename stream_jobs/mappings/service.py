@@ -1,5 +1,8 @@
 """The mapping process: receive third-party messages over MQTT and append their rows to the message log.
 
+A mapping is a set of rules that turns such messages into rows. "Session" here means an MQTT session. A "producer
+session" is something else: a numbered series of batches in the log (see `collector.py`).
+
 A single thread runs an event loop with one MQTT session per mapping and broker. Each message is decoded immediately.
 Its rows are collected for `flush_interval_s` and appended as a batch. Mappings of Kafka topics run in their own
 threads; see `kafka_source.py`.

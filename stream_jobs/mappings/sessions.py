@@ -1,8 +1,11 @@
-"""Choose the producer names under which a mapping appends: one per partition, however many devices there are. No I/O.
+"""Choose the names under which the mapping process appends the rows of third-party devices. No I/O.
 
-The rows of many small devices can then share a batch, which costs the same for one row as for thousands. A device's
-rows go to the partition that owns its shard, just as for a device with an agent. So the producer name must hash to a
-shard in the same partition.
+A batch's header names the device that sent it. The mapping process puts a made-up "producer name" there, such as
+`mapping.NAME.3`, so that the rows of many devices can share a batch. This is not a Kafka client id. Sharing pays
+because every batch has a fixed overhead, however few rows it holds.
+
+Each device name hashes to a shard, and each shard belongs to one partition of the message log. A device's rows must go
+to that partition, so each partition gets a producer name that hashes to one of its own shards.
 
 Limits: one name per partition, and a cache for DEVICE_CACHE_SIZE devices.
 """
@@ -56,7 +59,8 @@ class SharedProducerNames:
     def _find_name(self, partition: int) -> str:
         """Return the first name whose shard is in the partition.
 
-        Prefer a shard that has been there since the first table, because appends need not wait for it to arrive.
+        Prefer a shard that has never moved, which has placement number 1. Appends for a moved shard must wait until its
+        new partition has taken it over (see `shard_placement.py`).
         """
         has_original_shard = any(placement == ShardPlacement(partition, 1) for placement in self._placements)
         for number in itertools.count():

@@ -1,5 +1,7 @@
 """Settings of the mapping process, from the section `[mapping]`. `config.py` parses the `[[mappings]]` themselves.
 
+The mapping process turns third-party messages into rows in the message log.
+
 Limits: memory is bounded by about four times `in_flight_bytes_max`, plus about 500 bytes per device.
 """
 

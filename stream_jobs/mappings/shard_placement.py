@@ -1,5 +1,8 @@
 """Track which partition each shard's records go to, so that a mapping can follow shard moves.
 
+A shard is a group of devices, chosen by a hash of their names. When a shard moves, an OUT marker record ends it in the
+old partition of the message log, and an IN marker begins it in the new one.
+
 A shard table says where a shard should be, but the partition accepts its records only after that table's IN marker. So
 a placement is (partition, number of the table that moved the shard there). It takes effect once the partition's
 deduplication state owns the shard under that number.

@@ -1,7 +1,7 @@
-"""The persistent MQTT session of a mapping, which the broker keeps while the process is down.
+"""A persistent MQTT session, which the broker keeps while the process is down. Mappings read their topics through it.
 
-Guarantees: a message is acknowledged only when its packet id is passed to `acknowledge()`. The broker redelivers all
-others.
+Guarantees: a message that was passed to the handler is acknowledged only when its packet id is passed to
+`acknowledge()`; otherwise the broker redelivers it. Retained messages that are skipped are acknowledged automatically.
 """
 
 from __future__ import annotations
@@ -21,9 +21,12 @@ SessionMessage = Publish
 class PersistentConnection(MqttConnection):
     """An MQTT connection with a stable client id and manual acknowledgements.
 
-    Retained messages are passed on only if the broker had no session. If it had one, they were already received, either
-    when they were published or when the session started. After each connect, `on_session` is called with whether the
-    session was present.
+    `handler` is called with each message, and returns whether it has capacity for more. False ends the current
+    `read()`; it does not reject the message. After each connect, `on_session` is called with whether the broker still
+    had the session. `identity` is the folder with the client certificate for an mqtts broker, or empty for none.
+
+    Retained messages are passed on only if the broker had no session. If it had one, they are skipped, because they
+    were already received, either when they were published or when the session started.
     """
 
     persistent = True
