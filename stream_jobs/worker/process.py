@@ -245,7 +245,7 @@ class _WorkerProcess:
                 client.close()
 
         await watch_unowned_partitions(
-            lambda: service.owns_any,
+            lambda: service.owns_partitions,
             fetch_unowned_partitions,
             max(_UNOWNED_CHECK_INTERVAL_S, self._settings.session_timeout_s),
         )
