@@ -112,7 +112,7 @@ build: $(STAMP)  ## wheel, source distribution, bills of materials and licences 
 light-install: $(STAMP)  ## check the base install: size, memory, no server libraries
 	@$(BIN)/python -m tools.light_install
 
-bench: $(STAMP)  ## run the benchmarks, in about 14 minutes; see benchmarks/
+bench: $(STAMP)  ## run the benchmarks; see benchmarks/
 	@for name in $(BENCHMARKS); do echo "== $$name"; $(BIN)/python "benchmarks/$$name.py" || exit 1; done
 
 reference: $(STAMP)  ## regenerate docs/reference/ after changing settings, commands or columns

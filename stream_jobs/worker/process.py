@@ -232,7 +232,7 @@ class _WorkerProcess:
             return EXIT_INTERNAL_ERROR
         return EXIT_FAILED if failures or not self._stop.is_set() else 0
 
-    async def _watch_unowned_partitions(self, service: Any) -> None:
+    async def _watch_unowned_partitions(self, service: WorkerService) -> None:
         from .faust_source import get_consumer_group
 
         group = get_consumer_group(self._job.name)
