@@ -42,7 +42,7 @@ def test_selector_is_parsed_as_a_number_or_a_time(text: str, meant: int | dateti
         ("-1", "is not a transaction number or a time"),
         ("1.5", "is not a transaction number or a time"),
         ("10 months ago", "is not a transaction number or a time"),
-        ("99999999999 days ago", "is not a transaction number or a time"),
+        ("99999999999 days ago", "is too long ago"),
         ("999999999 days ago", "is too long ago"),
         ("2026-01-01", "has no time zone; add one: 2026-01-01T00:00:00Z"),
         ("", "is not a transaction number or a time"),

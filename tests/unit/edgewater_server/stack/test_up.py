@@ -72,8 +72,8 @@ def test_up_rejects_invalid_options_before_starting_services(
 def test_up_rejects_invalid_retention_before_starting_services(tmp_path: Path) -> None:
     """Otherwise the error would surface only after the worker had been restarted five times."""
     config = tmp_path / "c.toml"
-    config.write_text("[worker]\nretention = 'readings=30 days'\n")
-    with pytest.raises(SettingsError, match="'readings=30 days' is not TABLE=AGE"):
+    config.write_text("[worker]\nretention = 'readings=30 months'\n")
+    with pytest.raises(SettingsError, match="'readings=30 months' is not TABLE=AGE"):
         UpCommand(UpOptions(directory=tmp_path, config=config))
 
 

@@ -148,7 +148,7 @@ def test_since_accepts_a_time_or_an_age() -> None:
     assert parse_since("1.5d", now) == now - timedelta(days=1.5)
     assert parse_since("2026-01-01T00:00Z", now) == datetime(2026, 1, 1, tzinfo=UTC)
     assert now - timedelta(days=2) < parse_since("yesterday", now) <= now - timedelta(days=1)
-    for wrong in ("once", "2026-13-01", "", "5 weeks"):
+    for wrong in ("once", "2026-13-01", "", "5 months"):
         with pytest.raises(RejectError, match=r"--since .*; or how long ago, as 30min, 2h or 7d"):
             parse_since(wrong, now)
     with pytest.raises(RejectError, match="before the calendar begins"):
