@@ -355,7 +355,7 @@ SABOTAGES = (
             Edit(
                 "stream_jobs.worker.lake_writer:commit_micro_batch",
                 "prepared = retry(lambda: lake.prepare(appends, links))",
-                "retry(lambda: lake.commit_micro_batch(lake.prepare(appends, [])))\n"
+                "retry(lambda: lake.commit(lake.prepare(appends, [])))\n"
                 "        prepared = retry(lambda: lake.prepare({}, links))",
             ),
         ),
