@@ -137,9 +137,7 @@ def test_installed_agent_delivers_rows_rolls_back_a_bad_upgrade_and_uninstalls_c
             present = os.readlink(layout.resolve(layout.current))
 
             # A version that starts, but never reaches its broker.
-            lost = wheel_of(
-                "9.0", tmp_path, ("            url, client_id=", '            "mqtt://127.0.0.1:9", client_id=')
-            )
+            lost = wheel_of("9.0", tmp_path, ("url,\n            client_id=", '"mqtt://127.0.0.1:9", client_id='))
             run("agent", "upgrade", "--to", lost, "--trial-s", "3", "--root", root, "--python", PYTHON)
             assert service.stop() in (0, 3)
             service.start()
