@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 from kafka import KafkaAdminClient
@@ -18,17 +17,6 @@ from tests.kit.wait import until
 from .matrix import rows_of
 
 _NUMBERS = itertools.count(1)
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Ignore socket warnings from third-party clients.
-
-    A kafka-python client that is closed while it connects or writes leaves its socket to the garbage collector. The
-    resulting warning would fail whichever test is running at that time.
-    """
-    for item in items:
-        if item.path.parent == Path(__file__).parent:
-            item.add_marker(pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning"))
 
 
 @dataclass(frozen=True)

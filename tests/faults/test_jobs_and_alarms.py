@@ -133,7 +133,6 @@ def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twi
             os.kill(pid, signal.SIGKILL)
 
 
-@pytest.mark.story
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_job_results_and_alarms_match_the_model_after_a_full_disk(tmp_path) -> None:
