@@ -243,7 +243,9 @@ def test_running_broker_rejects_a_newly_revoked_certificate(site: Site) -> None:
         if site.kind == "mosquitto":
             os.kill(site.broker.pid, signal.SIGHUP)
         until(lambda: not comes_in(site, client_context(site.identities["retired"])), what="the new list")
-        assert comes_in(site, client_context(site.identities["boiler"]))
+        # While the broker changes lists, it also closes valid connections that it accepted under the old one.
+        until(lambda: comes_in(site, client_context(site.identities["boiler"])), what="a valid device to connect")
+        assert not comes_in(site, client_context(site.identities["retired"]))
         if site.kind == "embedded":
             until(lambda: retired.disconnects > 0, what="the end of the connection")
 
