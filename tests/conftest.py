@@ -178,6 +178,13 @@ def seed() -> int:
 
 
 @pytest.fixture(autouse=True)
+def _ignore_foreign_spill_folders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep maintenance from reporting the spill folders that other tests' killed queries left in the shared TMPDIR."""
+    if "lake" in sys.modules:
+        monkeypatch.setattr("lake.maintenance.file_deletion.delete_leftovers", lambda: 0)
+
+
+@pytest.fixture(autouse=True)
 def _restore_log_levels() -> Iterator[None]:
     """Undo the levels that a command sets when it runs in the test's process; they would hide a later test's logs."""
     root_level = logging.root.level

@@ -34,6 +34,7 @@ from lake.maintenance.scheduler import MaintenancePolicy
 from lake.maintenance.throttle import SLEEP_S_MAX, MaintenanceThrottle
 from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.query.errors import QueryTooLargeError
+from lake.query.spill import delete_leftovers
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import MERGE_RULE_KEY, READINGS, READINGS_1M, columns_from_schema
@@ -598,6 +599,7 @@ def test_reading_a_position_retries_if_its_state_file_was_deleted(
 def test_old_temporary_files_are_deleted_and_recent_ones_kept(
     here: lake.Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("lake.maintenance.file_deletion.delete_leftovers", delete_leftovers)  # conftest disables it
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     two_days_ago = time.time() - 2 * 86_400
     for folder in ("edgewater-query-old", "edgewater-query-new"):
