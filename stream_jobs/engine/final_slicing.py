@@ -9,6 +9,7 @@ from functools import cached_property
 import pyarrow as pa
 
 from edgewater.protocol.streams import UNSET_CLOCK
+from lake.derived import evaluation
 from lake.derived.plan import Scan, Shift, sum_shifts
 from lake.derived.progress import Progress
 from lake.derived.result_types import cast_results, find_storable_columns
@@ -22,7 +23,6 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import BEFORE_ALL, Span
 
-from . import evaluation
 from .final_plans import FinalPlan
 
 __all__ = ["FinalSlicer"]

@@ -22,6 +22,8 @@ from lake.derived.catalog import CatalogEntry
 from lake.derived.horizons import find_lost_horizon, find_next_cutoff, read_retentions
 from lake.derived.plan import sum_shifts
 from lake.derived.progress import REFRESH, Progress, Retention
+from lake.derived.replacement import Replacement, commit_replacements
+from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, EngineContext
 from lake.query.engine import open_in_memory_session
 from lake.snapshot import Snapshot
 from lake.tables.row_regions import time_literal, to_microseconds
@@ -30,8 +32,6 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, merge_span
 from .final_definitions import find_final_refusal, get_final_s, plan_final_table
 from .final_plans import FinalPlan
 from .final_slicing import FinalSlicer
-from .replacement import Replacement, commit_replacements
-from .stored_tables import ERROR_CHARACTERS_MAX, EngineContext
 
 __all__ = ["IDLE_INTERVAL_S", "QUERIES_MAX", "RETRY_INTERVAL_S", "FinalTable"]
 

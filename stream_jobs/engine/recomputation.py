@@ -15,6 +15,7 @@ from edgewater.errors import RejectError
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.sources import describe_source
+from lake.derived.stored_tables import INTERVAL_S
 from lake.snapshot import Snapshot
 from lake.tables.row_regions import to_microseconds
 from lake.tables.sql_quoting import quote_identifier
@@ -25,7 +26,6 @@ from .sql_engine import SqlEngine
 from .steps.failures import CONVERSION_ERRORS
 from .steps.local_runner import LocalRunner
 from .steps.step_engine import StepEngine
-from .stored_tables import INTERVAL_S
 from .table_status import describe_tables
 
 __all__ = ["Recomputation", "check_jobs", "recompute_tables"]

@@ -26,8 +26,10 @@ from lake.derived.horizons import find_horizon, read_retentions
 from lake.derived.merging import plan_stored_table
 from lake.derived.plan import Plan
 from lake.derived.progress import REFRESH, Progress
+from lake.derived.replacement import commit_replacements
 from lake.derived.result_types import cast_results
 from lake.derived.slicing import Slicer, find_uncommitted_region
+from lake.derived.stored_tables import EngineContext
 from lake.query.saved_queries import parse_query
 from lake.query.syntax_tree import walk_syntax_tree
 from lake.snapshot import Snapshot
@@ -35,9 +37,6 @@ from lake.tables.row_regions import format_time, region_condition
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, clip_region, merge_spans
-
-from .replacement import commit_replacements
-from .stored_tables import EngineContext
 
 __all__ = ["INTERVAL_S", "SelfCheck"]
 

@@ -16,13 +16,13 @@ from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry, sort_by_dependency
 from lake.derived.progress import REFRESH, SLOTS, find_slot
+from lake.derived.stored_tables import EngineContext, StoredTable
 from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 
 from .final_tables import FinalTable
 from .self_check import SelfCheck
 from .slow_tables import SlowTables
-from .stored_tables import EngineContext, StoredTable
 
 __all__ = ["DEFAULT_LIMITS", "SqlEngine", "build_refresh_limits"]
 

@@ -10,8 +10,8 @@ from itertools import pairwise
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from lake.derived import evaluation
 from lake.transaction_log.regions import AFTER_ALL, DEVICES_MAX, Region, Span, clip_region, merge_spans
-from stream_jobs.engine import evaluation
 
 from .history import HASH_MODULUS, Checkpoint, History, find_cuts, list_boundaries
 from .protocol import Failure, KeyOutcome, KeyRun, RunReply, RunRequest, StepRunner, decode_rows, encode_rows

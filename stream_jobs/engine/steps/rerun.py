@@ -29,13 +29,13 @@ from lake.commits import Commits
 from lake.derived.catalog import find_job_id
 from lake.derived.horizons import find_keep_from, find_lost_horizon, read_retentions
 from lake.derived.progress import REFRESH, SLOTS, Progress
+from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.slicing import find_uncommitted_region
 from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 from lake.tables.row_regions import to_datetime, to_microseconds
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span, clip_region, merge_spans
-from stream_jobs.engine.replacement import Replacement, commit_replacements
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import TOMBSTONE

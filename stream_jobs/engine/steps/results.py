@@ -9,6 +9,7 @@ import msgspec
 import pyarrow as pa
 
 from lake.commits import Commits
+from lake.derived.replacement import Replacement
 from lake.snapshot import Snapshot
 from lake.tables.row_regions import span_condition
 from lake.tables.schema import DEAD_LETTERS
@@ -17,7 +18,6 @@ from lake.tables.staging import Removal
 from lake.transaction_log.regions import Span
 from lake.user_transactions.predicates import parse_predicate
 from lake.user_transactions.row_deletion import plan_deletion
-from stream_jobs.engine.replacement import Replacement
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 
 from .failures import CONVERSION_ERRORS, describe_rejected_result

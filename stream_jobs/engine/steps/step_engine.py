@@ -21,12 +21,12 @@ from lake.derived.catalog import find_owners
 from lake.derived.horizons import read_retentions
 from lake.derived.plan import Plan
 from lake.derived.progress import REFRESH, SLOTS, Progress
+from lake.derived.replacement import commit_replacements
+from lake.derived.stored_tables import ERROR_CHARACTERS_MAX
 from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 from lake.tables.row_regions import to_microseconds
-from stream_jobs.engine.replacement import commit_replacements
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS
-from stream_jobs.engine.stored_tables import ERROR_CHARACTERS_MAX
 
 from .pauses import is_paused
 from .protocol import StepDescription, StepRunner

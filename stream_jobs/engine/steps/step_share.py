@@ -20,11 +20,11 @@ from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.derived.horizons import find_keep_from, find_lost_horizon
 from lake.derived.progress import REFRESH, SLOTS, Progress, Retention
+from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.slicing import find_uncommitted_region
 from lake.snapshot import Snapshot
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, clip_region, merge_spans
-from stream_jobs.engine.replacement import Replacement, commit_replacements
 from stream_jobs.jobs.state_store import StateEntries
 
 from .feeding import Feeder, Part, Timing

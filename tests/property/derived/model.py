@@ -28,6 +28,7 @@ from edgewater.errors import RejectError, StopError
 from lake.derived.planner import _build_plan
 from lake.derived.progress import Progress, ProgressStore, find_slot
 from lake.derived.status import TableStatus
+from lake.derived.stored_tables import INTERVAL_S
 from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 from lake.stores import paths
@@ -36,7 +37,6 @@ from lake.user_transactions.transaction import Transaction
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.management import delete_job, rename_job
 from stream_jobs.engine.registration import register_job
-from stream_jobs.engine.stored_tables import INTERVAL_S
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.job import Job
 

@@ -21,7 +21,7 @@ def _replace(seed: int, target: str, old: str, new: str) -> Sabotage:
 
 
 _SEARCH = "lake.derived.neighbors:NeighborSearch."
-_REFRESH = "stream_jobs.engine.stored_tables:_Refresh."
+_REFRESH = "lake.derived.stored_tables:_Refresh."
 
 SABOTAGES = {
     # Reach

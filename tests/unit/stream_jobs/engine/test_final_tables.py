@@ -14,12 +14,13 @@ from edgewater import Job
 from edgewater.errors import RetryError, StopError
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
+from lake.derived import evaluation
 from lake.derived.progress import Retention
 from lake.derived.status import list_warnings
 from lake.tables.row_regions import to_datetime, to_microseconds
 from lake.tables.schema import READINGS
 from lake.user_transactions.transaction import transact
-from stream_jobs.engine import evaluation, final_tables
+from stream_jobs.engine import final_tables
 from stream_jobs.engine.final_definitions import adopt_final, plan_final_table, read_final_status
 from stream_jobs.engine.final_slicing import FinalSlicer
 from stream_jobs.engine.registration import register_job

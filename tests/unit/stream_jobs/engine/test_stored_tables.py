@@ -16,13 +16,13 @@ from edgewater.errors import FencedError
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.derived.status import list_warnings, read_stored_status
+from lake.derived.stored_tables import EngineContext, StoredTable
 from lake.query.engine import QueryLimits
 from lake.stores import paths
 from lake.tables.schema import READINGS
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine, build_refresh_limits
-from stream_jobs.engine.stored_tables import EngineContext, StoredTable
 
 HOURS = "SELECT time_bucket(INTERVAL '1 hour', ts) AS start, sum(value) AS total FROM readings GROUP BY ALL"
 USAGE = "SELECT ts AS start, value - lag(value) OVER (PARTITION BY device ORDER BY ts) AS total FROM readings"
@@ -91,7 +91,7 @@ def world(tmp_path, monkeypatch):
 def test_delta_table_matches_the_query_despite_late_rows_and_restarts(
     world, tmp_path, monkeypatch, window, first, seed
 ):
-    monkeypatch.setattr("stream_jobs.engine.evaluation.ROWS_MAX", 8)
+    monkeypatch.setattr("lake.derived.evaluation.ROWS_MAX", 8)
     query = f"""SELECT device, time_bucket({window}) AS start, sum(value) AS total, count(*) AS n FROM readings r
         GROUP BY ALL HAVING n <> 3"""
     chance = random.Random(seed)

@@ -21,6 +21,7 @@ from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from lake.commits import Commits, open_commits
+from lake.derived.stored_tables import StoredTable
 from lake.snapshot import Snapshot
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.slow_tables import SLOW_S
@@ -28,7 +29,6 @@ from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.protocol import RunRequest
 from stream_jobs.engine.steps.step_engine import StepEngine
-from stream_jobs.engine.stored_tables import StoredTable
 from stream_jobs.worker.hosting import engine_thread, host, launcher
 from stream_jobs.worker.hosting.runner_socket import RemoteRunner, RunnerServer
 from stream_jobs.worker.hosting.status_files import list_table_failures
