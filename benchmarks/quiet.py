@@ -1,6 +1,7 @@
 """Measure the disk writes, CPU use and memory of `edgewater up` under light load.
 
     python benchmarks/quiet.py [--rates 0 10 1000] [--seconds 300] [--after 1100]
+    python benchmarks/quiet.py --stacks [idle full] [--seconds 60] [--after 30]
     python benchmarks/quiet.py --quick
 
 One function produces the given number of readings per second. At 0 it is still called but returns nothing. As root, all
@@ -8,24 +9,43 @@ data is on a 1 GiB ext4 loop device whose counters include the journal. Otherwis
 counted. Measurement starts after 1100 s, when the spool's write-ahead log has reached its full size. The output shows
 GB per day, new lake files per hour, CPU use and memory.
 
-The exit status is 1 if the lake has fewer rows than the function produced.
+`--stacks` prints memory, CPU use and wake-ups by process instead. `idle` is `edgewater up` without arguments. `full`
+has a mapping that receives 10 messages a second, three jobs (a step, a step with `key=` and a stored query), an alarm
+rule, and a console whose overview is open and which has drawn a chart. Memory is the PSS that the stack would have
+alone on the machine (see footprint.py). Use `--python` to measure an installation without the development packages:
+pyarrow loads numpy if it finds it.
+
+The exit status is 1 if the lake has fewer rows than were produced.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import http.client
+import json
 import os
 import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
+
+from paho.mqtt.client import Client
+from paho.mqtt.enums import CallbackAPIVersion
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+import lake
 from benchmarks.flash_writes import disk
-from benchmarks.measure import group_usage, row
+from benchmarks.footprint import count_wakeups, measure_memory_mb, read_cpu_s
+from benchmarks.measure import descendants, group_usage, row
+from edgewater.system.status_file import read_status
+from edgewater_server.status.reader import read_status_files
+from lake.snapshot import Snapshot
 from tests.kit.lake_rows import landed_rows
 from tests.kit.wait import until
 
@@ -37,28 +57,57 @@ from edgewater import every
 def boiler():
     return {{f"sensor_{{number}}": 20.5 + number for number in range({rate})}} or None
 """
+MESSAGES_PER_S = 10
+SETTINGS = """
+[[mappings]]
+name = "sensors"
+topic = "sensors/+"
+device = "{1}"
+
+[[alarms]]
+name = "too hot"
+reading = "temperature"
+above = 80
+to = "log"
+
+[to.log]
+file = "alarms.jsonl"
+"""
+JOBS = {
+    "copied": 'job.step(stream="readings", table="copied")(lambda rows: rows)',
+    "keyed": 'job.step(stream="readings", table="keyed", key="device")(lambda row, state: {"value": row["value"]})',
+    "means": 'job.sql("means", "SELECT device, time_bucket(INTERVAL 1 MINUTE, ts) AS start, avg(value) AS mean '
+    'FROM readings GROUP BY ALL", stored=True)',
+}
 
 
-def measure(rate: int, seconds: float, after_s: float) -> bool:
+@contextlib.contextmanager
+def run_up(python: str, folder: Path, *arguments: str) -> Iterator[int]:
+    """Run `edgewater up` on `folder`/data, and provide its pid."""
+    command = [python, "-m", "edgewater.cli.main", "up", *arguments, "--dir", str(folder / "data"), "--mqtt-port", "0"]
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1])}
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment) as stack:
+        try:
+            yield stack.pid
+        finally:
+            stack.send_signal(signal.SIGINT)
+            stack.wait(60)
+
+
+def measure(python: str, rate: int, seconds: float, after_s: float) -> bool:
     """Print the row of one rate; whether all rows landed."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, disk(Path(name), IMAGE_BYTES) as found:
         folder, written = found
         (folder / "boiler.py").write_text(FUNCTION.format(rate=rate))
-        command = [sys.executable, "-m", "edgewater.cli.main", "up", "boiler.py", "--dir", str(folder / "data")]
-        environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1])}
         place = folder / "data" / "lake"
-        with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment) as stack:
-            try:
-                until(lambda: (place / "lake.json").exists() and (not rate or landed_rows(place) > 0), 60, "rows")
-                time.sleep(after_s)
-                rows, files = landed_rows(place), _files(place)
-                before, usage, began_s = written(), group_usage(stack.pid), time.monotonic()
-                time.sleep(seconds)
-                after, used, took_s = written(), group_usage(stack.pid), time.monotonic() - began_s
-                landed, more = landed_rows(place) - rows, _files(place) - files
-            finally:
-                stack.send_signal(signal.SIGINT)
-                stack.wait(60)
+        with run_up(python, folder, "boiler.py") as pid:
+            until(lambda: (place / "lake.json").exists() and (not rate or landed_rows(place) > 0), 60, "rows")
+            time.sleep(after_s)
+            rows, files = landed_rows(place), _files(place)
+            before, usage, began_s = written(), group_usage(pid), time.monotonic()
+            time.sleep(seconds)
+            after, used, took_s = written(), group_usage(pid), time.monotonic() - began_s
+            landed, more = landed_rows(place) - rows, _files(place) - files
     gb = (after.bytes - before.bytes) / took_s * 86_400 / 1e9
     cpu = (used.cpu_s - usage.cpu_s) / took_s * 100
     print(row(rate, gb, gb * 1e9 / 86_400 / 1000, more / took_s * 3600, cpu, used.pss_mb), flush=True)
@@ -69,19 +118,99 @@ def _files(place: Path) -> int:
     return sum(len(names) for _, _, names in os.walk(place))
 
 
+def has_results(snapshot: Snapshot) -> bool:
+    """Return True if the table of each job has rows."""
+    return all(table in snapshot.tables and snapshot.rows(table) for table in JOBS)
+
+
+@contextlib.contextmanager
+def use_stack(directory: Path) -> Iterator[None]:
+    """Send messages to the mapping and look at the console. At the end, wait until all messages are in the lake."""
+    files, _ = read_status_files(directory)
+    client, stopping, sent = Client(CallbackAPIVersion.VERSION2), threading.Event(), 0
+    client.connect("127.0.0.1", files["mqtt"]["port"])
+    client.loop_start()
+
+    def send() -> None:
+        nonlocal sent
+        while not stopping.wait(1 / MESSAGES_PER_S):
+            client.publish(f"sensors/room-{sent % 10}", json.dumps({"temperature": 20 + sent % 7}), qos=1)
+            sent += 1
+
+    def get(path: str) -> http.client.HTTPResponse:
+        connection = http.client.HTTPConnection("127.0.0.1", files["console"]["port"], timeout=60)
+        connection.request("GET", path, headers={"Connection": "close"})
+        response = connection.getresponse()
+        assert response.status == 200, response.read()
+        return response
+
+    sender = threading.Thread(target=send, daemon=True)
+    sender.start()
+    with lake.open(directory / "lake") as opened:
+        until(lambda: has_results(opened.snapshot()), 120, "results of all jobs")
+    chart = f"series?device=room-0&from={time.time() - 3600}&to={time.time()}"
+    for path in ("devices", "values", chart, "jobs", "alarms"):
+        get(f"/api/{path}").read()
+    with get("/api/live"):  # The socket's buffer holds the events of several minutes.
+        yield
+    stopping.set()
+    sender.join()
+    until(lambda: landed_rows(directory / "lake") == sent, 60, "all messages in the lake")
+    client.disconnect()
+
+
+def print_processes(directory: Path, pid: int, seconds: float) -> None:
+    """Watch the processes of a stack for `seconds`, and print a row for each and their total."""
+    names = {status["pid"]: name for name, status in read_status_files(directory)[0].items()} | {pid: "up"}
+    pids = [pid, *descendants(pid)]
+    before, began_s = {one: (read_cpu_s(one), count_wakeups(one)) for one in pids}, time.monotonic()
+    time.sleep(seconds)
+    used = {one: (read_cpu_s(one) - cpu_s, count_wakeups(one) - wakeups) for one, (cpu_s, wakeups) in before.items()}
+    took_s = time.monotonic() - began_s
+    rows = []
+    for one, (anonymous_mb, files_mb) in measure_memory_mb(pids).items():
+        cpu_s, wakeups = used[one]
+        rows.append((anonymous_mb + files_mb, anonymous_mb, cpu_s / took_s * 100, wakeups.total() / took_s))
+        print(row(names.get(one, one), *rows[-1]))
+    print(row(f"all {len(pids)}", *map(sum, zip(*rows, strict=True))), flush=True)
+
+
+def measure_stack(python: str, kind: str, seconds: float, after_s: float) -> None:
+    """Print the table of the `idle` or the `full` stack."""
+    print(f"\n{row(kind, 'PSS MB', 'of which anonymous', 'CPU, % of a core', 'wake-ups/s')}\n{row(*['---'] * 5)}")
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
+        folder, directory, arguments = Path(name), Path(name, "data"), []
+        if kind == "full":
+            (folder / "site.toml").write_text(SETTINGS)
+            for job, line in JOBS.items():
+                (folder / f"{job}.py").write_text(f"from edgewater import Job\njob = Job({job!r})\n{line}\n")
+            arguments = ["--config", "site.toml", *(f"{job}.py" for job in JOBS)]
+        with run_up(python, folder, *arguments) as pid:
+            until(lambda: (read_status(directory / "run", "up") or {}).get("state") == "running", 180, "the start")
+            with use_stack(directory) if kind == "full" else contextlib.nullcontext():
+                time.sleep(after_s)
+                print_processes(directory, pid, seconds)
+
+
 def main() -> int:
-    """A row for each rate."""
+    """Print a row for each rate, or a table for each stack."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rates", type=int, nargs="+", default=[0, 10, 1000])
-    parser.add_argument("--seconds", type=float, default=300)
-    parser.add_argument("--after", type=float, default=1100, help="seconds before it is measured")
+    parser.add_argument("--stacks", nargs="*", choices=("idle", "full"), help="measure these stacks by process")
+    parser.add_argument("--seconds", type=float, help="how long it is measured")
+    parser.add_argument("--after", type=float, help="seconds before it is measured")
+    parser.add_argument("--python", default=sys.executable, help="the interpreter that runs the stack")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
-    if arguments.quick:
-        arguments.rates, arguments.seconds, arguments.after = [10], 5.0, 5.0
+    seconds, after_s = (5.0, 5.0) if arguments.quick else (300.0, 1100.0) if arguments.stacks is None else (60.0, 30.0)
+    times = arguments.seconds or seconds, after_s if arguments.after is None else arguments.after
+    if arguments.stacks is not None:
+        for kind in arguments.stacks or ("idle", "full"):
+            measure_stack(arguments.python, kind, *times)
+        return 0
     print(row("readings/s", "GB a day", "kB/s", "files an hour", "CPU, % of a core", "PSS MB"))
     print(row(*["---"] * 6))
-    landed = [measure(rate, arguments.seconds, arguments.after) for rate in arguments.rates]
+    landed = [measure(arguments.python, rate, *times) for rate in ([10] if arguments.quick else arguments.rates)]
     if not all(landed):
         print("WRONG: fewer rows landed than the function gave")
         return 1
