@@ -4,8 +4,8 @@ A mapping is a set of rules that turns such messages into rows. "Session" here m
 session" is something else: a numbered series of batches in the log (see `collector.py`).
 
 A single thread runs an event loop with one MQTT session per mapping and broker. Each message is decoded immediately.
-Its rows are collected for `flush_interval_s` and appended as a batch. Mappings of Kafka topics run in their own
-threads; see `kafka_source.py`.
+Its rows are collected for `flush_interval_s` and appended as a batch, or earlier if the broker waits for
+acknowledgements (see `flush_schedule.py`). Mappings of Kafka topics run in their own threads; see `kafka_source.py`.
 
 Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
 nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
@@ -21,6 +21,7 @@ messages per session. Dead letters are rate-limited as in the bridge.
 from __future__ import annotations
 
 import logging
+import math
 import secrets
 import select
 import threading
@@ -39,6 +40,7 @@ from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 
 from .collector import BatchCollector, BatchNumbering, MappedBatch
+from .flush_schedule import FlushSchedule
 from .kafka_source import KafkaMapping
 from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
 from .message_handler import DeadLetterEncoder, MappingMessageHandler
@@ -53,12 +55,6 @@ _log = logging.getLogger(__name__)
 MESSAGES_PER_ITERATION = 512
 PAUSE_AFTER_S = 20.0
 ALARMS_MAX = 20
-BURST_MESSAGES = 10
-"""Flush early if this many messages are unacknowledged and none arrives for QUIET_S.
-
-The broker has then probably reached its limit of unacknowledged messages.
-"""
-QUIET_S = 0.01
 _FLOOD_MESSAGES = 200
 _GATHER_S = 0.004
 """The delay before each read while at least _FLOOD_MESSAGES messages are unacknowledged.
@@ -85,6 +81,7 @@ class _BrokerSession:
         self.mapping = mapping = handler.mapping
         self.counts = handler.counts
         self.acknowledgements = PubackQueue()
+        self.flush_schedule = FlushSchedule(settings.flush_interval_s)
         self.refused = False
         self.connection = PersistentConnection(
             url,
@@ -152,8 +149,7 @@ class MappingService:
         self._stopping = False
         self._ready: bool | None = None
         self._tick_at_s = self._status_at_s = self._devices_at_s = 0.0
-        self._flush_at_s: float | None = None
-        self._arrived_at_s = self._had_capacity_at_s = self._clock.monotonic_s()
+        self._had_capacity_at_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
         """Ask the loop to stop. Safe to call from a signal handler."""
@@ -243,7 +239,7 @@ class MappingService:
 
     def _poll_sockets(self, now_s: float) -> None:
         """Wait for I/O or for the next timer, then read from and write to the brokers."""
-        due_s = min([self._tick_at_s, *([] if self._flush_at_s is None else [self._flush_due_s()])])
+        due_s = min(self._tick_at_s, self._flush_due_s())
         poll = select.poll()
         poll.register(self._log_writer.fileno(), select.POLLIN)
         connections = [session.connection for session in self._sessions]
@@ -261,7 +257,6 @@ class MappingService:
     # Messages
 
     def _on_message(self, session: _BrokerSession, message: SessionMessage) -> bool:
-        self._arrived_at_s = self._clock.monotonic_s()
         pending = session.acknowledgements.on_message(
             message.packet_id, message.qos, message.duplicate, message.topic, message.payload
         )
@@ -275,8 +270,9 @@ class MappingService:
         for item in items:
             self._collector.add(session.mapping, item, pending)
         pending.left -= 1
-        if items and self._flush_at_s is None:
-            self._flush_at_s = self._arrived_at_s + self._settings.flush_interval_s
+        session.flush_schedule.on_message(
+            self._clock.monotonic_s(), len(session.acknowledgements), qos=message.qos, has_rows=bool(items)
+        )
         return self._has_capacity
 
     def _record_devices(self, devices: dict[str, int]) -> None:
@@ -287,20 +283,19 @@ class MappingService:
                 self._devices.record_batch(device, time_us, rows, 0)
 
     def _flush_due_s(self) -> float:
-        assert self._flush_at_s is not None
-        unacknowledged = max(len(session.acknowledgements) for session in self._sessions)
-        return (
-            min(self._flush_at_s, self._arrived_at_s + QUIET_S)
-            if unacknowledged >= BURST_MESSAGES
-            else self._flush_at_s
+        return min(
+            (session.flush_schedule.due_s(len(session.acknowledgements)) for session in self._sessions),
+            default=math.inf,
         )
 
     def _flush_if_due(self, now_s: float) -> None:
-        if self._flush_at_s is not None and now_s >= self._flush_due_s():
+        if now_s >= self._flush_due_s():
             self._flush()
 
     def _flush(self) -> None:
-        self._flush_at_s = None
+        now_s = self._clock.monotonic_s()
+        for session in self._sessions:
+            session.flush_schedule.on_flush(now_s, len(session.acknowledgements))
         for batch in self._collector.take_batches(everything=True):
             self._log_writer.put(batch)
 

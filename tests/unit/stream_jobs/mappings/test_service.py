@@ -117,3 +117,23 @@ def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) 
     assert service._log_writer.pending_count == RATE_MAX
     assert service._alarm_count == 1
     assert "sensors/a/v" in service._alarms[0]["text"]
+
+
+def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(service: MappingService) -> None:
+    session, clock = service._sessions[0], ManualClock()
+    service._clock = clock
+
+    def flushes_after(seconds: float) -> int:
+        clock.advance(seconds)
+        service._flush_if_due(clock.monotonic_s())
+        return service._log_writer.pending_count
+
+    def fill_window() -> None:
+        session.acknowledgements.on_connect(session_present=False)
+        for number in range(1, 21):
+            service._on_message(session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False))
+
+    fill_window()
+    assert (flushes_after(0.02), flushes_after(0.25)) == (0, 1)
+    fill_window()
+    assert flushes_after(0.02) == 2

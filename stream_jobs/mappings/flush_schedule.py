@@ -1,0 +1,67 @@
+"""Decide when the rows from one MQTT session are flushed to the log. No I/O: the caller passes the time.
+
+Each flush costs a sync in every partition, so rows normally wait for `flush_interval_s`. But a broker sends only a
+window of unacknowledged messages (Mosquitto's default is 20), and messages are acknowledged only after their flush.
+When the window is full, waiting would limit the session to one window per interval.
+
+MQTT does not tell a subscriber the size of that window, and a short silence proves nothing, because ordinary traffic
+has many. So the size is learned from a long silence. From then on, a short one at that size causes a flush. The size is
+forgotten when the broker sends far more, and after WINDOW_TRUSTED_S, because the silence may have been a coincidence.
+
+Guarantees: rows never wait longer than `flush_interval_s`.
+
+Limits: a window of fewer than WINDOW_MESSAGES_MIN is not recognized. Learning a small window again and again takes
+under 1 % of the time.
+"""
+
+from __future__ import annotations
+
+import math
+
+__all__ = ["FlushSchedule"]
+
+WINDOW_MESSAGES_MIN = 10
+LARGE_FLUSH_MESSAGES = 500
+"""This many messages are worth a flush, so a larger window does not have to be learned."""
+SHORT_SILENCE_S = 0.01
+LONG_SILENCE_S = 0.25
+WINDOW_TRUSTED_S = 30.0
+
+
+class FlushSchedule:
+    """The flush times of one MQTT session. `unacknowledged` is always the session's current number of such messages."""
+
+    def __init__(self, interval_s: float) -> None:
+        self._interval_s = interval_s
+        # The silence must fit into an interval, or the regular flush would always end it.
+        self._long_silence_s = min(LONG_SILENCE_S, interval_s / 2)
+        self._deadline_s = math.inf
+        self._silent_since_s = math.inf
+        """The time of the last message that took a place in the window, if one has arrived since the last flush."""
+        self._window = 0
+        self._trusted_until_s = -math.inf
+
+    def on_message(self, now_s: float, unacknowledged: int, *, qos: int, has_rows: bool) -> None:
+        """Record a message, which `unacknowledged` includes."""
+        if has_rows and self._deadline_s == math.inf:
+            self._deadline_s = now_s + self._interval_s
+        if qos:
+            self._silent_since_s = now_s
+            # Less than twice the size proves nothing, because some brokers limit bytes instead of messages.
+            if unacknowledged >= 2 * self._window:
+                self._trusted_until_s = -math.inf
+
+    def due_s(self, unacknowledged: int) -> float:
+        """Return the time of the next flush if no further message arrives. It is infinite if no rows are waiting."""
+        if unacknowledged < WINDOW_MESSAGES_MIN or self._deadline_s == math.inf:
+            return self._deadline_s
+        at_window = self._silent_since_s < self._trusted_until_s and unacknowledged >= self._window
+        silence_s = SHORT_SILENCE_S if at_window or unacknowledged >= LARGE_FLUSH_MESSAGES else self._long_silence_s
+        return min(self._deadline_s, self._silent_since_s + silence_s)
+
+    def on_flush(self, now_s: float, unacknowledged: int) -> None:
+        """Record that all rows were flushed, which another session may have caused."""
+        if unacknowledged >= WINDOW_MESSAGES_MIN and now_s >= self._silent_since_s + self._long_silence_s:
+            self._window = unacknowledged
+            self._trusted_until_s = now_s + WINDOW_TRUSTED_S
+        self._deadline_s = self._silent_since_s = math.inf

@@ -1,0 +1,118 @@
+"""Count the flushes that a simulated broker causes."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+from collections import deque
+from collections.abc import Callable, Iterable
+
+import pytest
+
+from stream_jobs.mappings.flush_schedule import SHORT_SILENCE_S, WINDOW_TRUSTED_S, FlushSchedule
+
+SYNC_S = 0.004
+ROUND_S = SHORT_SILENCE_S + SYNC_S
+"""The shortest time in which a full window is flushed and acknowledged."""
+
+
+def simulate(published_s: Iterable[float], window: Callable[[float], int], interval_s: float = 0.5) -> list[float]:
+    """Deliver messages through a window whose size depends on the time, and return the times of the flushes."""
+    schedule, queued = FlushSchedule(interval_s), deque(published_s)
+    syncs: deque[tuple[float, int]] = deque()
+    waiting_s: list[float] = []
+    flushes, unacknowledged, now_s = [], 0, 0.0
+    while queued or unacknowledged:
+        arrival_s = queued[0] if queued and unacknowledged < window(now_s) else math.inf
+        synced_s = syncs[0][0] if syncs else math.inf
+        now_s = max(now_s, min(arrival_s, synced_s, schedule.due_s(unacknowledged)))
+        if synced_s <= now_s:
+            unacknowledged -= syncs.popleft()[1]
+        elif arrival_s <= now_s:
+            queued.popleft()
+            unacknowledged += 1
+            waiting_s.append(now_s)
+            schedule.on_message(now_s, unacknowledged, qos=1, has_rows=True)
+        else:
+            assert now_s <= waiting_s[0] + interval_s
+            schedule.on_flush(now_s, unacknowledged)
+            flushes.append(now_s)
+            syncs.append((now_s + SYNC_S, len(waiting_s)))
+            waiting_s.clear()
+    return flushes
+
+
+def at_random_times(rate: int, seconds: int, seed: int) -> list[float]:
+    generator = random.Random(seed)
+    return [*itertools.accumulate(generator.expovariate(rate) for _ in range(rate * seconds))]
+
+
+def in_bursts(size: int, every_s: float, seconds: float, start_s: float = 0.0) -> list[float]:
+    return [start_s + burst * every_s for burst in range(round(seconds / every_s)) for _ in range(size)]
+
+
+@pytest.mark.parametrize("rate", [10, 50, 200, 700])
+def test_traffic_at_random_times_is_flushed_once_per_interval(rate: int, seed: int) -> None:
+    flushes = simulate(at_random_times(rate, 20, seed), lambda _: 1000)
+    assert len(flushes) <= 2.1 * flushes[-1]
+
+
+@pytest.mark.parametrize(("size", "every_s"), [(1, 0.02), (10, 0.05), (20, 0.1)])
+def test_regular_bursts_are_not_mistaken_for_a_full_window(size: int, every_s: float) -> None:
+    assert len(simulate(in_bursts(size, every_s, 20), lambda _: 1000)) <= 40
+
+
+@pytest.mark.parametrize("interval_s", [0.05, 0.5, 60])
+@pytest.mark.parametrize("size", [10, 20])
+def test_backlog_behind_a_small_window_loses_under_two_percent_of_full_speed(size: int, interval_s: float) -> None:
+    rounds = round(1.9 * WINDOW_TRUSTED_S / ROUND_S) if (size, interval_s) == (10, 0.5) else 1500
+    flushes = simulate([0.0] * size * rounds, lambda _: size, interval_s)
+    assert len(flushes) == rounds
+    assert flushes[-1] < 1.02 * rounds * ROUND_S
+
+
+def test_backlog_behind_the_window_of_the_embedded_broker_never_waits_for_a_long_silence() -> None:
+    assert simulate([0.0] * 3000, lambda _: 1000)[-1] < 3 * ROUND_S
+
+
+def test_steady_traffic_through_a_small_window_is_flushed_once_per_window_and_keeps_up(seed: int) -> None:
+    published_s = at_random_times(200, 20, seed)
+    flushes = simulate(published_s, lambda _: 20)
+    assert len(flushes) == len(published_s) / 20
+    assert flushes[-1] < published_s[-1] + 0.5
+
+
+def test_window_that_shrinks_is_learned_again() -> None:
+    flushes = simulate([0.0] * 4000, lambda now_s: 100 if now_s < 0.5 else 20)
+    assert flushes[-1] < 2 * 0.25 + len(flushes) * ROUND_S
+
+
+def test_window_in_bytes_whose_count_of_messages_varies_keeps_its_speed() -> None:
+    flushes = simulate([0.0] * 10_000, lambda now_s: 20 + round(now_s / ROUND_S) % 15)
+    assert sum(later - earlier > 0.1 for earlier, later in itertools.pairwise(flushes)) <= 3
+
+
+def test_window_learned_from_a_pause_is_forgotten_when_far_more_messages_arrive() -> None:
+    flushes = simulate([*[0.0] * 10, *[1.0] * 20, *in_bursts(10, 0.05, 10, start_s=1.05)], lambda _: 1000)
+    assert len(flushes) <= 22
+
+
+def test_window_learned_from_a_pause_is_forgotten_after_a_while() -> None:
+    flushes = simulate([*[0.0] * 10, *in_bursts(10, 0.05, WINDOW_TRUSTED_S + 10, start_s=1)], lambda _: 1000)
+    assert sum(flush_s > WINDOW_TRUSTED_S + 1 for flush_s in flushes) <= 21
+
+
+def test_messages_with_qos_0_do_not_hide_a_full_window() -> None:
+    schedule = FlushSchedule(60)
+    schedule.on_message(0.0, 20, qos=1, has_rows=True)
+    schedule.on_message(0.2, 20, qos=0, has_rows=True)
+    assert schedule.due_s(20) == 0.25
+
+
+def test_no_flush_is_due_without_new_rows() -> None:
+    schedule = FlushSchedule(0.5)
+    schedule.on_message(0.0, 20, qos=1, has_rows=True)
+    schedule.on_flush(0.25, 20)
+    schedule.on_message(0.3, 21, qos=1, has_rows=False)
+    assert schedule.due_s(21) == math.inf
