@@ -2,7 +2,8 @@
 
 The encodings were chosen by measurement: zstd level 1, delta encoding for timestamps and integers, and dictionaries for
 strings and for floats that repeat. A dictionary shrinks rounded readings from 2.8 to 1.5 bytes, but doubles the time
-for floats that do not repeat.
+for floats that do not repeat. In files that are written in parts, which are kept for long, such dictionary columns get
+zstd level 5. That saves up to an eighth of their bytes, whereas other columns would gain next to nothing.
 
 Guarantees: none until `Storage.sync_files()`, which must be called before the file is committed. An unsynced file may
 be lost or truncated by a power loss. A file that is never committed is an orphan.
@@ -33,7 +34,14 @@ from lake.transaction_log.records import File
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
-__all__ = ["EXACT_DICTIONARIES", "ROW_GROUP_ROWS", "STATISTIC_CHARACTERS_MAX", "write_file", "write_parts"]
+__all__ = [
+    "EXACT_DICTIONARIES",
+    "PARTIAL_GROUP_ROWS",
+    "ROW_GROUP_ROWS",
+    "STATISTIC_CHARACTERS_MAX",
+    "write_file",
+    "write_parts",
+]
 
 ROW_GROUP_ROWS = 262_144
 PARTIAL_GROUP_ROWS = 65_536
@@ -46,6 +54,8 @@ EXACT_DICTIONARIES = "edgewater.exact_dictionaries"
 rows. An Arrow dictionary is written as it is instead: with its unused entries, and without those of later chunks."""
 
 _SAMPLE_ROWS = 8192
+_FAST_LEVEL = 1
+_COMPACT_LEVEL = 5
 _BUFFERED_BYTES = 4 * MIB
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY_US = 86_400_000_000
@@ -128,25 +138,26 @@ def _write_parquet(
 
     collected: list[Any] = []
     parts = iter(parts)
-    first = next(parts, schema.empty_table())
+    part = next(parts, schema.empty_table())
     is_mergeable = any(MERGE_RULE_KEY in (field.metadata or {}) for field in schema)
     group_rows = min(PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS) if is_mergeable else ROW_GROUP_ROWS
     collector = _StatisticsCollector(schema)
-    collector.add(first)
+    collector.add(part)
     with pq.ParquetWriter(
         output,
         schema,
         compression="zstd",
-        compression_level=1,
         store_schema=False,
         metadata_collector=collected,
         write_statistics=collector.bounded(is_whole=is_whole),
-        **_choose_encodings(first),
+        **_choose_encodings(part, is_whole=is_whole),
     ) as writer:
-        _write_part(writer, first, group_rows)
+        _write_part(writer, part, group_rows)
+        del part  # Free each part before the next one is built.
         for part in parts:
             collector.add(part)
             _write_part(writer, part, group_rows)
+            del part
         exact = [field.name for field in schema if pa.types.is_string(field.type)]
         writer.add_key_value_metadata({EXACT_DICTIONARIES: json.dumps(exact)})
     return collector.statistics(collected[0])
@@ -158,11 +169,13 @@ def _write_part(writer: pq.ParquetWriter, part: pa.Table, group_rows: int) -> No
     writer.write_table(part, row_group_size=max(1, math.ceil(part.num_rows / groups)))
 
 
-def _choose_encodings(rows: pa.Table) -> dict[str, Any]:
+def _choose_encodings(rows: pa.Table, *, is_whole: bool) -> dict[str, Any]:
     types = {field.name: _value_type(field.type) for field in rows.schema}
     delta = {name: "DELTA_BINARY_PACKED" for name, kind in types.items() if _suits_delta_encoding(kind)}
     dictionaries = [name for name in types if name not in delta and _suits_dictionary(rows.column(name))]
-    return {"use_dictionary": dictionaries, "column_encoding": delta}
+    compact = {name for name in dictionaries if not is_whole and pa.types.is_floating(types[name])}
+    levels = {name: _COMPACT_LEVEL if name in compact else _FAST_LEVEL for name in types} if compact else _FAST_LEVEL
+    return {"use_dictionary": dictionaries, "column_encoding": delta, "compression_level": levels}
 
 
 class _StatisticsCollector:

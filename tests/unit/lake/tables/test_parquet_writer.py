@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import math
+import random
+import weakref
+from collections.abc import Iterator
 from pathlib import Path
 
 import pyarrow as pa
@@ -11,7 +14,7 @@ import pytest
 
 from lake.stores.storage import DirectoryStorage
 from lake.tables.aggregate import partials_from
-from lake.tables.parquet_writer import STATISTIC_CHARACTERS_MAX, write_file
+from lake.tables.parquet_writer import STATISTIC_CHARACTERS_MAX, write_file, write_parts
 from lake.tables.schema import READINGS, columns_from_schema, conform_rows
 from lake.transaction_log.records import File
 from tests.kit.lake_rows import readings
@@ -30,6 +33,33 @@ def test_written_rows_round_trip_and_the_size_is_recorded(tmp_path: Path) -> Non
     assert pq.read_schema(path).equals(READINGS)
     assert pq.read_table(path).equals(rows.cast(READINGS))
     assert path.stat().st_size == file.size
+
+
+def test_rounded_values_take_fewer_bytes_in_a_file_that_is_written_in_parts(tmp_path: Path) -> None:
+    noise = random.Random(1)
+    series = [(20, 0.1), (50, 0.5), (300, 5), (1013, 0.1), (80, 0)]
+    values = [
+        round(noise.gauss(mean + math.sin(step / 230), spread), 1) for step in range(8000) for mean, spread in series
+    ]
+    rows = pa.table({"value": values})
+    whole, _ = _written(tmp_path, rows)
+    merged = write_parts(DirectoryStorage(tmp_path), rows.schema, [rows], "t", "staging", 1)
+    assert merged.size < whole.size
+    assert pq.read_table(tmp_path / "tables" / "t" / merged.path).equals(rows)
+
+
+def test_a_written_part_is_freed_before_the_next_one_is_built(tmp_path: Path) -> None:
+    built: list[weakref.ref[pa.Table]] = []
+
+    def build_part() -> pa.Table:
+        assert not any(part() is not None for part in built)
+        rows = pa.table({"value": [1.0]})
+        built.append(weakref.ref(rows))
+        return rows
+
+    parts: Iterator[pa.Table] = (build_part() for _ in range(3))
+    file = write_parts(DirectoryStorage(tmp_path), pa.schema([("value", pa.float64())]), parts, "t", "staging", 0)
+    assert file.stats["numRecords"] == 3
 
 
 def test_file_uses_zstd_delta_and_dictionary_encodings(tmp_path: Path) -> None:
