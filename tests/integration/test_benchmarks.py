@@ -25,6 +25,7 @@ from tests.kit.wait import DEADLINE_S
         ("job_memory.py", [], "each key has remembered its rows"),
         ("derived_tables.py", [], "each table equals its query"),
         pytest.param("gateway.py", [], "each answer is the function's", marks=pytest.mark.real),
+        ("soak.py", [], "the jobs' results are right, and no service restarted"),
         ("quiet.py", [], "all rows landed"),
         ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
         ("lake_speed.py", [], "each row that was landed is there once"),
