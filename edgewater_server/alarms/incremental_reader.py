@@ -99,6 +99,9 @@ class IncrementalReader:
 def stream_query_batches(
     relations: list[Relation], sql: str, parameters: Sequence[object] = ()
 ) -> Iterator[pa.RecordBatch]:
-    """Yield the result of a query in batches that are small enough to convert to Python rows."""
-    with stream_query(relations, sql, parameters, batch_rows=_BATCH_ROWS, keep=True) as result:
+    """Yield the result of a query in batches that are small enough to convert to Python rows.
+
+    `sql` must not contain SQL from users. One DuckDB instance then serves all queries, whichever files they read.
+    """
+    with stream_query(relations, sql, parameters, batch_rows=_BATCH_ROWS, is_checked=True) as result:
         yield from result

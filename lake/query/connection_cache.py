@@ -11,7 +11,7 @@ Edgewater's internal queries, for the console and for `where` conditions, use se
 
 Limits: a process caches the last `CACHED_DATABASES_MAX` instances, not counting the shared ones. Each has idle threads,
 about 20 MB of memory and no open file. Instances that no query is using are closed before a fork, because the child
-would wait for threads that it does not have.
+would wait for threads that it does not have. No instance is used for a new query after `AGE_MAX_S`.
 """
 
 from __future__ import annotations
@@ -24,11 +24,13 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock
+from time import monotonic
 from typing import Any
 
 from lake.query.spill import is_unused, spill_folder
 
 __all__ = [
+    "AGE_MAX_S",
     "CACHED_DATABASES_MAX",
     "BorrowedDatabase",
     "borrow_database",
@@ -38,6 +40,9 @@ __all__ = [
 ]
 
 CACHED_DATABASES_MAX = 4
+AGE_MAX_S = 300.0
+"""DuckDB keeps the footer of every file that an instance has read, 19 kB or more, even after the file is deleted. A
+busy lake gets thousands of new files an hour, so instances are replaced."""
 
 _STATEFUL_FUNCTION = re.compile(r"resource|logs|query|serialized|u&", re.IGNORECASE)
 """Matches parts of the names of DuckDB functions that register something, clear its log, or execute a string.
@@ -64,11 +69,14 @@ class _CachedDatabase:
     key: object
     connection: Any
     spill: Path
+    expires_at_s: float
 
 
 _cached_databases: list[_CachedDatabase] = []
-_shared_databases: dict[str, Any] = {}
-"""The instances for internal queries, by purpose. Each is closed when neither this dict nor a query refers to it."""
+_shared_databases: dict[str, tuple[Any, float]] = {}
+"""The instances for internal queries and when they expire, by purpose.
+
+Each is closed when neither this dict nor a query refers to it."""
 _lock = Lock()
 
 
@@ -84,6 +92,7 @@ def is_stateless_query(sql: str) -> bool:
 @contextmanager
 def borrow_database(key: object, connect: Callable[[], Any]) -> Iterator[BorrowedDatabase]:
     """Lend the cached instance with an equal `key`, or a new one from `connect`. A key of None disables caching."""
+    _close_expired()
     with ExitStack() as folder:
         entry = None if key is None else _pop_cached(key)
         if entry is not None:
@@ -95,7 +104,7 @@ def borrow_database(key: object, connect: Callable[[], Any]) -> Iterator[Borrowe
         is_new = entry is None
         if entry is None:
             spill = folder.enter_context(spill_folder())
-            entry = _CachedDatabase(key, connect(), spill)
+            entry = _CachedDatabase(key, connect(), spill, monotonic() + AGE_MAX_S)
         # A new instance lends its root connection. A cached one lends a fresh connection, so that per-connection
         # settings of earlier queries, such as the seed of random(), do not apply.
         borrowed = BorrowedDatabase(entry.connection if is_new else entry.connection.cursor(), entry.spill, is_new)
@@ -111,6 +120,17 @@ def borrow_database(key: object, connect: Callable[[], Any]) -> Iterator[Borrowe
                 _add_to_cache(entry)
             else:
                 entry.connection.close()
+
+
+def _close_expired() -> None:
+    now_s = monotonic()
+    with _lock:
+        for name in [name for name, (_, expires_at_s) in _shared_databases.items() if expires_at_s <= now_s]:
+            del _shared_databases[name]
+        expired = [entry for entry in _cached_databases if entry.expires_at_s <= now_s]
+        _cached_databases[:] = [entry for entry in _cached_databases if entry.expires_at_s > now_s]
+    for entry in expired:
+        entry.connection.close()
 
 
 def _pop_cached(key: object) -> _CachedDatabase | None:
@@ -131,11 +151,12 @@ def _add_to_cache(entry: _CachedDatabase) -> None:
 
 @contextmanager
 def open_shared_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
-    """Open a connection to the shared instance `name`, which `connect` creates on first use."""
+    """Open a connection to the shared instance `name`, which `connect` creates if there is none."""
+    _close_expired()
     with _lock:
         if name not in _shared_databases:
-            _shared_databases[name] = connect()
-        cursor = _shared_databases[name].cursor()
+            _shared_databases[name] = connect(), monotonic() + AGE_MAX_S
+        cursor = _shared_databases[name][0].cursor()
     try:
         yield cursor
     finally:

@@ -34,7 +34,7 @@ class QueryDeadline:
         self._timeout_s = timeout_s
         self._woken = threading.Event()
         self._finished = threading.Event()
-        self._thread = threading.Thread(target=self._watch, name="lake-query-deadline", daemon=True)
+        self._thread: threading.Thread | None = None
         # A program that handles SIGINT in its own way keeps doing so.
         self._handles_sigint = (
             threading.current_thread() is threading.main_thread()
@@ -45,6 +45,8 @@ class QueryDeadline:
         if self._handles_sigint:
             signal.signal(signal.SIGINT, self._on_sigint)
         if self._handles_sigint or self._timeout_s is not None:
+            # A thread that is never run would keep this object and its connection until a garbage collection.
+            self._thread = threading.Thread(target=self._watch, name="lake-query-deadline", daemon=True)
             self._thread.start()
         return self
 
@@ -53,7 +55,7 @@ class QueryDeadline:
     ) -> None:
         self._finished.set()
         self._woken.set()
-        if self._thread.ident is not None:
+        if self._thread is not None:
             self._thread.join()
         if self._handles_sigint:
             signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -3,14 +3,14 @@
 A Parquet dictionary may lack values that rows have, and may have values that no row has. It is used only where the
 writer has vouched for it (`parquet_writer.EXACT_DICTIONARIES`), as in compacted files. Otherwise the column is read.
 
-Limits: the values of `FILES_CACHED` files are cached.
+Limits: the values of up to `FILES_CACHED` files are cached, but for each table only of the files last asked for.
 """
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
@@ -51,11 +51,20 @@ def distinct_values(
     with ThreadPoolExecutor(min(_THREADS, (os.cpu_count() or 1) * 2)) as pool:
         read = dict(zip(new, pool.map(lambda file: _read_values(file, filesystem, column), new), strict=True))
     if keep:
+        _forget_other_files(cached, column)
         if len(_cache) + len(read) > FILES_CACHED:
             _cache.clear()
         _cache.update({(file, column): values for file, values in read.items()})
     result = {value for values in (cached | read).values() for value in values or ()}
     return sorted(result if held is None else result.union(pc.unique(held).drop_null().to_pylist()))
+
+
+def _forget_other_files(files: Collection[str], column: str) -> None:
+    """Drop the entries of all other files in the folders of `files`, which compaction has probably replaced."""
+    folders = {file.rpartition("/")[0] for file in files}
+    for file, cached_column in _cache.copy():
+        if cached_column == column and file not in files and file.rpartition("/")[0] in folders:
+            _cache.pop((file, column), None)
 
 
 def _read_values(file: str, filesystem: FileSystem | None, column: str) -> tuple[str, ...]:
