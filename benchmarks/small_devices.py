@@ -1,13 +1,17 @@
-"""Measure the cost per reading when many small devices each send single-reading messages.
+"""Compare Edgewater with Telegraf on bursts of MQTT messages, from single readings to batches of 1,000.
 
-    python benchmarks/small_devices.py [--devices 100 1000 10000 100000] [--readings 100000] [--runs 3]
-    python benchmarks/small_devices.py --batch 1000 --readings 2000000 --devices 100 --kinds agents Telegraf
+    python benchmarks/small_devices.py [--cases agents-1000 json-1] [--runs 3] [--telegraf PATH]
+    python benchmarks/small_devices.py --cases agents-1 --devices 100000 --readings 200000
     python benchmarks/small_devices.py --quick
 
-The same burst goes through Mosquitto, or the embedded broker if Mosquitto is missing. It is sent as third-party JSON
-through a mapping, as agent batches through a bridge and, if `telegraf` is on PATH, into Telegraf's Parquet output. The
-output shows medians of readings per second until a query sees them all, and each process's CPU microseconds per
-reading. One client publishes for all devices. devices.py measures the cost of connections.
+A case is named after its format and the readings in a message. In the `json` cases both programs get the same JSON. In
+the `agents` cases each gets its own best format: Edgewater the agent's binary columns, and Telegraf line protocol.
+Telegraf is left out if it is not installed. It needs the plugins mqtt_consumer and parquet.
+
+One client publishes ready-made messages for all devices through Mosquitto, or through the embedded broker if Mosquitto
+is missing, and is not counted. The time runs until a reader can have every reading: for Edgewater until a query sees
+them, and for Telegraf until it has closed its Parquet file. The programs take turns, and the output shows medians.
+devices.py measures the cost of connections.
 
 The exit status is 1 if a reading is missing or duplicated. At most `--window` publishes are in flight, and a run times
 out after TIMEOUT_S.
@@ -16,6 +20,7 @@ out after TIMEOUT_S.
 from __future__ import annotations
 
 import argparse
+import os
 import shutil
 import signal
 import struct
@@ -24,16 +29,18 @@ import sys
 import tempfile
 import time
 from array import array
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
+import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.measure import Meter, median, row, usage
+from benchmarks.measure import Cost, Meter, median, row, usage
 from benchmarks.mqtt_broker import Client, packet, text
 from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch
@@ -50,67 +57,130 @@ START_MS = 1_790_000_000_000
 TIMEOUT_S = 300.0
 _PUBACK_BYTES = 4
 CONFIG = '[[mappings]]\nname = "bench"\ntopic = "plant/+/state"\ndevice = "{1}"\ntime = "at"\n'
+NAMES = ("temperature", "humidity", "pressure", "power", "battery")
 TELEGRAF = """
 [agent]
-  interval = "1s"
-  flush_interval = "500ms"
-  metric_batch_size = 10000
-  metric_buffer_limit = 2000000
+  flush_interval = "100ms"
+  metric_batch_size = 5000
+  metric_buffer_limit = {buffer}
   omit_hostname = true
-  quiet = true
+[[outputs.parquet]]
+  directory = "{directory}"
 [[inputs.mqtt_consumer]]
   servers = ["tcp://127.0.0.1:{port}"]
   topics = ["plant/+/state"]
+  topic_tag = ""
   client_id = "telegraf"
   persistent_session = true
   qos = 1
   max_undelivered_messages = 10000
+"""
+TELEGRAF_FORMATS = {
+    "agents": 'data_format = "influx"',
+    "json": """
   data_format = "json"
   json_time_key = "at"
   json_time_format = "unix_ms"
   [[inputs.mqtt_consumer.topic_parsing]]
     topic = "plant/+/state"
     tags = "_/device/_"
-[[outputs.parquet]]
-  directory = "{directory}"
-"""
+""",
+}
+TELEGRAF_ENVIRONMENT = {"GOGC": "400"}
+"""Fewer garbage collections make Telegraf faster, and cost it memory."""
 Message = tuple[bytes, bytes]
-"""Topic, as MQTT has it, and payload."""
+"""The topic as MQTT encodes it, and the payload."""
+Point = tuple[int, range]
+"""A time in milliseconds, and the numbers of the readings taken then. Reading n has the value n + 0.5."""
 
 
-def json_messages(devices: int, readings: int, batch: int) -> Iterator[Message]:
-    """`batch` readings each, whose values say which they are."""
-    topics = [text(f"plant/device-{number}/state") for number in range(devices)]
-    for number in range(readings // batch):
-        turn, device = divmod(number, devices)
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A burst. Each message has `times` timestamps, with `names` readings at each."""
+
+    kind: str
+    devices: int
+    readings: int
+    times: int = 1
+    names: int = 1
+
+    @property
+    def batch(self) -> int:
+        """The number of readings in a message."""
+        return self.times * self.names
+
+    def plan_messages(self) -> Iterator[tuple[int, int, list[Point]]]:
+        """Yield each message's device, its number among that device's messages, and its content."""
+        for number in range(self.readings // self.batch):
+            turn, device = divmod(number, self.devices)
+            firsts = enumerate(range(number * self.batch, (number + 1) * self.batch, self.names), turn * self.times)
+            yield device, turn, [(START_MS + tick, range(first, first + self.names)) for tick, first in firsts]
+
+
+CASES = {
+    "agents-1000": Case("agents", 100, 3_000_000, times=1000),
+    "agents-5": Case("agents", 1000, 300_000, names=5),
+    "agents-1": Case("agents", 10_000, 60_000),
+    "json-1000": Case("json", 100, 1_000_000, times=1000),
+    "json-5": Case("json", 1000, 400_000, names=5),
+    "json-1": Case("json", 100, 80_000),
+    "json-1-many": Case("json", 10_000, 80_000),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One burst through one program: its duration, each process's cost, and whether each reading arrived once."""
+
+    seconds: float
+    costs: Mapping[str, Cost]
+    is_right: bool
+
+
+def json_messages(case: Case) -> Iterator[Message]:
+    """Encode a burst as JSON: an object for each time, in an array if a message has several."""
+    for device, _, points in case.plan_messages():
         items = [
-            b'{"at":%d,"temperature":%d.5}' % (START_MS + turn * batch + n, number * batch + n) for n in range(batch)
+            f'{{"at":{at_ms},' + ",".join(f'"{name}":{n}.5' for name, n in zip(NAMES, numbers, strict=False)) + "}"
+            for at_ms, numbers in points
         ]
-        yield topics[device], items[0] if batch == 1 else b"[%s]" % b",".join(items)
+        yield text(f"plant/device-{device}/state"), (items[0] if len(items) == 1 else f"[{','.join(items)}]").encode()
 
 
-def agent_messages(devices: int, readings: int, batch: int) -> Iterator[Message]:
-    """The same as batches of agents."""
-    names = [f"agent-{number}" for number in range(devices)]
-    topics = [text(batch_topic(name)) for name in names]
+def line_messages(case: Case) -> Iterator[Message]:
+    """Encode a burst in InfluxDB's line protocol, with a line for each time."""
+    for device, _, points in case.plan_messages():
+        lines = [
+            f"r,device=device-{device} "
+            + ",".join(f"{name}={n}.5" for name, n in zip(NAMES, numbers, strict=False))
+            + f" {at_ms}000000"
+            for at_ms, numbers in points
+        ]
+        yield text(f"plant/device-{device}/state"), "\n".join(lines).encode()
+
+
+def agent_messages(case: Case) -> Iterator[Message]:
+    """Encode a burst as the batches that agents send."""
     epoch = new_epoch(time.time_ns() // 1000, 1, 0)
-    for number in range(readings // batch):
-        turn, device = divmod(number, devices)
+    for device, turn, points in case.plan_messages():
         columns = [
-            timestamp_column("ts", array("q", [(START_MS + turn * batch + n) * 1000 for n in range(batch)])),
-            dictionary_column("name", array("B", [0] * batch), ("temperature",)),
-            float_column("value", array("d", [number * batch + n + 0.5 for n in range(batch)])),
+            timestamp_column("ts", array("q", [at_ms * 1000 for at_ms, numbers in points for _ in numbers])),
+            dictionary_column("name", array("B", [*range(case.names)] * case.times), NAMES[: case.names]),
+            float_column("value", array("d", [n + 0.5 for _, numbers in points for n in numbers])),
         ]
-        body = encode_columns(columns)
-        yield (
-            topics[device],
-            encode_batch(body, device=names[device], epoch=epoch, seq=turn + 1, rows=batch, stream="readings"),
-        )
+        name, body = f"device-{device}", encode_columns(columns)
+        batch = encode_batch(body, device=name, epoch=epoch, seq=turn + 1, rows=case.batch, stream="readings")
+        yield text(batch_topic(name)), batch
+
+
+def has_each_reading_once(values: pa.ChunkedArray, readings: int) -> bool:
+    """Return True if `values` are those of the readings 0 to `readings` - 1, in any order."""
+    expected = pc.add(pa.array(range(readings), pa.int64()), 0.5)
+    return bool(values.combine_chunks().sort().equals(expected))
 
 
 def publish(port: int, messages: Sequence[Message], window: int) -> None:
-    """Publish with QoS 1, `window` at once, and wait for all acknowledgements. In few writes and reads: what the sender
-    takes of the processors is missing for who is measured."""
+    """Publish with QoS 1, `window` at once, in few writes and reads so that the sender takes little CPU."""
     with Client(port, "bench").socket as connection:
         connection.settimeout(TIMEOUT_S)
         for first in range(0, len(messages), window):
@@ -124,110 +194,125 @@ def publish(port: int, messages: Sequence[Message], window: int) -> None:
                 left -= len(read)
 
 
-def run(kind: str, devices: int, arguments: argparse.Namespace) -> dict[str, float]:
-    """One burst through the product: readings a second, CPU microseconds a reading of each part, and `wrong`."""
+def run_edgewater(case: Case, window: int) -> Run:
+    """Send the burst through a mapping or a bridge, the embedded log and a worker into the lake."""
+    messages = list((json_messages if case.kind == "json" else agent_messages)(case))
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         folder = Path(name)
-        run_dir, place = folder / "run", folder / "lake"
-        with broker(folder) as mqtt, EmbeddedLog(folder / "log", run_dir) as log:
-            (folder / "edgewater.toml").write_text(CONFIG)
-            part = ["mapping", "run", "--config", folder / "edgewater.toml"] if kind == "JSON" else ["bridge", "run"]
+        run_dir, place, config = folder / "run", folder / "lake", folder / "edgewater.toml"
+        with create_broker(folder) as mqtt, EmbeddedLog(folder / "log", run_dir) as log:
+            config.write_text(CONFIG)
+            part = ["mapping", "run", "--config", str(config)] if case.kind == "json" else ["bridge", "run"]
             servers = ["--bootstrap-servers", log.bootstrap_servers, "--run-dir", run_dir]
             first = Product(run_dir, part[0], edgewater(*part, "--mqtt", mqtt.url, *servers), end_timeout_s=60)
-            worker = Product(
-                run_dir, "worker", edgewater("worker", "run", "--lake", place, *servers), end_timeout_s=60
-            )  # fmt: skip
+            worker = Product(run_dir, "worker", edgewater("worker", "run", "--lake", place, *servers), end_timeout_s=60)
             with first, worker:
                 until(lambda: (first.status() or {}).get("ready"), 60, f"{part[0]} ready")
                 until(lambda: (worker.status() or {}).get("partitions"), 60, "the worker's partitions")
-                messages = list(
-                    (json_messages if kind == "JSON" else agent_messages)(devices, arguments.readings, arguments.batch)
-                )
                 pids = {"broker": mqtt.pid, part[0]: first.pid, "log": log.pid, "worker": worker.pid}
                 meter, began_s = Meter(pids), time.monotonic()
-                publish(mqtt.port, messages, arguments.window)
-                until(lambda: there(place) >= arguments.readings, TIMEOUT_S, "all readings in the lake", poll_s=0.1)
+                publish(mqtt.port, messages, window)
+                until(lambda: count_landed(place) >= case.readings, TIMEOUT_S, "all readings in the lake", poll_s=0.1)
                 seconds, costs = time.monotonic() - began_s, meter.stop()
             with lake.open(place) as here:
-                found = here.query("SELECT count(*) AS n, count(DISTINCT (device, value)) AS d FROM readings").dicts()
-    wrong = found != [{"n": arguments.readings, "d": arguments.readings}]
-    each = {part: cost.cpu_s / arguments.readings * 1e6 for part, cost in costs.items()}
-    return {"rate": arguments.readings / seconds, "wrong": wrong, **each}
+                values = here.query("SELECT value FROM readings").arrow()["value"]
+    return Run(seconds, costs, has_each_reading_once(values, case.readings))
 
 
-def there(place: Path) -> int:
-    """Readings that a query sees."""
+def count_landed(place: Path) -> int:
+    """Return the number of readings that a query sees."""
     return landed_rows(place) if (place / "lake.json").exists() else 0
 
 
-def broker(folder: Path) -> EmbeddedMqtt | Mosquitto:
-    """Not started."""
+def create_broker(folder: Path) -> EmbeddedMqtt | Mosquitto:
+    """Return a broker that is not started yet."""
     if mosquitto_binary():
         return Mosquitto(folder / "mosquitto", in_flight_max=10_000, queue_messages_max=2_000_000)
     return EmbeddedMqtt(folder / "run")
 
 
-def telegraf(devices: int, arguments: argparse.Namespace) -> dict[str, float]:
-    """The same JSON burst into Telegraf's Parquet files, which can be read once it has ended."""
-    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, broker(Path(name)) as mqtt:
-        files, config = Path(name) / "files", Path(name) / "telegraf.conf"
-        config.write_text(TELEGRAF.format(port=mqtt.port, directory=files))
-        messages = list(json_messages(devices, arguments.readings, arguments.batch))
-        with subprocess.Popen(["telegraf", "--config", str(config)], stderr=subprocess.DEVNULL) as process:
-            time.sleep(2)  # it says nothing when it has subscribed; its session is persistent
-            meter, began_s = Meter({"broker": mqtt.pid, "telegraf": process.pid}), time.monotonic()
-            publish(mqtt.port, messages, arguments.window)
-            ended_s = quiet(lambda: usage(process.pid).cpu_s)
-            costs, closing_s = meter.stop(), time.monotonic()
-            process.send_signal(signal.SIGTERM)
-            process.wait(TIMEOUT_S)
+def run_telegraf(case: Case, window: int, program: str) -> Run:
+    """Send the burst into Telegraf's Parquet file, which can be read only after Telegraf has ended."""
+    messages = list((json_messages if case.kind == "json" else line_messages)(case))
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, create_broker(Path(name)) as mqtt:
+        files, config, log = (Path(name) / file for file in ("files", "telegraf.conf", "telegraf.log"))
+        # Telegraf drops metrics when its buffer is full, so the buffer holds all that can be in flight.
+        settings = TELEGRAF.format(port=mqtt.port, directory=files, buffer=min(case.readings, 20_000 * case.times))
+        config.write_text(settings + TELEGRAF_FORMATS[case.kind])
+        command, environment = [program, "--config", str(config)], os.environ | TELEGRAF_ENVIRONMENT
+        with log.open("w") as output, subprocess.Popen(command, stderr=output, env=environment) as process:
+            try:
+                until(lambda: "Connected" in log.read_text() or process.poll() is not None, 60, "Telegraf to connect")
+                if process.poll() is not None:
+                    raise SystemExit(f"Telegraf did not start:\n{log.read_text()}")
+                time.sleep(1)  # It subscribes after connecting, and does not log that.
+                meter, began_s = Meter({"broker": mqtt.pid, "telegraf": process.pid}), time.monotonic()
+                publish(mqtt.port, messages, window)
+                ended_s = wait_until_idle(lambda: usage(process.pid).cpu_s)
+                costs, closing_s = meter.stop(), time.monotonic()
+            finally:
+                process.send_signal(signal.SIGTERM)
+                process.wait(TIMEOUT_S)
             seconds = ended_s - began_s + time.monotonic() - closing_s
-        wrong = ds.dataset(files).count_rows() != arguments.readings
-    each = {part: cost.cpu_s / arguments.readings * 1e6 for part, cost in costs.items()}
-    return {"rate": arguments.readings / seconds, "wrong": wrong, **each}
+        columns = ds.dataset(files).to_table(NAMES[: case.names]).columns
+    values = pa.chunked_array([chunk for column in columns for chunk in column.chunks], pa.float64())
+    return Run(seconds, costs, has_each_reading_once(values, case.readings))
 
 
-def quiet(cpu_s: Callable[[], float]) -> float:
-    """When a process stopped to work, seen a second later."""
+def wait_until_idle(cpu_s: Callable[[], float]) -> float:
+    """Wait until a process has used next to no CPU for a second, and return when it last worked."""
     worked_s, last = time.monotonic(), cpu_s()
     while time.monotonic() < worked_s + 1:
         time.sleep(0.02)
-        if (now := cpu_s()) > last + 0.01:
+        if (now := cpu_s()) > last + 0.015:
             worked_s, last = time.monotonic(), now
     return worked_s
 
 
+def format_row(name: str, case: Case, program: str, runs: Mapping[str, Sequence[Run]]) -> str:
+    """Return one program's medians in one case. `runs` has the runs of both programs."""
+    own = runs[program]
+    rates = [case.readings / run.seconds for run in own]
+    ratio = median(run.seconds for run in runs.get("Telegraf", ())) / median(run.seconds for run in own)
+    parts = {part: median(run.costs[part].cpu_s for run in own) / case.readings * 1e6 for part in own[0].costs}
+    peak_mb = median(sum(cost.peak_mb for part, cost in run.costs.items() if part != "broker") for run in own)
+    spread, listed = f"{min(rates):,.0f} to {max(rates):,.0f}", ", ".join(f"{p} {us:.2f}" for p, us in parts.items())
+    return row(name, case.devices, program, median(rates), spread, ratio, sum(parts.values()), listed, peak_mb)
+
+
 def main() -> int:
-    """Parse the command line, measure in turns, print."""
+    """Measure each case, print its rows, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--devices", type=int, nargs="+", default=[100, 1000, 10_000, 100_000])
-    parser.add_argument("--readings", type=int, default=100_000)
-    parser.add_argument("--batch", type=int, default=1, help="readings a message")
+    parser.add_argument("--cases", nargs="+", choices=list(CASES), default=list(CASES))
+    parser.add_argument("--devices", type=int, help="instead of each case's own number")
+    parser.add_argument("--readings", type=int, help="instead of each case's own number")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--window", type=int, default=1000)
-    parser.add_argument("--kinds", nargs="+", default=["JSON", "agents", "Telegraf"])
+    parser.add_argument("--telegraf", default=shutil.which("telegraf"), metavar="PATH", help="default: from PATH")
     parser.add_argument("--quick", action="store_true", help="a second's worth, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.devices, arguments.readings, arguments.runs = [50], 500, 1
-    kinds = [kind for kind in arguments.kinds if kind != "Telegraf" or shutil.which("telegraf")]
-    found: dict[tuple[int, str], list[dict[str, Any]]] = {}
-    for _ in range(arguments.runs):
-        for devices in arguments.devices:
-            for kind in kinds:
-                one = telegraf(devices, arguments) if kind == "Telegraf" else run(kind, devices, arguments)
-                found.setdefault((devices, kind), []).append(one)
-    print(row("devices", "sent as", "readings/s", "CPU us a reading", "of which"))
-    print(row(*["---"] * 5))
-    for (devices, kind), runs in found.items():
-        parts = {part: median(one[part] for one in runs) for part in runs[0] if part not in ("rate", "wrong")}
-        listed = ", ".join(f"{part} {us:.1f}" for part, us in parts.items())
-        print(row(devices, kind, median(one["rate"] for one in runs), sum(parts.values()), listed))
-    if any(one["wrong"] for runs in found.values() for one in runs):
-        print("WRONG: readings are missing or there twice")
-        return 1
-    print(f"\n{arguments.readings:,} readings a run; each is there once")
-    return 0
+        arguments.cases, arguments.devices, arguments.readings, arguments.runs = ["agents-5", "json-5"], 50, 500, 1
+    print(row("case", "devices", "program", "readings/s", "range", "/ Telegraf", "CPU us each", "of which", "peak MB"))
+    print(row(*["---"] * 9))
+    is_right = True
+    for name in arguments.cases:
+        case = CASES[name]
+        readings = max(1, (arguments.readings or case.readings) // case.batch) * case.batch
+        case = replace(case, devices=arguments.devices or case.devices, readings=readings)
+        runs: dict[str, list[Run]] = {}
+        for _ in range(arguments.runs):
+            runs.setdefault("Edgewater", []).append(run_edgewater(case, arguments.window))
+            if arguments.telegraf:
+                runs.setdefault("Telegraf", []).append(run_telegraf(case, arguments.window, arguments.telegraf))
+        for program, own in runs.items():
+            print(format_row(name, case, program, runs), flush=True)
+            if not all(run.is_right for run in own):
+                print(f"WRONG: {program} has lost or duplicated readings in {name}")
+                is_right = False
+    if is_right:
+        print("\nthe readings were compared by value, and each is there once")
+    return 0 if is_right else 1
 
 
 if __name__ == "__main__":
