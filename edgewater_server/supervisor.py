@@ -84,6 +84,7 @@ class Service:
     orphan_signal: signal.Signals = signal.SIGTERM
     """The signal that the child receives when the supervisor dies."""
     working_dir: Path | None = None
+    pass_fds: Sequence[int] = ()
     failure: str = ""
     """Why an optional child keeps failing. It is cleared once the child is ready and has run for STABLE_AFTER_S."""
     process: subprocess.Popen[bytes] | None = None
@@ -183,6 +184,7 @@ class Supervisor:
                 stdout=log,
                 stderr=log,
                 cwd=service.working_dir,
+                pass_fds=service.pass_fds,
                 env={**os.environ, "PYTHONUNBUFFERED": "1", **copies, **service.environment},
                 # A Ctrl-C in the terminal reaches the supervisor only, which then ends the children in order.
                 start_new_session=True,

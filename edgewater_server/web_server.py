@@ -6,7 +6,6 @@ In each request, `scope["state"]["certificate"]` is the common name of the clien
 from __future__ import annotations
 
 import contextlib
-import socket
 import ssl
 from collections.abc import Iterator
 from typing import Any
@@ -14,20 +13,7 @@ from typing import Any
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from edgewater.system.listen_addresses import listen_error
-
-__all__ = ["WebServer", "open_listener"]
-
-
-def open_listener(host: str, port: int) -> socket.socket:
-    """Return a listening TCP socket. Raise StopError if the address cannot be bound."""
-    try:
-        listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
-    except OSError as error:
-        raise listen_error(host, port, error) from None
-    # Accepted connections inherit this option. Without it, a response body is sent 40 ms after its headers.
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return listener
+__all__ = ["WebServer"]
 
 
 class _ClientCertificateProtocol(H11Protocol):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import time
 from pathlib import Path
 
 __all__ = ["is_alive", "memory_bytes"]
@@ -41,9 +42,7 @@ def _read_stat(pid: int) -> tuple[str, float] | None:
     with contextlib.suppress(OSError, ValueError, IndexError):
         # The process name in parentheses may contain any character, so split after the last parenthesis.
         fields = (_PROC / str(pid) / "stat").read_text("utf-8", "replace").rpartition(")")[2].split()
-        booted_at_s = next(
-            float(line.split()[1]) for line in (_PROC / "stat").read_text().splitlines() if line.startswith("btime ")
-        )
+        booted_at_s = time.clock_gettime(time.CLOCK_REALTIME) - time.clock_gettime(time.CLOCK_BOOTTIME)
         return fields[0], booted_at_s + int(fields[19]) / os.sysconf("SC_CLK_TCK")
     return None
 

@@ -19,7 +19,8 @@ from pathlib import Path
 from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals_in_loop
-from edgewater_server.web_server import WebServer, open_listener
+from edgewater_server.listener import open_listener, take_inherited_listener
+from edgewater_server.web_server import WebServer
 
 from .app import ConsoleApp
 from .auth import Authenticator
@@ -44,7 +45,7 @@ def run_console(directory: Path, host: str, port: int, run_dir: Path | None, rea
     _lower_cpu_priority()
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]
-    with open_listener(host, port) as listener:
+    with take_inherited_listener() or open_listener(host, port) as listener:
         return asyncio.run(_serve(directory, host, listener, run_dir, ready))
 
 

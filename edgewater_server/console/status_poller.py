@@ -2,8 +2,7 @@
 
 The values are for display only. They are what each service last wrote to its status file, so they may be out of date.
 
-Limits: the history has HISTORY_POINTS_MAX points. The lake is read only while someone has the overview open, because
-its libraries take a lot of memory.
+Limits: the lake is read only while someone has the overview open, because its libraries take a lot of memory.
 """
 
 from __future__ import annotations
@@ -14,19 +13,18 @@ from collections import deque
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater_server.status.raw_values import StackObservation
+from edgewater_server.status.raw_values import StackObservation, as_mapping
 from edgewater_server.status.reader import LakeStatsReader, get_lake_location, observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import LakeStats, StatusReport
 
-from .overview import EmptyOverview, Overview, OverviewProblem, build_overview, get_row_rates
+from .overview import EmptyOverview, Overview, build_overview
+from .overview_history import OverviewHistory
 
 __all__ = ["POLL_INTERVAL_S", "StatusPoller"]
 
 POLL_INTERVAL_S = 2.0
 RATE_WINDOW_POLLS = 5
-HISTORY_INTERVAL_S = 15.0
-HISTORY_POINTS_MAX = 120
 VIEWER_TIMEOUT_S = 10.0
 
 
@@ -39,9 +37,7 @@ class StatusPoller:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._samples: deque[StackObservation] = deque(maxlen=RATE_WINDOW_POLLS)
-        self._history: deque[tuple[float | None, float | None]] = deque(maxlen=HISTORY_POINTS_MAX)
-        self._history_at_s = 0.0
-        self._since: dict[str, float | None] | None = None
+        self._history: OverviewHistory | None = None
         self._lake: LakeStatsReader | None = None
         self._last_viewed_s = float("-inf")
         self._document: StatusReport | None = None
@@ -64,13 +60,8 @@ class StatusPoller:
                 return
             document = build_status_report(sample, self._samples[0] if self._samples else None)
             self._samples.append(sample)
-            if sample.at_s >= self._history_at_s + HISTORY_INTERVAL_S:
-                self._history_at_s = sample.at_s
-                self._history.append(get_row_rates(document))
             overview = build_overview(document)
-            self._add_start_times(overview["needs"], sample.at_s)
-            overview["log"]["past"] = [log for log, _ in self._history]
-            overview["lake"]["past"] = [lake for _, lake in self._history]
+            self._add_history(overview, sample)
             self._document = document
             self._overview = overview
 
@@ -81,15 +72,15 @@ class StatusPoller:
             self._lake = LakeStatsReader(get_lake_location(self.directory, observe_stack(self.directory)))
         return self._lake()
 
-    def _add_start_times(self, problems: list[OverviewProblem], now_s: float) -> None:
-        """Set `since` on each problem to when it was first seen, or to None if it existed at the first poll."""
-        is_first_poll = self._since is None
-        previous = self._since or {}
-        self._since = {
-            problem["title"]: previous.get(problem["title"], None if is_first_poll else now_s) for problem in problems
-        }
-        for problem in problems:
-            problem["since"] = self._since[problem["title"]]
+    def _add_history(self, overview: Overview, sample: StackObservation) -> None:
+        if self._history is None:
+            up = sample.files["up"] if sample.alive.get("up") else {}
+            self._history = OverviewHistory(as_mapping(up.get("history")))
+        self._history.add(sample, [problem["title"] for problem in overview["needs"]])
+        for problem in overview["needs"]:
+            problem["since"] = self._history.since[problem["title"]]
+        overview["log"]["past"] = [log for log, _ in self._history.rates]
+        overview["lake"]["past"] = [lake for _, lake in self._history.rates]
 
     def get_overview(self) -> Overview | EmptyOverview:
         """Return the latest overview, and note that someone is viewing it."""

@@ -23,7 +23,8 @@ from edgewater.system.listen_addresses import client_host, format_host_port, is_
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals_in_loop
 from edgewater.tls.identity import identity_file_versions, server_context
-from edgewater_server.web_server import WebServer, open_listener
+from edgewater_server.listener import open_listener, take_inherited_listener
+from edgewater_server.web_server import WebServer
 
 from .app import GatewayApp
 from .call_rules import read_call_rules
@@ -35,6 +36,8 @@ from .sites import SiteDirectory
 __all__ = ["run_gateway"]
 
 _SHUTDOWN_TIMEOUT_S = 10
+_CONNECT_TIMEOUT_S = 3.0
+"""How long the call that has started this gateway waits for the connections to the brokers."""
 _STATUS_ITEMS_MAX = 50
 
 log = logging.getLogger("edgewater.gateway")
@@ -47,13 +50,18 @@ def run_gateway(settings: GatewaySettings, rules: Path | None, ready: Callable[[
             f"a gateway at {settings.host} would let anybody run functions; give it an identity: "
             "edgewater ca issue service:gateway --host NAME --out FOLDER"
         )
-    with open_listener(settings.host, settings.port) as listener:
-        asyncio.run(_serve(settings, rules, listener, ready))
+    inherited = take_inherited_listener()
+    with inherited or open_listener(settings.host, settings.port) as listener:
+        asyncio.run(_serve(settings, rules, listener, ready, _CONNECT_TIMEOUT_S if inherited else 0.0))
     return 0
 
 
 async def _serve(
-    settings: GatewaySettings, rules: Path | None, listener: socket.socket, ready: Callable[[str], None]
+    settings: GatewaySettings,
+    rules: Path | None,
+    listener: socket.socket,
+    ready: Callable[[str], None],
+    connect_timeout_s: float,
 ) -> None:
     identity = Path(settings.identity) if settings.identity else None
     devices = DeviceClient(
@@ -66,7 +74,16 @@ async def _serve(
     gateway.rules = read_call_rules(rules)
     server = WebServer(gateway, server_context(identity) if identity else None, _SHUTDOWN_TIMEOUT_S)
     handle_stop_signals_in_loop(asyncio.get_running_loop(), lambda: setattr(server, "should_exit", True))
-    serving = asyncio.create_task(server.serve([listener]))
+
+    async def serve_when_connected() -> None:
+        deadline_s = time.monotonic() + connect_timeout_s
+        while time.monotonic() < deadline_s and not server.should_exit:
+            if all(broker.connected for broker in devices.brokers):
+                break
+            await asyncio.sleep(0.02)
+        await server.serve([listener])
+
+    serving = asyncio.create_task(serve_when_connected())
     url = (
         f"{'https' if identity else 'http'}://{format_host_port(client_host(settings.host), listener.getsockname()[1])}"
     )

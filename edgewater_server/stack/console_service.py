@@ -14,6 +14,7 @@ from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
 from edgewater_server.console.addresses import format_remote_access_hint, list_reachable_addresses
 from edgewater_server.console.users import has_users
+from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack
 from edgewater_server.status.data_directory import check_port, find_free_ports
 from edgewater_server.supervisor import Service
@@ -38,7 +39,8 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str) -> in
     command = edgewater_command(
         "console", "--dir", stack.directory, "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
     )
-    stack.supervisor.start(Service("console", command, group="services", needed=False))
+    service = Service("console", command, group="services", needed=False)
+    start_on_demand(stack.supervisor, service, host, port, host=host, port=port)
     return port
 
 

@@ -15,6 +15,7 @@ from edgewater.system.own_command import edgewater_command
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.gateway.settings import PORT, GatewaySettings
 from edgewater_server.stack.configuration import as_environment
+from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.status.data_directory import check_port, find_free_ports
 from edgewater_server.supervisor import Service
@@ -52,5 +53,11 @@ def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: Mapping[
     # All settings go into the environment: broker URLs can contain passwords, and a restarted gateway must take only
     # its [[calls]] rules from a file that was saved in the meantime.
     environment = as_environment("gateway", values)
-    stack.supervisor.start(Service("gateway", command, environment, group="workers", needed=False))
-    return f"{'https' if settings.identity else 'http'}://{format_host_port(client_host(settings.host), port)}"
+    service = Service("gateway", command, environment, group="workers", needed=False)
+    url = f"{'https' if settings.identity else 'http'}://{format_host_port(client_host(settings.host), port)}"
+    if settings.identity:  # A problem with the certificate should show now.
+        stack.supervisor.start(service)
+    else:
+        status = {"url": url, "ready": True, "alarms": [], "outcomes": {}, "served": [], "last_calls": []}
+        start_on_demand(stack.supervisor, service, settings.host, port, **status)
+    return url

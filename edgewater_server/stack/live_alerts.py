@@ -10,6 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from edgewater_server.console.overview import list_problems
+from edgewater_server.console.overview_history import OverviewHistory
 from edgewater_server.status.problems import StackProblem, find_problems
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
@@ -94,9 +96,10 @@ class ProblemWatch:
 
 
 class LiveAlerts:
-    """Polls the status files of the stack in `directory` for lines to print."""
+    """Polls the status files of the stack in `directory` for lines to print, and for the console's `history`."""
 
     def __init__(self, directory: Path) -> None:
+        self.history = OverviewHistory()
         self._directory = directory
         self._alerts = ServiceAlertWatch()
         self._problems = ProblemWatch()
@@ -115,6 +118,7 @@ class LiveAlerts:
         if not troubles:
             return lines
         document = build_status_report(observation, None)
+        self.history.add(observation, [problem["title"] for problem in list_problems(document)])
         lines += self._list_new_plans(document)
         return lines + self._problems.update(document, now_s) + self._warnings.update(observation, document, now_s)
 

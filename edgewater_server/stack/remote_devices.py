@@ -24,7 +24,6 @@ from edgewater.system.clock import format_utc_minute
 from edgewater.system.listen_addresses import client_host, format_host_port
 from edgewater.system.own_command import edgewater_command
 from edgewater.tls.enrollment_messages import parse_ca_url
-from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S
 from edgewater_server.ca.sensor_passwords import PASSWORDS
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.mqtt_broker.settings import MqttSettings
@@ -54,6 +53,7 @@ class RemoteDeviceAccess:
         """Open the CA, creating it if needed."""
         from edgewater_server.ca.authority import CertificateAuthority
         from edgewater_server.ca.database import DATABASE
+        from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S
 
         self._host = host
         self._configuration = configuration

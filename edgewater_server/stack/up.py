@@ -371,6 +371,7 @@ class UpCommand:
             bootstrap_servers="" if addresses is None else addresses.bootstrap_servers,
             http_urls=self._get_http_urls(),
             saved_files=[{"path": path, "warning": warning} for path, warning in self._reloader.warnings.items()],
+            history=self._live_alerts.history.to_json(),
             services=[
                 {
                     "name": service.name,

@@ -1,0 +1,39 @@
+"""A console that starts late shows the past that `edgewater up` has recorded."""
+
+from __future__ import annotations
+
+import io
+import json
+import time
+from pathlib import Path
+
+import pytest
+
+from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile
+from edgewater_server.console.overview_history import INTERVAL_S, OverviewHistory
+from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.stack.up import UpCommand, UpOptions
+from edgewater_server.status.reader import observe_stack
+
+
+def test_console_continues_the_history_of_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    up = UpCommand(UpOptions(directory=tmp_path), io.StringIO())
+    up._state, up._status = "running", StatusFile(tmp_path / "run", "up")
+    bridge, started_s = StatusFile(tmp_path / "run", "bridge"), time.time()
+    for step, (rows, ready) in enumerate([(0, True), (30, False), (90, False), (90, False)]):
+        monkeypatch.setattr(time, "time", lambda step=step: started_s + min(step, 2) * INTERVAL_S)
+        bridge.write(durable_rows=rows, ready=ready, mqtt="away", log="here")
+        up._status_at_s = 0.0
+        up._on_check()
+
+    overview = StatusPoller(tmp_path).get_overview()
+
+    assert overview["log"]["past"] == [30 / INTERVAL_S, 60 / INTERVAL_S]
+    assert {one["title"]: one["since"] for one in overview["needs"]} == {"bridge does not work": started_s + INTERVAL_S}
+
+
+def test_history_of_many_long_problems_fits_into_a_status_file(tmp_path: Path) -> None:
+    (tmp_path / "run").mkdir()
+    history = OverviewHistory()
+    history.add(observe_stack(tmp_path), ["🌡" * length for length in range(2000, 0, -1)])
+    assert len(json.dumps(history.to_json())) < STATUS_BYTES_MAX / 2
