@@ -10,6 +10,7 @@ import importlib.util
 from collections.abc import Mapping
 from pathlib import Path
 
+from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
 from edgewater_server.console.addresses import format_remote_access_hint, list_reachable_addresses
@@ -39,7 +40,7 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str) -> in
     command = edgewater_command(
         "console", "--dir", stack.directory, "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
     )
-    service = Service("console", command, group="services", needed=False)
+    service = Service("console", command, get_allocator_variables(), group="services", needed=False)
     start_on_demand(stack.supervisor, service, host, port, host=host, port=port)
     return port
 

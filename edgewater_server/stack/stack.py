@@ -26,6 +26,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from edgewater.protocol.mqtt_url import MqttAddress
+from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
 from edgewater_server.status.data_directory import DirectoryLock, clean_up_previous_run
@@ -182,7 +183,8 @@ class Stack:
         first_tries: int = FAILURES_MAX,
     ) -> None:
         command = edgewater_command(*arguments, "--run-dir", self.supervisor.run_dir)
-        self.supervisor.start(Service(name, command, dict(environment or {}), group=group, first_tries=first_tries))
+        environment = {**get_allocator_variables(), **(environment or {})}
+        self.supervisor.start(Service(name, command, environment, group=group, first_tries=first_tries))
 
     def _start_worker(self, name: str, arguments: Sequence[str | Path], first_tries: int = FAILURES_MAX) -> None:
         addresses = self._require_addresses()

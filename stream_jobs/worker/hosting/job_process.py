@@ -16,10 +16,10 @@ import threading
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from edgewater.errors import EdgewaterError
+from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 
-from .allocators import build_environment
 from .deletion_watch import DeletionWatch
 from .shared_engine import SharedEngine
 from .status_files import read_catalog_statuses
@@ -55,7 +55,7 @@ def become_light_process(
     # A signal that arrives during the start must wait for the new process.
     signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
     command = [sys.executable, "-P", "-m", __name__, json.dumps(arguments)]
-    os.execve(sys.executable, command, build_environment())  # noqa: S606 - this very interpreter
+    os.execve(sys.executable, command, {**os.environ, **get_allocator_variables()})  # noqa: S606 - this very interpreter
 
 
 def _offer_steps(engine: SharedEngine, file: str, inputs: list[tuple[str, str]], limits: tuple[float, int]) -> None:

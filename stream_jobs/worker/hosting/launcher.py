@@ -24,11 +24,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
+from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.backoff import Backoff
 from edgewater.system.status_file import remove_status
 from stream_jobs.worker.settings import WorkerSettings
 
-from .allocators import build_environment
 from .status_files import get_engine_name, read_runner_statuses
 
 if TYPE_CHECKING:
@@ -114,7 +114,7 @@ class EngineLauncher:
             [sys.executable, "-P", "-m", _ENGINE_MODULE, str(os.getpid())],
             stdin=subprocess.PIPE,
             bufsize=0,
-            env=build_environment(),
+            env={**os.environ, **get_allocator_variables()},
             start_new_session=True,  # A Ctrl-C in the terminal reaches only the worker.
         )
         _log.info("started the engine (process %d)", self._process.pid)

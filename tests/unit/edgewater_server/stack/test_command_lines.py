@@ -74,3 +74,14 @@ def test_a_lake_address_with_keys_is_rejected_before_any_service_gets_it(
     with pytest.raises(StopError, match="AWS_ACCESS_KEY_ID") as raised:
         services_of_up(tmp_path, '[worker]\nlake = "s3://me:Sesame4711@bucket/lake"\n', monkeypatch)
     assert "Sesame" not in str(raised.value)
+
+
+def test_services_get_the_allocator_variables_that_the_user_has_not_set(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MALLOC_ARENA_MAX", "8")
+    monkeypatch.delenv("ARROW_DEFAULT_MEMORY_POOL", raising=False)
+    services = services_of_up(tmp_path, "", monkeypatch)
+    for name in ("worker", "worker-means", "alarms", "console"):
+        environment = {**os.environ, **services[name].environment}
+        assert (environment["ARROW_DEFAULT_MEMORY_POOL"], environment["MALLOC_ARENA_MAX"]) == ("system", "8")

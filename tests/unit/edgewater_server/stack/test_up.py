@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from edgewater.errors import RejectError, SettingsError, StopError
+from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.listen_addresses import client_host
 from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.ca.database import DATABASE
@@ -239,7 +240,8 @@ def test_services_start_with_the_locations_and_brokers_of_the_settings_file(
     assert addresses.lake == "s3://bucket/lake"
     assert "--dir" not in started["log"]
     assert stack.supervisor.services["bridge"].environment == {
-        "EDGEWATER_BRIDGE__MQTT": "mqtt://127.0.0.1:1,mqtt://house"
+        **get_allocator_variables(),
+        "EDGEWATER_BRIDGE__MQTT": "mqtt://127.0.0.1:1,mqtt://house",
     }
     assert started["worker"][started["worker"].index("--lake") + 1] == "s3://bucket/lake"
     assert not {"--mqtt", "--dir"} & set(started["agent-pi"])
