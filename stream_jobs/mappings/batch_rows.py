@@ -1,14 +1,13 @@
 """Collect decoded items into the columns of one batch.
 
-Limits: `add()` reports when a batch is full. The item that fills it cannot exceed the wire format's limit, because an
-item has at most ITEM_BYTES_MAX.
+Limits: `add()` and `add_uniform()` report when a batch is full. The item that fills it cannot exceed the wire
+format's limit, because an item has at most ITEM_BYTES_MAX.
 """
 
 from __future__ import annotations
 
+import itertools
 from array import array
-from collections.abc import Iterable
-from itertools import chain
 from typing import Any
 
 from edgewater import limits
@@ -16,7 +15,7 @@ from edgewater.protocol.columns import Column, build_column, dictionary_column, 
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import encode_columns
 
-from .decode import ITEM_BYTES_MAX, READINGS_MAX, DecodedItem, UniformMessages
+from .decode import ITEM_BYTES_MAX, READINGS_MAX, DecodedItem, UniformItems
 from .rules import READINGS_TEXT, Mapping
 
 __all__ = ["BatchColumns"]
@@ -77,22 +76,28 @@ class BatchColumns:
             self._rows.append(item.row)
         return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
-    def add_uniform(self, messages: UniformMessages, rows_max: int) -> bool:
-        """Add all these messages to a shared batch. If they would fill it, add none and return False."""
-        count, width = len(messages.devices), len(messages.readings)
-        new_devices = [device for device in dict.fromkeys(messages.devices) if device not in self._devices]
-        size = self.bytes + count * messages.bytes
-        device_bytes = self._device_bytes + sum(map(len, new_devices))
-        if len(self) + count * width >= rows_max or size + device_bytes >= _FULL_BYTES:
-            return False
-        self.bytes, self._device_bytes = size, device_bytes
-        self._devices.update((device, code) for code, device in enumerate(new_devices, len(self._devices)))
-        devices = [self._devices[device] for device in messages.devices]
-        self._device_codes += _interleave([devices] * width)
-        self._times.extend(_interleave([messages.times_us] * width))
-        self._codes += [self._names.setdefault(name, len(self._names)) for name in messages.readings] * count
-        self._values.extend(_interleave([*messages.readings.values()]))
-        return True
+    def count_fitting(self, items: UniformItems, rows_max: int) -> int:
+        """Return a number of these items of which only the last one can fill the batch. It is at least 1."""
+        by_rows = (rows_max - len(self)) // len(items.readings)
+        by_bytes = (_FULL_BYTES - self.bytes - self._device_bytes) // (items.bytes + limits.DEVICE_ID_CHARACTERS_MAX)
+        return max(1, min(by_rows, by_bytes))
+
+    def add_uniform(self, items: UniformItems, part: slice, rows_max: int) -> bool:
+        """Add a part of the items that `count_fitting()` allows, and return True if the batch is now full."""
+        devices, width = items.devices[part], len(items.readings)
+        self.bytes += len(devices) * items.bytes
+        try:
+            device_codes = [*map(self._devices.__getitem__, devices)]
+        except KeyError:
+            new_devices = [device for device in dict.fromkeys(devices) if device not in self._devices]
+            self._device_bytes += sum(map(len, new_devices)) if self.shared else 0
+            self._devices.update(zip(new_devices, itertools.count(len(self._devices))))
+            device_codes = [*map(self._devices.__getitem__, devices)]
+        self._device_codes += _interleave([device_codes] * width)
+        self._times.fromlist(_interleave([items.times_us[part]] * width))
+        self._codes += [self._names.setdefault(name, len(self._names)) for name in items.readings] * len(devices)
+        self._values.fromlist(_interleave([column[part] for column in items.readings.values()]))
+        return len(self) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
     def encode_body(self) -> bytes:
         columns: list[Column] = [timestamp_column("ts", self._times)]
@@ -111,5 +116,5 @@ class BatchColumns:
         return encode_columns(columns)
 
 
-def _interleave(columns: list[list[Any]]) -> Iterable[Any]:
-    return columns[0] if len(columns) == 1 else chain.from_iterable(zip(*columns, strict=True))
+def _interleave(columns: list[list[Any]]) -> list[Any]:
+    return columns[0] if len(columns) == 1 else [*itertools.chain.from_iterable(zip(*columns, strict=True))]

@@ -12,6 +12,7 @@ Limits: `devices_max` senders are tracked, and more only while none of them is i
 
 from __future__ import annotations
 
+import sys
 from collections import OrderedDict
 from collections.abc import Callable
 
@@ -19,7 +20,7 @@ from edgewater.protocol.names import epoch_created_s, new_epoch
 from edgewater.protocol.wire import encode_batch, encode_close
 
 from .batch_rows import BatchColumns
-from .decode import DecodedItem, UniformMessages
+from .decode import DecodedItem, UniformItems
 from .pubacks import PendingMessage
 from .rules import READINGS_TEXT, Mapping
 
@@ -87,32 +88,66 @@ class BatchCollector:
     def _add(self, mapping: Mapping, stream: str, item: DecodedItem, message: PendingMessage) -> None:
         session_of = self._session_of
         key = (item.device if session_of is None else session_of(item.device), mapping.name, stream)
-        open_batch = self._open.get(key)
-        if open_batch is None:
-            open_batch = self._open[key] = (mapping, BatchColumns(mapping, stream, shared=session_of is not None), [])
-        _, rows, messages = open_batch
+        _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
         self.bytes += item.bytes
+        self._add_message(messages, message)
+        if rows.add(item, self._rows_max):
+            self._close_batch(key)
+
+    def _open_batch(
+        self, key: tuple[str, str, str], mapping: Mapping
+    ) -> tuple[Mapping, BatchColumns, list[PendingMessage]]:
+        batch = self._open[key] = (mapping, BatchColumns(mapping, key[2], shared=self._session_of is not None), [])
+        return batch
+
+    def _add_message(self, messages: list[PendingMessage], message: PendingMessage) -> None:
         # If several items of one message go into the same batch, the message waits for that batch only once.
         if not messages or messages[-1] is not message:
             message.left += 1
             messages.append(message)
             self.bytes += MESSAGE_BYTES
-        if rows.add(item, self._rows_max):
-            self._close_batch(key)
 
-    def add_uniform(self, mapping: Mapping, session: str, bytes_max: int, messages: UniformMessages) -> bool:
-        """Add all these messages to the session's open batch.
+    def add_array(self, mapping: Mapping, items: UniformItems, message: PendingMessage) -> None:
+        """Add all items of `message`. The batches are the same as with `add()` for each."""
+        session_of = self._session_of or str
+        sessions = {device: session_of(device) for device in {*items.devices}}
+        if len({*sessions.values()}) == 1:
+            self._add_uniform(mapping, sessions[items.devices[0]], items, message, sys.maxsize)
+            return
+        indexes: dict[str, list[int]] = {}
+        for index, device in enumerate(items.devices):
+            indexes.setdefault(sessions[device], []).append(index)
+        for session, selected in indexes.items():
+            self._add_uniform(mapping, session, items.select(selected), message, sys.maxsize)
 
-        Add none and return False if there is no open batch, or if they would fill it or reach `bytes_max`.
+    def add_uniform(self, mapping: Mapping, session: str, items: UniformItems, bytes_max: int = sys.maxsize) -> int:
+        """Add items that need no acknowledgement to a session, until `bytes` reaches `bytes_max`. Return their number.
+
+        The batches are the same as with `add()` and a separate message for each.
         """
-        open_batch = self._open.get((session, mapping.name, mapping.stream))
-        count = len(messages.devices)
-        size = self.bytes + count * (messages.bytes + MESSAGE_BYTES)
-        if open_batch is None or size >= bytes_max or not open_batch[1].add_uniform(messages, self._rows_max):
-            return False
-        self.bytes = size
-        open_batch[2].extend([PendingMessage(0, 0)] * count)
-        return True
+        return self._add_uniform(mapping, session, items, None, bytes_max)
+
+    def _add_uniform(
+        self, mapping: Mapping, session: str, items: UniformItems, message: PendingMessage | None, bytes_max: int
+    ) -> int:
+        key, added = (session, mapping.name, mapping.stream), 0
+        while added < len(items.devices) and self.bytes < bytes_max:
+            _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
+            count = min(
+                len(items.devices) - added,
+                rows.count_fitting(items, self._rows_max),
+                max(1, (bytes_max - self.bytes) // (items.bytes + MESSAGE_BYTES)),
+            )
+            self.bytes += count * items.bytes
+            if message is None:
+                messages += [PendingMessage(0, 0)] * count
+                self.bytes += count * MESSAGE_BYTES
+            else:
+                self._add_message(messages, message)
+            if rows.add_uniform(items, slice(added, added + count), self._rows_max):
+                self._close_batch(key)
+            added += count
+        return added
 
     def _close_batch(self, key: tuple[str, str, str]) -> None:
         mapping, rows, messages = self._open.pop(key)

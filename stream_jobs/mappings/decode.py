@@ -27,14 +27,14 @@ from edgewater.protocol.reading_values import to_reading_value
 from edgewater.protocol.streams import READINGS
 
 from .column_values import CellValue, build_row
-from .json_fast_path import FlatJsonReader
-from .payload_times import parse_time_us
+from .json_fast_path import FlatJsonReader, ObjectColumns
+from .payload_times import parse_time_us, parse_times_us
 from .payloads import DEPTH_MAX, find_field, parse_payload
 from .rules import Mapping, MappingRule
 from .senml import SENML_NAME, is_senml, unpack_senml
 from .topic_patterns import FieldGetter, to_device_name
 
-__all__ = ["DecodedItem", "MessageDecoder", "UniformMessages"]
+__all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
 
 READINGS_MAX = 1000
 ITEMS_MAX = 1000
@@ -42,6 +42,8 @@ NAME_BYTES_MAX = 128
 ITEM_BYTES_MAX = 256 * 1024
 TOPIC_CACHE_SIZE = 131_072
 _CACHED_CHARACTERS_MAX = 256
+_ARRAY_OBJECTS_MIN = 6
+"""Fewer objects are decoded faster one by one than as columns."""
 _READING_BYTES = 20
 _FLOAT_MAX = sys.float_info.max
 _FLOAT_MIN = -_FLOAT_MAX
@@ -69,14 +71,27 @@ class DecodedItem(msgspec.Struct, frozen=True, gc=False):
         return len(self.readings) + len(self.texts) or 1
 
 
-class UniformMessages(NamedTuple):
-    """Messages that each have one item with the same reading names, as columns. `bytes` is the size of one item."""
+class UniformItems(NamedTuple):
+    """Items that have the same reading names and nothing but numbers, as columns."""
 
     devices: list[str]
     times_us: list[int]
-    times_received: int
+    untimed: list[int]
+    """The indexes of the items whose time is the time of receipt."""
     readings: dict[str, list[float]]
     bytes: int
+    """The approximate size of one item in a batch."""
+
+    def select(self, indexes: Sequence[int]) -> UniformItems:
+        """Return the items at these indexes."""
+        untimed = {*self.untimed}
+        return UniformItems(
+            [self.devices[index] for index in indexes],
+            [self.times_us[index] for index in indexes],
+            [position for position, index in enumerate(indexes) if index in untimed],
+            {name: [column[index] for index in indexes] for name, column in self.readings.items()},
+            self.bytes,
+        )
 
 
 class _ReadingCollector:
@@ -180,6 +195,12 @@ def _ignored_fields(ignore: tuple[str, ...], time: str) -> frozenset[str]:
     return frozenset({*ignore, time} - {""})
 
 
+def _may_index_array(rule: MappingRule) -> bool:
+    """Return True if the rule has a path such as `0.time`, with which an element takes a field from another one."""
+    paths = (rule.time, *rule.device.fields, *(rule.identity.fields if rule.identity else ()))
+    return any(path[:1].isdecimal() for path in paths)
+
+
 def _no_fields(path: str) -> object:
     raise AssertionError(f"field {path} of a template without fields")
 
@@ -242,30 +263,60 @@ class MessageDecoder:
 
     def decode_uniform(
         self, topics: Sequence[str], payloads: Sequence[bytes], received_us: Sequence[int]
-    ) -> UniformMessages | None:
+    ) -> UniformItems | None:
         """Decode many messages at once if they are flat objects with the same layout. Otherwise return None."""
         try:
             routes = [route for topic in topics if (route := self._routes.get(topic) or self._get_route(topic))]
             if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
                 return None
             rule, flat = routes[0].rule, routes[0].flat
-            if flat is None or any(route.flat is not flat for route in routes):
+            if flat is None or {route.flat for route in routes} != {flat}:
                 return None
-            if (result := flat.read_uniform(payloads, {route.reading for route in routes})) is None:
+            if (columns := flat.read_uniform(payloads, (route.reading for route in routes))) is None:
                 return None
-            values, readings, size = result
-            devices = [
-                route.device or self._resolve_device(rule, topic, value.get)
-                for route, topic, value in zip(routes, topics, values, strict=True)
-            ]
+            return self._to_uniform_items(rule, topics, [route.device for route in routes], columns, received_us)
         except RejectError:
             return None
-        measured = [
-            parse_time_us(value.get(rule.time), rule.timezone, received) if rule.time else None
-            for value, received in zip(values, received_us, strict=True)
-        ]
-        times_us = [at_us or received for at_us, received in zip(measured, received_us, strict=True)]
-        return UniformMessages(devices, times_us, measured.count(None), readings, size)
+
+    def decode_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
+        """Decode a valid message that is an array of flat objects with the same layout. Otherwise return None."""
+        if payload.count(b"{") < _ARRAY_OBJECTS_MIN:
+            return None
+        try:
+            route = self._routes.get(topic) or self._get_route(topic)
+            if route is None or route.flat is None or len(payload) > self._payload_bytes_max:
+                return None
+            columns = None if _may_index_array(route.rule) else route.flat.read_array(payload, route.reading)
+            if columns is None or is_senml(columns.objects):
+                return None
+            count = len(columns.objects)
+            if count > ITEMS_MAX or count * len(columns.readings) > READINGS_MAX:
+                return None
+            return self._to_uniform_items(
+                route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count
+            )
+        except RejectError:
+            return None
+
+    def _to_uniform_items(
+        self,
+        rule: MappingRule,
+        topics: Sequence[str],
+        devices: list[str],
+        columns: ObjectColumns,
+        received_us: Sequence[int],
+    ) -> UniformItems:
+        """Add the times to the readings. `devices` are the names from the topics, unless the rule needs fields."""
+        if rule.device.fields:
+            devices = [
+                self._resolve_device(rule, topic, value.get)
+                for topic, value in zip(topics, columns.objects, strict=True)
+            ]
+        if rule.time and rule.time in columns.fields:
+            times_us, untimed = parse_times_us(columns.fields[rule.time], rule.timezone, received_us)
+        else:
+            times_us, untimed = [*received_us], [*range(len(devices))]
+        return UniformItems(devices, times_us, untimed, columns.readings, columns.bytes)
 
     def _get_route(self, topic: str) -> _TopicRoute | None:
         cached = self._routes.get(topic, ...)

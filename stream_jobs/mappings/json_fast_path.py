@@ -1,18 +1,18 @@
 """A fast path for the most common payload: a flat JSON object whose readings are numbers. No I/O.
 
 A device sends the same fields every time, so the effect of a rule on a set of fields is computed once and cached. The
-records of a Kafka topic mostly have the same fields too, so many of them can be read at once as columns.
+elements of an array and the records of a Kafka topic mostly have the same fields too, so they are read as columns.
 
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
 
-Limits: SHAPES_MAX sets of fields are cached, and payloads have at most PAYLOAD_BYTES_MAX.
+Limits: SHAPES_MAX sets of fields are cached, and a payload that is one object has at most PAYLOAD_BYTES_MAX.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from operator import itemgetter
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,13 +20,15 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-__all__ = ["FlatJsonReader"]
+__all__ = ["FlatJsonReader", "ObjectColumns"]
 
 SHAPES_MAX = 1024
 PAYLOAD_BYTES_MAX = 4096
 _EXACT_FLOAT_LIMIT = float(1 << 53)
 _NUMBERS = (float, int, bool)
-_parse = msgspec.json.Decoder(dict[str, float | int | bool | str | None]).decode
+_FlatObject = dict[str, float | int | bool | str | None]
+_parse = msgspec.json.Decoder(_FlatObject).decode
+_parse_array = msgspec.json.Decoder(list[_FlatObject]).decode
 
 ExtractReadings = Callable[[dict[str, Any], str], tuple[dict[str, float], int]]
 """The general path: takes (object, reading name from the topic) and returns the readings and their size.
@@ -48,6 +50,16 @@ class _ObjectLayout(NamedTuple):
 
 
 _UNSUPPORTED = _ObjectLayout(-1, (), 0)
+
+
+class ObjectColumns(NamedTuple):
+    """Objects that have the same layout, with a column for each field and for each reading."""
+
+    objects: list[dict[str, Any]]
+    fields: dict[str, list[Any]]
+    readings: dict[str, list[float]]
+    bytes: int
+    """The size of one object's readings in a batch."""
 
 
 class FlatJsonReader:
@@ -78,35 +90,45 @@ class FlatJsonReader:
             readings[name] = float(number)
         return value, readings, size
 
-    def read_uniform(
-        self, payloads: Sequence[bytes], readings: set[str]
-    ) -> tuple[list[dict[str, Any]], dict[str, list[float]], int] | None:
+    def read_uniform(self, payloads: Sequence[bytes], readings: Iterable[str]) -> ObjectColumns | None:
         """Read payloads that all have the same layout, or return None if they do not.
 
-        Return the objects, one column per reading, and the size of one object. `readings` are the reading names from
-        the payloads' topics.
+        `readings` are the reading names from the payloads' topics.
         """
-        quotes = {payload.count(b'"') for payload in payloads}
-        if len(quotes) > 1 or max(map(len, payloads)) > PAYLOAD_BYTES_MAX:
+        if max(map(len, payloads)) > PAYLOAD_BYTES_MAX:
             return None
         try:
-            values: list[dict[str, Any]] = [*map(_parse, payloads)]
+            objects = [*map(_parse, payloads)]
         except DECODE_ERRORS:
             return None
-        shape = self._get_layout(values[0], min(readings))
-        if quotes != {shape.quotes} or len({*map(tuple, values)}) > 1:
+        names = {*readings} if self._value_field in objects[0] else {""}
+        return self._to_columns(objects, b"".join(payloads), names.pop()) if len(names) == 1 else None
+
+    def read_array(self, payload: bytes, reading: str) -> ObjectColumns | None:
+        """Read an array of objects that all have the same layout, or return None if the payload is anything else."""
+        try:
+            objects = _parse_array(payload)
+        except DECODE_ERRORS:
             return None
-        if len(readings) > 1 and self._value_field in values[0]:
+        # The layout is cached with the names of its fields, so they must be as short as those of a single object.
+        if not objects or sum(map(len, objects[0])) + len(objects[0]) > PAYLOAD_BYTES_MAX // 4:
             return None
-        columns = {field: [*map(itemgetter(field), values)] for field in values[0]}
-        if any(len(types := {*map(type, column)}) > 1 and types - {*_NUMBERS} for column in columns.values()):
+        return self._to_columns(objects, payload, reading)
+
+    def _to_columns(self, objects: list[dict[str, Any]], text: bytes, reading: str) -> ObjectColumns | None:
+        """Return the columns of the objects that were parsed from `text`, or None if their layouts differ."""
+        layout, names = self._get_layout(objects[0], reading), [*objects[0]]
+        # No object with these fields and types has fewer quotes than the layout, so the total is enough to check.
+        if text.count(b'"') != layout.quotes * len(objects) or [*chain.from_iterable(objects)] != names * len(objects):
             return None
-        if not all(
-            min(columns[field]) > -_EXACT_FLOAT_LIMIT and max(columns[field]) < _EXACT_FLOAT_LIMIT
-            for _, field in shape.fields
-        ):
+        values = [*chain.from_iterable(map(dict.values, objects))]
+        fields = {name: values[index :: len(names)] for index, name in enumerate(names)}
+        if any(len(types := {*map(type, column)}) > 1 and types - {*_NUMBERS} for column in fields.values()):
             return None
-        return values, {name: columns[field] for name, field in shape.fields}, shape.bytes
+        readings = {name: fields[field] for name, field in layout.fields}
+        if any(min(column) <= -_EXACT_FLOAT_LIMIT or max(column) >= _EXACT_FLOAT_LIMIT for column in readings.values()):
+            return None
+        return ObjectColumns(objects, fields, readings, layout.bytes)
 
     def _get_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
         key = (reading if self._value_field in value else "", *value, *map(type, value.values()))

@@ -45,7 +45,7 @@ _log = logging.getLogger(__name__)
 CHUNK_BYTES_MAX = 4 * MIB
 CHUNK_DEVICES = 250
 """The maximum number of devices in a chunk of the earlier plan version, in which each device had its own batches."""
-UNIFORM_GROUP_SIZE = 100
+UNIFORM_GROUP_SIZE = 250
 """This many records are decoded at once if they have the same layout. The batches are the same as one by one."""
 _TIMESTAMP_MIN_MS = 946_684_800_000
 """2000-01-01. An earlier record timestamp is treated as missing."""
@@ -275,7 +275,7 @@ class KafkaMapping:
         record_count = 0
         devices: set[str] = set()
         topic_of = functools.cache(self.mapping.topic_for_key)
-        add_alike = functools.partial(collector.add_uniform, self.mapping, session, CHUNK_BYTES_MAX)
+        add_alike = functools.partial(collector.add_uniform, self.mapping, session, bytes_max=CHUNK_BYTES_MAX)
         for first in range(0, len(records), UNIFORM_GROUP_SIZE):
             group = records[first : first + UNIFORM_GROUP_SIZE]
             topics = [topic_of(record.key) for record in group]
@@ -283,13 +283,15 @@ class KafkaMapping:
             received_us = [
                 ms * 1000 if (ms := record.timestamp or 0) >= _TIMESTAMP_MIN_MS else time_us for record in group
             ]
-            if session and self._handler.handle_uniform(topics, payloads, received_us, add_alike):
-                record_count += len(group)
-                continue
-            for topic, payload, at_us in zip(topics, payloads, received_us, strict=True):
+            added = self._handler.handle_uniform(topics, payloads, received_us, add_alike) if session else 0
+            record_count += added
+            for topic, payload, at_us in zip(topics[added:], payloads[added:], received_us[added:], strict=True):
                 if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
                     break
                 record_count += 1
+                if session and (array := self._handler.handle_array(topic, payload, at_us)) is not None:
+                    collector.add_uniform(self.mapping, session, array)
+                    continue
                 items, dead_letter = self._handler.handle(topic, payload, at_us)
                 if dead_letter is not None:
                     dead_letters.append(EncodedRecord("", topic, dead_letter, None))

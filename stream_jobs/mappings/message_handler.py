@@ -12,6 +12,7 @@ about those that are dropped. Each mapping raises at most one alert per minute a
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -19,7 +20,7 @@ from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
 from edgewater.system.clock import Clock
 
-from .decode import DecodedItem, MessageDecoder, UniformMessages
+from .decode import DecodedItem, MessageDecoder, UniformItems
 from .rules import Mapping
 
 __all__ = ["DeadLetterEncoder", "MappingCounters", "MappingMessageHandler"]
@@ -90,7 +91,7 @@ class MappingMessageHandler:
         self._alarm = alarm
         self._dead_letters = dead_letters
         self._on_devices_seen = on_devices_seen
-        self._unreported_rows: dict[str, int] = {}
+        self._unreported_rows: Counter[str] = Counter()
         self._reported_messages = 0
         self._left_out_alarm_at_s = 0.0
 
@@ -119,28 +120,38 @@ class MappingMessageHandler:
             self._report_name_collisions()
         return items, None
 
+    def handle_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
+        """Decode an array of objects with the same layout. For any other message, return None; call `handle()` then."""
+        items = self._decoder.decode_array(topic, payload, received_us) if payload[:1] == b"[" else None
+        if items is not None:
+            self._count_uniform(items, 1)
+        return items
+
     def handle_uniform(
         self,
         topics: Sequence[str],
         payloads: Sequence[bytes],
         received_us: Sequence[int],
-        add: Callable[[UniformMessages], bool],
-    ) -> bool:
-        """Decode messages with the same layout at once and pass them to `add`.
+        add: Callable[[UniformItems], int],
+    ) -> int:
+        """Decode messages with the same layout at once and pass them to `add`, which returns how many it has taken.
 
-        Return False if their layouts differ or `add` declines them. The caller must then call `handle()` for each.
+        Return that number, or 0 if their layouts differ. The caller must call `handle()` for the others.
         """
-        messages = self._decoder.decode_uniform(topics, payloads, received_us)
-        if messages is None or not add(messages):
-            return False
-        rows = len(messages.readings)
-        self.counts.messages += len(topics)
-        self.counts.rows += rows * len(topics)
-        self.counts.times_of_receipt += rows * messages.times_received
-        for device in messages.devices:
-            self._unreported_rows[device] = self._unreported_rows.get(device, 0) + rows
+        items = self._decoder.decode_uniform(topics, payloads, received_us)
+        if items is None:
+            return 0
+        added = add(items)
+        self._count_uniform(items if added == len(topics) else items.select(range(added)), added)
+        return added
+
+    def _count_uniform(self, items: UniformItems, messages: int) -> None:
+        rows = len(items.readings)
+        self.counts.messages += messages
+        self.counts.rows += rows * len(items.devices)
+        self.counts.times_of_receipt += rows * len(items.untimed)
+        self._unreported_rows.update(items.devices * rows)
         self._report_name_collisions()
-        return True
 
     def report_activity(self) -> None:
         """Update the time of the last message, and report the devices seen since the last call."""
@@ -148,7 +159,7 @@ class MappingMessageHandler:
             self._reported_messages = self.counts.messages
             self.counts.last_message_at = self._clock.time_us() / 1e6
             self._on_devices_seen(self._unreported_rows)
-            self._unreported_rows = {}
+            self._unreported_rows = Counter()
 
     def _report_skipped_values(self, topic: str, reasons: tuple[str, ...]) -> None:
         """Count the invalid values that were left out of a message, and raise an alert at most once a minute."""

@@ -7,12 +7,14 @@ of receipt.
 from __future__ import annotations
 
 import datetime as dt
+from collections.abc import Sequence
 from functools import lru_cache
+from typing import Any
 from zoneinfo import ZoneInfo
 
-from edgewater.protocol.time_units import microseconds_since_1970
+from edgewater.protocol.time_units import guess_time_unit, microseconds_since_1970
 
-__all__ = ["parse_time_us"]
+__all__ = ["parse_time_us", "parse_times_us"]
 
 _FROM_US = 946_684_800_000_000
 _UNTIL_US = 4_102_444_800_000_000
@@ -21,6 +23,7 @@ _CLOCK_AHEAD_US = 300_000_000
 """How far a device's clock may be ahead of the server's."""
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _MICROSECOND = dt.timedelta(microseconds=1)
+_UNIT_US = {"s": 1_000_000, "ms": 1000, "us": 1}
 
 
 def _parse_number(value: float) -> int | None:
@@ -74,3 +77,26 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0) -> int | N
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         parsed_us = _parse_number(value)
     return parsed_us if parsed_us is not None and _FROM_US <= parsed_us < _UNTIL_US else None
+
+
+def parse_times_us(values: Sequence[Any], timezone: str, received_us: Sequence[int]) -> tuple[list[int], list[int]]:
+    """Apply `parse_time_us()` to each value, and use the time of receipt for an invalid one.
+
+    Return the times, and the indexes of the invalid values.
+    """
+    types = {*map(type, values)}
+    if types <= {int, float}:
+        low, high = min(values), max(values)
+        unit = guess_time_unit(low)
+        # If both ends are valid in one unit, so is everything between them.
+        if unit == guess_time_unit(high) and parse_time_us(low, timezone) and parse_time_us(high, timezone):
+            if unit == "ns":
+                return [int(value // 1000) for value in values], []
+            factor = _UNIT_US[unit]
+            times_us = [value * factor for value in values]
+            return [*map(round, times_us)] if float in types else times_us, []
+    parsed = [parse_time_us(value, timezone, at_us) for value, at_us in zip(values, received_us, strict=True)]
+    return (
+        [time_us or at_us for time_us, at_us in zip(parsed, received_us, strict=True)],
+        [index for index, time_us in enumerate(parsed) if time_us is None],
+    )

@@ -44,7 +44,7 @@ from .flush_schedule import FlushSchedule
 from .kafka_source import KafkaMapping
 from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
 from .message_handler import DeadLetterEncoder, MappingMessageHandler
-from .pubacks import PubackQueue
+from .pubacks import PendingMessage, PubackQueue
 from .rules import Mapping
 from .settings import MappingSettings
 
@@ -263,17 +263,26 @@ class MappingService:
         if pending is None:
             session.counts.redelivered += 1
             return self._has_capacity
-        items, dead_letter = session.handler.handle(message.topic, message.payload, self._clock.time_us())
+        has_rows = self._collect(session, message, pending)
+        pending.left -= 1
+        session.flush_schedule.on_message(
+            self._clock.monotonic_s(), len(session.acknowledgements), qos=message.qos, has_rows=has_rows
+        )
+        return self._has_capacity
+
+    def _collect(self, session: _BrokerSession, message: SessionMessage, pending: PendingMessage) -> bool:
+        """Decode the message, and queue its rows or its dead letter. Return True if it has rows."""
+        time_us = self._clock.time_us()
+        if (array := session.handler.handle_array(message.topic, message.payload, time_us)) is not None:
+            self._collector.add_array(session.mapping, array, pending)
+            return True
+        items, dead_letter = session.handler.handle(message.topic, message.payload, time_us)
         if dead_letter is not None:
             pending.left += 1
             self._log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))
         for item in items:
             self._collector.add(session.mapping, item, pending)
-        pending.left -= 1
-        session.flush_schedule.on_message(
-            self._clock.monotonic_s(), len(session.acknowledgements), qos=message.qos, has_rows=bool(items)
-        )
-        return self._has_capacity
+        return bool(items)
 
     def _record_devices(self, devices: dict[str, int]) -> None:
         """Update the presence tracker. The threads of Kafka mappings call this too."""

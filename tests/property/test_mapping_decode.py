@@ -169,6 +169,5 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
         at_once.append(take_alike(*what))
         return at_once[-1]
 
-    assert chunks(noted) == chunks(lambda *_: False)
-    print("N", sum(at_once))
+    assert chunks(noted) == chunks(lambda *_: 0)
     assert any(at_once) or rule.startswith(("reading", "items"))
