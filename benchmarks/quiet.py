@@ -1,6 +1,7 @@
 """Measure the disk writes, CPU use and memory of `edgewater up` under light load.
 
     python benchmarks/quiet.py [--rates 0 10 1000] [--seconds 300] [--after 1100]
+    python benchmarks/quiet.py --json [--rates 10 200] [--seconds 300] [--after 30]
     python benchmarks/quiet.py --stacks [idle full] [--seconds 60] [--after 30]
     python benchmarks/quiet.py --quick
 
@@ -8,6 +9,9 @@ One function produces the given number of readings per second. At 0 it is still 
 data is on a 1 GiB ext4 loop device whose counters include the journal. Otherwise only the processes' own writes are
 counted. Measurement starts after 1100 s, when the spool's write-ahead log has reached its full size. The output shows
 GB per day, new lake files per hour, CPU use and memory.
+
+With `--json`, the readings come through a mapping instead: 200 devices publish one-reading JSON messages with QoS 1, at
+random times.
 
 `--stacks` prints memory, CPU use and wake-ups by process instead. `idle` is `edgewater up` without arguments. `full`
 has a mapping that receives 10 messages a second, three jobs (a step, a step with `key=` and a stored query), an alarm
@@ -24,7 +28,9 @@ import argparse
 import contextlib
 import http.client
 import json
+import math
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -58,12 +64,14 @@ def boiler():
     return {{f"sensor_{{number}}": 20.5 + number for number in range({rate})}} or None
 """
 MESSAGES_PER_S = 10
-SETTINGS = """
+DEVICES = 200
+MAPPING = """
 [[mappings]]
 name = "sensors"
 topic = "sensors/+"
 device = "{1}"
-
+"""
+SETTINGS = f"""{MAPPING}
 [[alarms]]
 name = "too hot"
 reading = "temperature"
@@ -94,13 +102,41 @@ def run_up(python: str, folder: Path, *arguments: str) -> Iterator[int]:
             stack.wait(60)
 
 
-def measure(python: str, rate: int, seconds: float, after_s: float) -> bool:
+@contextlib.contextmanager
+def publish_json(directory: Path, rate: int) -> Iterator[None]:
+    """Wait until the stack runs, then publish `rate` messages a second at random times."""
+    until(lambda: (read_status(directory / "run", "up") or {}).get("state") == "running", 180, "the start")
+    client, stopping, generator = Client(CallbackAPIVersion.VERSION2), threading.Event(), random.Random(1)
+    client.connect("127.0.0.1", read_status_files(directory)[0]["mqtt"]["port"])
+    client.loop_start()
+
+    def send() -> None:
+        due_s = time.monotonic()
+        while rate and not stopping.wait((due_s := due_s + generator.expovariate(rate)) - time.monotonic()):
+            payload = json.dumps({"temperature": round(generator.gauss(20, 3), 1)})
+            client.publish(f"sensors/room-{generator.randrange(DEVICES)}", payload, qos=1)
+
+    sender = threading.Thread(target=send)
+    sender.start()
+    try:
+        yield
+    finally:
+        stopping.set()
+        sender.join()
+        client.disconnect()
+
+
+def measure(python: str, rate: int, seconds: float, after_s: float, *, as_json: bool) -> bool:
     """Print the row of one rate; whether all rows landed."""
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, disk(Path(name), IMAGE_BYTES) as found:
         folder, written = found
         (folder / "boiler.py").write_text(FUNCTION.format(rate=rate))
         place = folder / "data" / "lake"
-        with run_up(python, folder, "boiler.py") as pid:
+        (folder / "site.toml").write_text(MAPPING)
+        with (
+            run_up(python, folder, *(["--config", "site.toml"] if as_json else ["boiler.py"])) as pid,
+            publish_json(folder / "data", rate) if as_json else contextlib.nullcontext(),
+        ):
             until(lambda: (place / "lake.json").exists() and (not rate or landed_rows(place) > 0), 60, "rows")
             time.sleep(after_s)
             rows, files = landed_rows(place), _files(place)
@@ -111,7 +147,8 @@ def measure(python: str, rate: int, seconds: float, after_s: float) -> bool:
     gb = (after.bytes - before.bytes) / took_s * 86_400 / 1e9
     cpu = (used.cpu_s - usage.cpu_s) / took_s * 100
     print(row(rate, gb, gb * 1e9 / 86_400 / 1000, more / took_s * 3600, cpu, used.pss_mb), flush=True)
-    return landed >= rate * (took_s - 5)
+    # The number of messages at random times varies by its square root.
+    return landed >= rate * (took_s - 5) - (4 * math.sqrt(rate * took_s) if as_json else 0)
 
 
 def _files(place: Path) -> int:
@@ -195,7 +232,8 @@ def measure_stack(python: str, kind: str, seconds: float, after_s: float) -> Non
 def main() -> int:
     """Print a row for each rate, or a table for each stack."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rates", type=int, nargs="+", default=[0, 10, 1000])
+    parser.add_argument("--rates", type=int, nargs="+")
+    parser.add_argument("--json", action="store_true", help="send the readings as JSON messages through a mapping")
     parser.add_argument("--stacks", nargs="*", choices=("idle", "full"), help="measure these stacks by process")
     parser.add_argument("--seconds", type=float, help="how long it is measured")
     parser.add_argument("--after", type=float, help="seconds before it is measured")
@@ -203,6 +241,7 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     seconds, after_s = (5.0, 5.0) if arguments.quick else (300.0, 1100.0) if arguments.stacks is None else (60.0, 30.0)
+    after_s = min(after_s, 30.0) if arguments.json else after_s
     times = arguments.seconds or seconds, after_s if arguments.after is None else arguments.after
     if arguments.stacks is not None:
         for kind in arguments.stacks or ("idle", "full"):
@@ -210,9 +249,10 @@ def main() -> int:
         return 0
     print(row("readings/s", "GB a day", "kB/s", "files an hour", "CPU, % of a core", "PSS MB"))
     print(row(*["---"] * 6))
-    landed = [measure(arguments.python, rate, *times) for rate in ([10] if arguments.quick else arguments.rates)]
+    rates = [10] if arguments.quick else arguments.rates or ([10, 200] if arguments.json else [0, 10, 1000])
+    landed = [measure(arguments.python, rate, *times, as_json=arguments.json) for rate in rates]
     if not all(landed):
-        print("WRONG: fewer rows landed than the function gave")
+        print("WRONG: fewer rows landed than were produced")
         return 1
     print("\nall rows landed")
     return 0
