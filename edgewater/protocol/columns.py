@@ -30,6 +30,7 @@ from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError, quote_value
 
 __all__ = [
+    "FIXED_WIDTH",
     "TYPES",
     "Column",
     "boolean_column",
@@ -43,7 +44,8 @@ __all__ = [
 ]
 
 TYPES = ("timestamp", "float64", "int64", "bool", "string", "dictionary")
-_FIXED_WIDTH = {"timestamp": 8, "float64": 8, "int64": 8}
+FIXED_WIDTH = {"timestamp": 8, "float64": 8, "int64": 8}
+"""The bytes per row of the types whose one buffer may hold any bytes."""
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
@@ -65,15 +67,15 @@ def check_column(column: Column) -> Column:
         raise DecodeError(
             f"column name {quote_value(column.name)}: use 1 to {limits.COLUMN_NAME_CHARACTERS_MAX} characters"
         )
-    width = _FIXED_WIDTH.get(column.type)
+    width = FIXED_WIDTH.get(column.type)
     if width and column.validity is None and len(column.buffers) == 1 and len(column.buffers[0]) == column.rows * width:
         return column
     bitmap_bytes = (column.rows + 7) // 8
     if column.validity is not None and len(column.validity) != bitmap_bytes:
         raise DecodeError(f"column {column.name}: validity of {len(column.validity)} bytes for {column.rows} rows")
     sizes = tuple(map(len, column.buffers))
-    if column.type in _FIXED_WIDTH:
-        sizes_match = sizes == (column.rows * _FIXED_WIDTH[column.type],)
+    if column.type in FIXED_WIDTH:
+        sizes_match = sizes == (column.rows * FIXED_WIDTH[column.type],)
     elif column.type == "bool":
         sizes_match = sizes == (bitmap_bytes,)
     elif column.type == "string":

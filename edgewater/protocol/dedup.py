@@ -81,7 +81,11 @@ class Outcome(Enum):
     """It has no valid header, and becomes a dead letter."""
 
 
-class Verdict(msgspec.Struct, frozen=True):
+# Looking up the member of an enum is too slow for code that runs for every record.
+_ACCEPTED, _CLOSE, _MARKERS = Outcome.ACCEPTED, Kind.CLOSE, (Kind.OUT, Kind.IN)
+
+
+class Verdict(msgspec.Struct, frozen=True, gc=False):
     """The outcome for one record. If it is accepted, `seq_first` to `seq_last` are the newly acknowledged seqs."""
 
     outcome: Outcome
@@ -151,7 +155,7 @@ class PartitionDedup:
         self.next_offset = offset + 1
         if header is None:
             return Verdict(Outcome.MALFORMED)
-        if header.kind in (Kind.OUT, Kind.IN):
+        if header.kind in _MARKERS:
             self._changed_devices = None
             return self._move(offset, header, body)
         shard = self._shards[shard_of(header.device)]
@@ -173,7 +177,7 @@ class PartitionDedup:
             if epoch_created_s(header.epoch) <= device.forgotten_s:
                 return Verdict(Outcome.EXPIRED)
             state = EpochState()
-        if header.kind is Kind.CLOSE:
+        if header.kind is _CLOSE:
             if header.seq_last < state.acknowledged:
                 # The close is from a spool copy, or is being reread after the epoch continued.
                 return Verdict(Outcome.DUPLICATE)
@@ -187,7 +191,7 @@ class PartitionDedup:
             return Verdict(Outcome.GAP)
         first, state.acknowledged, state.closed_at_ms = state.acknowledged + 1, header.seq_last, 0
         device.epochs[header.epoch], device.encoded = state, None
-        return Verdict(Outcome.ACCEPTED, first, header.seq_last)
+        return Verdict(_ACCEPTED, first, header.seq_last)
 
     def _move(self, offset: int, header: Header, body: bytes) -> Verdict:
         shard = self._shards[header.shard]

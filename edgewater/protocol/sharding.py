@@ -29,12 +29,10 @@ def _hash_to_point(text: str) -> int:
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
 
 
-_device_point = lru_cache(_DEVICE_CACHE_SIZE)(_hash_to_point)
-
-
+@lru_cache(_DEVICE_CACHE_SIZE)
 def shard_of(device: str) -> int:
     """Return the device's shard, from 0 to SHARDS - 1. It never changes."""
-    return _device_point(device) % limits.SHARDS
+    return _hash_to_point(device) % limits.SHARDS
 
 
 class HashRing:

@@ -45,7 +45,7 @@ from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-from .columns import TYPES, Column, check_column
+from .columns import FIXED_WIDTH, TYPES, Column, check_column
 from .names import EPOCH_MAX, check_device, check_function, check_stream
 
 __all__ = [
@@ -66,6 +66,7 @@ __all__ = [
     "encode_columns",
     "encode_marker",
     "encode_skip",
+    "locate_fixed_width_values",
     "parse_message_header",
     "replace_epoch",
 ]
@@ -73,6 +74,9 @@ __all__ = [
 _MAGIC = b"\xedG"
 _FIXED = struct.Struct("<2sHBBBBQQQIIII8sBBBB")
 _CRC = struct.Struct("<I")
+_CRC_RESIDUE = 0x2144DF1C
+"""The CRC-32 of any bytes that are followed by their own CRC-32, and of no others."""
+_HEADER_BYTES_MIN = _FIXED.size + _CRC.size
 _BODY_VERSION = 1
 MULTI_DEVICE_VERSION = 2
 """The body version of a batch with rows of several devices, which its `device` column names.
@@ -114,8 +118,9 @@ class GapReason(IntEnum):
     LOST = 3
 
 
+# Calling an enum, and even looking up one of its members, is too slow for code that runs for every message.
 _KINDS = {kind.value: kind for kind in Kind}
-"""A lookup table, because calling an enum is slow."""
+_BATCH, _NO_REASON, _UNCOMPRESSED = Kind.BATCH, GapReason.NONE, Coding.NONE
 
 
 class Header(msgspec.Struct, frozen=True, gc=False):
@@ -333,8 +338,8 @@ def encode_marker(
 
 def parse_message_header(data: bytes | memoryview) -> Header:
     """Parse the header at the start of `data`. Raise DecodeError if it is invalid."""
-    if len(data) < _FIXED.size + _CRC.size:
-        raise DecodeError(f"message of {len(data)} bytes; a header alone has at least {_FIXED.size + _CRC.size}")
+    if len(data) < _HEADER_BYTES_MIN:
+        raise DecodeError(f"message of {len(data)} bytes; a header alone has at least {_HEADER_BYTES_MIN}")
     (
         magic,
         size,
@@ -357,18 +362,19 @@ def parse_message_header(data: bytes | memoryview) -> Header:
     ) = _FIXED.unpack_from(data)
     if magic != _MAGIC:
         raise DecodeError(f"message starts with {bytes(magic).hex()}, not with {_MAGIC.hex()}")
-    names_end = _FIXED.size + device_bytes + stream_bytes + function_bytes + trace_bytes
-    if size != names_end + _CRC.size or size > limits.HEADER_BYTES_MAX or size > len(data):
+    fields_bytes = _HEADER_BYTES_MIN + device_bytes + stream_bytes + function_bytes + trace_bytes
+    if size != fields_bytes or size > limits.HEADER_BYTES_MAX or size > len(data):
         raise DecodeError(
-            f"header of {size} bytes fits neither its fields ({names_end + _CRC.size}) nor the message ({len(data)})"
+            f"header of {size} bytes fits neither its fields ({fields_bytes}) nor the message ({len(data)})"
         )
-    if zlib.crc32(data[:names_end]) != _CRC.unpack_from(data, names_end)[0]:
+    head = data[:size] if isinstance(data, bytes) else bytes(data[:size])
+    if zlib.crc32(head) != _CRC_RESIDUE:
         raise DecodeError("header checksum does not match; the message was damaged on the way")
-    trace_start = names_end - trace_bytes
+    trace_end = size - _CRC.size
+    trace_start = trace_end - trace_bytes
+    is_batch = kind == _BATCH
     try:
-        device, stream, function = _parse_names(
-            bytes(data[_FIXED.size : trace_start]), device_bytes, stream_bytes, kind == Kind.BATCH
-        )
+        device, stream, function = _parse_names(head[_FIXED.size : trace_start], device_bytes, stream_bytes, is_batch)
         header = Header(
             _KINDS.get(kind) or Kind(kind),
             device,
@@ -379,8 +385,8 @@ def parse_message_header(data: bytes | memoryview) -> Header:
             stream,
             function,
             function_version,
-            bytes(data[trace_start:names_end]),
-            GapReason(reason) if reason else GapReason.NONE,
+            head[trace_start:trace_end],
+            GapReason(reason) if reason else _NO_REASON,
             body_version,
             coding,
             body_bytes,
@@ -388,6 +394,8 @@ def parse_message_header(data: bytes | memoryview) -> Header:
             body_crc32,
             size,
         )
+        if is_batch and device and not trace_bytes and 0 < epoch <= EPOCH_MAX and 0 < seq_first == seq_last <= _SEQ_MAX:
+            return header  # This is the usual message, and it meets all conditions of `_check_header`.
         return _check_header(header)
     except (ValueError, RejectError) as error:
         raise DecodeError(f"header: {error}") from None
@@ -450,7 +458,8 @@ def replace_epoch(message: bytes, epoch: int) -> bytes:
     return b"".join((head, _CRC.pack(zlib.crc32(head)), message[size:]))
 
 
-def _decompress_body(header: Header, body: memoryview) -> bytes:
+def batch_body(header: Header, body: bytes | memoryview) -> bytes:
+    """Verify and decompress the body of a message. Raise DecodeError if it does not match the header."""
     if header.body_version not in (_BODY_VERSION, MULTI_DEVICE_VERSION):
         raise DecodeError(f"body of version {header.body_version}; this program knows 1 and 2: upgrade it, then replay")
     if len(body) != header.body_bytes:
@@ -459,7 +468,7 @@ def _decompress_body(header: Header, body: memoryview) -> bytes:
         raise DecodeError("body checksum does not match; the message was damaged on the way")
     if header.body_raw_bytes > limits.BODY_RAW_BYTES_MAX:
         raise DecodeError(f"body of {header.body_raw_bytes} bytes decompressed; at most {limits.BODY_RAW_BYTES_MAX}")
-    if header.coding == Coding.NONE:
+    if header.coding == _UNCOMPRESSED:
         raw = bytes(body)
     elif header.coding == Coding.ZLIB:
         inflater = zlib.decompressobj()
@@ -478,17 +487,13 @@ def _decompress_body(header: Header, body: memoryview) -> bytes:
 
 _BodyColumn = tuple[str, int, bytes | None, tuple[bytes, ...], tuple[str, ...], int]
 _columns_decoder = msgspec.msgpack.Decoder(list[_BodyColumn])
+_encoded_fields_decoder = msgspec.msgpack.Decoder(list[list[msgspec.Raw]])
 _skipped_decoder = msgspec.msgpack.Decoder(tuple[list[str], bytes, bytes])
 
 
-def batch_body(header: Header, body: memoryview) -> bytes:
-    """Verify and decompress the body of a batch or an IN marker. Raise DecodeError if it does not match the header."""
-    return _decompress_body(header, body)
-
-
-def decode_columns(header: Header, body: memoryview) -> list[Column]:
+def decode_columns(header: Header, body: bytes | memoryview) -> list[Column]:
     """Decode the columns of a batch, checking buffer sizes but not values. Raise DecodeError if they are invalid."""
-    return decode_body(_decompress_body(header, body), header.rows)
+    return decode_body(batch_body(header, body), header.rows)
 
 
 def decode_body(raw: bytes, rows: int) -> list[Column]:
@@ -509,9 +514,27 @@ def decode_body(raw: bytes, rows: int) -> list[Column]:
     return columns
 
 
-def decode_skipped(header: Header, body: memoryview) -> list[SkippedBatch]:
+def locate_fixed_width_values(raw: bytes) -> dict[str, tuple[int, int]] | None:
+    """Return, by column name, the start and end of the values of each fixed-width column in `raw`.
+
+    `raw` must have passed `decode_body`. The result is None if one of its arrays has a longer prefix than one byte.
+    """
+    spans = {}
+    position = 1
+    for (name, type_index, _, buffers, _, _), fields in zip(
+        _columns_decoder.decode(raw), _encoded_fields_decoder.decode(raw), strict=True
+    ):
+        sizes = [len(field) for field in fields]
+        if TYPES[type_index] in FIXED_WIDTH:
+            end = position + 1 + sum(sizes[:4])  # The values end the fourth field, which has just this one buffer.
+            spans[name] = end - len(buffers[0]), end
+        position += 1 + sum(sizes)
+    return spans if position == len(raw) else None
+
+
+def decode_skipped(header: Header, body: bytes | memoryview) -> list[SkippedBatch]:
     """Return the batches that a gap record lists (none if they were unknown). Raise DecodeError if it is damaged."""
-    raw = _decompress_body(header, body)
+    raw = batch_body(header, body)
     if not raw:
         return []
     try:

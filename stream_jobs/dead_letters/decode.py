@@ -20,7 +20,7 @@ from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.protocol.dedup import Outcome, Verdict
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.protocol.wire import Header, Kind, decode_header, encode_batch
+from edgewater.protocol.wire import Header, Kind, encode_batch, parse_message_header
 from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
 from stream_jobs.jobs.job import KNOWN_STREAMS, Job, parse_failed_step
 from stream_jobs.mappings.batch_rows import BatchColumns
@@ -87,7 +87,7 @@ class DeadLetterConverter:
         rows = 0
         for record in self._rebuild_records(letter):
             try:
-                header, body = decode_header(record.value)
+                header = parse_message_header(record.value)
             except DecodeError as error:
                 raise RejectError(f"it cannot be decoded: {error}") from None
             if header.kind is not Kind.BATCH:
@@ -99,9 +99,7 @@ class DeadLetterConverter:
                 if batch_id in self._added_batches or self._written(header.stream.lower(), header):
                     continue
                 added.add(batch_id)
-            accepted = AcceptedRecord(
-                record, header, body, Verdict(Outcome.ACCEPTED, header.seq_first, header.seq_last)
-            )
+            accepted = AcceptedRecord(record, header, Verdict(Outcome.ACCEPTED, header.seq_first, header.seq_last))
             for job in self._jobs.values() if failed_job is None else [failed_job]:
                 result = process_deduplicated(
                     job, DeduplicationResult([accepted]), PhaseTimer(), AppendBuffer(self._check)

@@ -19,22 +19,25 @@ validates offsets, dictionary codes and UTF-8 before they are used.
 Guarantees: the same batches always give the same table. Invalid bytes raise DecodeError and no other exception.
 
 Limits: memory use is about twice the size of the decompressed bodies. Python code runs once per batch and once per
-dictionary entry.
+dictionary entry. A column that several small batches have in common is converted once.
 """
 
 from __future__ import annotations
 
 import itertools
+import operator
 import struct
+from array import array
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, TypeVar
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, quote_value
-from edgewater.protocol.columns import TYPES, Column, dictionary_column
+from edgewater.protocol.columns import FIXED_WIDTH, TYPES, Column, dictionary_column
 from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Header
 
@@ -63,11 +66,13 @@ _ARROW_TYPES = {
     "dictionary": _DICTIONARY,
 }
 _CODE_TYPES_BY_WIDTH = {1: pa.uint8(), 2: pa.int16(), 4: pa.int32()}
-_FIXED_WIDTH_TYPES = ("timestamp", "float64", "int64")
 _STRING_TYPES = ("string", "dictionary")
 _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
 _INT64, _INT32 = struct.Struct("<q"), struct.Struct("<i")
 _ROW_NUMBERS = b"".join(map(_INT32.pack, range(limits.BATCH_ROWS_MAX)))
+_SMALL_BATCH_ROWS = 64
+
+T = TypeVar("T")
 
 PROVENANCE = (
     "device",
@@ -82,7 +87,7 @@ PROVENANCE = (
 )
 
 
-class DecodedBatch(NamedTuple):
+class DecodedBatch(msgspec.Struct, frozen=True, gc=False):
     """One accepted batch.
 
     Attributes:
@@ -162,30 +167,49 @@ def build_arrow_table(batches: Sequence[DecodedBatch], columns: StreamColumns) -
     """
     arrays: dict[str, Any] = {}
     name = ""
+    counts = [batch.header.rows for batch in batches]
+    rows = sum(counts)
     try:
         for position, (name, type_name) in enumerate(columns.items()):
-            arrays[name] = _build_column([batch.columns[position] for batch in batches], type_name)
+            arrays[name] = _build_column([batch.columns[position] for batch in batches], type_name, rows)
         name = UNSET_CLOCK
-        marks = _build_unset_clock_column(batches)
+        marks = _build_unset_clock_column(batches, rows)
         name = DEVICE
-        provenance = _build_provenance_columns(batches)
+        provenance = _build_provenance_columns(batches, counts)
     except (pa.ArrowException, DecodeError, UnicodeDecodeError, OverflowError) as error:
         raise DecodeError(f"column {quote_value(name)}: {str(error)[:200]}") from None
     return pa.table({**arrays, **provenance, UNSET_CLOCK: marks})
 
 
-def _build_unset_clock_column(batches: Sequence[DecodedBatch]) -> Any:
+def _build_unset_clock_column(batches: Sequence[DecodedBatch], rows: int) -> Any:
     """Build the column `unset_clock`, with a fast path for the usual case that no batch has one."""
     if all(batch.unset_clock is None for batch in batches):
-        return pa.nulls(sum(batch.header.rows for batch in batches), _DICTIONARY)
+        return pa.nulls(rows, _DICTIONARY)
     parts = [batch.unset_clock or dictionary_column(UNSET_CLOCK, [None] * batch.header.rows, ()) for batch in batches]
     return _build_string_column(parts, "dictionary")
 
 
-def _build_column(parts: list[Column], type_name: str) -> Any:
-    if type_name in _FIXED_WIDTH_TYPES and all(part.validity is None for part in parts):
-        rows = sum(part.rows for part in parts)
-        return _wrap_buffers(_ARROW_TYPES[type_name], rows, [None, b"".join(part.buffers[0] for part in parts)])
+def _build_column(parts: list[Column], type_name: str, rows: int) -> Any:
+    if type_name in FIXED_WIDTH and all(part.validity is None for part in parts):
+        return _wrap_buffers(_ARROW_TYPES[type_name], rows, [None, b"".join([part.buffers[0] for part in parts])])
+    if rows <= _SMALL_BATCH_ROWS * len(parts):
+        distinct = list(dict.fromkeys(parts))
+        if len(distinct) < len(parts):
+            return _convert_parts(distinct, type_name).take(_index_repeated_rows(parts, distinct, rows))
+    return _convert_parts(parts, type_name)
+
+
+def _index_repeated_rows(parts: list[Column], distinct: list[Column], rows: int) -> Any:
+    """Return the index of each row of `parts` among the rows of `distinct`, which has each part once."""
+    indexes: dict[Column, bytes] = {}
+    start = 0
+    for part in distinct:
+        indexes[part] = array("i", range(start, start + part.rows)).tobytes()
+        start += part.rows
+    return _wrap_buffers(pa.int32(), rows, [None, b"".join([indexes[part] for part in parts])])
+
+
+def _convert_parts(parts: list[Column], type_name: str) -> Any:
     if type_name in _STRING_TYPES:
         return _build_string_column(parts, type_name)
     return _concat_arrays(
@@ -247,9 +271,9 @@ def _build_string_column(parts: list[Column], type_name: str) -> Any:
 
 
 def _build_validated_strings(part: Column) -> Any:
-    array = _wrap_buffers(pa.string(), part.rows, [part.validity, *part.buffers])
-    array.validate(full=True)
-    return array
+    strings = _wrap_buffers(pa.string(), part.rows, [part.validity, *part.buffers])
+    strings.validate(full=True)
+    return strings
 
 
 def _encode_strings(part: Column, entries: _DictionaryBuilder) -> Any:
@@ -277,27 +301,26 @@ def _renumber_codes(codes: Any, names: tuple[str, ...], entries: _DictionaryBuil
 # Provenance columns: values that are constant within a batch, repeated for each of its rows.
 
 
-def _build_provenance_columns(batches: Sequence[DecodedBatch]) -> dict[str, Any]:
+def _build_provenance_columns(batches: Sequence[DecodedBatch], counts: list[int]) -> dict[str, Any]:
     headers = [batch.header for batch in batches]
-    rows = sum(header.rows for header in headers)
-    row_numbers = b"".join(_ROW_NUMBERS[: 4 * header.rows] for header in headers)
+    row_numbers = b"".join([_ROW_NUMBERS[: 4 * count] for count in counts])
     return {
-        DEVICE: _build_device_column(batches, rows),
-        "epoch": _repeat_integers(pa.int64(), rows, ((header.epoch, header.rows) for header in headers)),
-        "seq": _repeat_integers(pa.int64(), rows, ((header.seq_first, header.rows) for header in headers)),
-        "row": _wrap_buffers(pa.int32(), rows, [None, row_numbers]),
-        "function": _repeat_strings(headers, rows, lambda header: header.function or None),
-        "function_version": _repeat_strings(headers, rows, _format_function_version),
-        "received_at": _repeat_integers(
-            _TIMESTAMP, rows, ((batch.received_at_us, batch.header.rows) for batch in batches)
+        DEVICE: _build_device_column(batches, counts),
+        "epoch": _repeat_integers(pa.int64(), [header.epoch for header in headers], counts),
+        "seq": _repeat_integers(pa.int64(), [header.seq_first for header in headers], counts),
+        "row": _wrap_buffers(pa.int32(), sum(counts), [None, row_numbers]),
+        "function": _repeat_strings([header.function for header in headers], counts, lambda name: name or None),
+        "function_version": _repeat_strings(
+            [header.function_version for header in headers], counts, _format_function_version
         ),
-        "trace": _repeat_strings(headers, rows, _format_trace),
+        "received_at": _repeat_integers(_TIMESTAMP, [batch.received_at_us for batch in batches], counts),
+        "trace": _repeat_strings([header.trace for header in headers], counts, _format_trace),
     }
 
 
-def _build_device_column(batches: Sequence[DecodedBatch], rows: int) -> Any:
+def _build_device_column(batches: Sequence[DecodedBatch], counts: list[int]) -> Any:
     if all(batch.devices is None for batch in batches):
-        return _repeat_strings([batch.header for batch in batches], rows, lambda header: header.device)
+        return _repeat_strings([batch.header.device for batch in batches], counts, str)
     return _build_string_column(
         [
             batch.devices or dictionary_column(DEVICE, [0] * batch.header.rows, (batch.header.device,))
@@ -307,27 +330,33 @@ def _build_device_column(batches: Sequence[DecodedBatch], rows: int) -> Any:
     )
 
 
-def _format_function_version(header: Header) -> str | None:
-    return None if header.function_version == _NO_VERSION else header.function_version.hex()
+def _format_function_version(version: bytes) -> str | None:
+    return None if version == _NO_VERSION else version.hex()
 
 
-def _format_trace(header: Header) -> str | None:
-    return f"{header.trace[:16].hex()}-{header.trace[16:].hex()}" if header.trace else None
+def _format_trace(trace: bytes) -> str | None:
+    return f"{trace[:16].hex()}-{trace[16:].hex()}" if trace else None
 
 
-def _repeat_integers(type_: Any, rows: int, values: Iterable[tuple[int, int]]) -> Any:
-    return _wrap_buffers(type_, rows, [None, b"".join(_INT64.pack(value) * count for value, count in values)])
+def _repeat_packed(type_: Any, packed: Iterable[bytes], counts: list[int]) -> Any:
+    return _wrap_buffers(type_, sum(counts), [None, b"".join(map(operator.mul, packed, counts))])
 
 
-def _repeat_strings(headers: Sequence[Header], rows: int, get_value: Callable[[Header], str | None]) -> Any:
-    codes: dict[str, int] = {}
-    chunks = []
-    has_nulls = False
-    for header in headers:
-        value = get_value(header)
-        has_nulls = has_nulls or value is None
-        chunks.append(_INT32.pack(-1 if value is None else codes.setdefault(value, len(codes))) * header.rows)
-    numbers = _wrap_buffers(pa.int32(), rows, [None, b"".join(chunks)])
-    if has_nulls:
+def _repeat_integers(type_: Any, values: list[int], counts: list[int]) -> Any:
+    return _repeat_packed(type_, map(_INT64.pack, values), counts)
+
+
+def _repeat_strings(values: list[T], counts: list[int], format_value: Callable[[T], str | None]) -> Any:
+    """Repeat each value `counts` times. `format_value` returns a different text for each value, or None for null."""
+    texts: list[str] = []
+    codes = dict.fromkeys(values, _INT32.pack(-1))
+    for value in codes:
+        if (text := format_value(value)) is not None:
+            codes[value] = _INT32.pack(len(texts))
+            texts.append(text)
+    if not texts:
+        return pa.nulls(sum(counts), _DICTIONARY)
+    numbers = _repeat_packed(pa.int32(), map(codes.__getitem__, values), counts)
+    if len(texts) < len(codes):
         numbers = pc.if_else(pc.less(numbers, 0), pa.scalar(None, pa.int32()), numbers)
-    return pa.DictionaryArray.from_arrays(numbers, pa.array(list(codes), pa.string()), safe=False)
+    return pa.DictionaryArray.from_arrays(numbers, pa.array(texts, pa.string()), safe=False)

@@ -19,12 +19,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+import msgspec
+
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.columns import Column
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.protocol.wire import Header, Kind, decode_columns, decode_header, decode_skipped
+from edgewater.protocol.wire import Header, Kind, batch_body, decode_body, decode_skipped, parse_message_header
 from stream_jobs.jobs.arrow_columns import (
     DecodedBatch,
     StreamColumns,
@@ -34,6 +36,7 @@ from stream_jobs.jobs.arrow_columns import (
 )
 from stream_jobs.jobs.job import KNOWN_STREAMS, RESERVED_STREAM_NAME, Job
 
+from .body_layouts import BodyLayouts
 from .record_buffer import ConsumedRecord
 
 __all__ = [
@@ -48,14 +51,15 @@ __all__ = [
 ]
 
 _REASON_CHARACTERS_MAX = 1000
+# Looking up the member of an enum is too slow for code that runs for every record.
+_ACCEPTED, _BATCH = Outcome.ACCEPTED, Kind.BATCH
 
 
-class AcceptedRecord(NamedTuple):
+class AcceptedRecord(msgspec.Struct, frozen=True, gc=False):
     """A batch or gap record that passed deduplication. `verdict` has the range of seqs that it newly covers."""
 
     record: ConsumedRecord
     header: Header
-    body: memoryview
     verdict: Verdict
 
 
@@ -137,34 +141,40 @@ def _reject_headerless_record(record: ConsumedRecord, problem: str) -> RejectedR
 
 def deduplicate(dedup: PartitionDedup, records: Iterable[ConsumedRecord], into: DeduplicationResult) -> None:
     """Apply the records of one partition to `dedup`, in offset order, and add the outcome to `into`."""
+    accepted_before = len(into.accepted)
     for record in records:
         header: Header | None
         try:
-            header, body = decode_header(record.value)
-            problem = ""
+            header, problem = parse_message_header(record.value), ""
         except DecodeError as error:
-            header, body, problem = None, memoryview(b""), str(error)
-        needs_body = header is not None and header.kind is Kind.IN
-        verdict = dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if needs_body else b"")
-        into.outcomes[verdict.outcome] += 1
-        if verdict.outcome is Outcome.ACCEPTED:
+            header, problem = None, str(error)
+        body = b""
+        if header is not None and not header.device and header.kind is Kind.IN:
+            body = record.value[header.header_bytes :]
+        verdict = dedup.apply(record.offset, record.append_time_ms, header, body)
+        if verdict.outcome is _ACCEPTED:
             assert header is not None
-            into.accepted.append(AcceptedRecord(record, header, body, verdict))
-        elif verdict.outcome is Outcome.MALFORMED:
+            into.accepted.append(AcceptedRecord(record, header, verdict))
+            continue
+        into.outcomes[verdict.outcome] += 1
+        if verdict.outcome is Outcome.MALFORMED:
             into.dead_letters.append(_reject_headerless_record(record, problem))
         elif verdict.outcome is Outcome.EXPIRED and header is not None and header.kind is not Kind.CLOSE:
             reason = f"epoch {header.epoch} of {header.device} was closed and forgotten; an old copy of its spool sends"
             into.dead_letters.append(reject_record(record, reason, header))
+    if accepted := len(into.accepted) - accepted_before:
+        into.outcomes[_ACCEPTED] += accepted
 
 
 def decode_accepted(accepted: Iterable[AcceptedRecord], job: Job) -> DecodeResult:
     """Decode the accepted batches of the streams that `job` reads. For the default job, decode gap records too."""
     decoded = DecodeResult()
+    layouts: BodyLayouts[BatchGroup] = BodyLayouts()
     for item in accepted:
         try:
-            if item.header.kind is Kind.BATCH:
+            if item.header.kind is _BATCH:
                 if job.reads_stream(item.header.stream):
-                    _add_batch(item, job, decoded)
+                    _add_batch(item, job, decoded, layouts)
             elif job.is_default:
                 decoded.skipped += _decode_gap_record(item)
         except DecodeError as error:
@@ -176,24 +186,36 @@ def decode_accepted(accepted: Iterable[AcceptedRecord], job: Job) -> DecodeResul
     return decoded
 
 
-def _add_batch(item: AcceptedRecord, job: Job, decoded: DecodeResult) -> None:
-    header = item.header
-    batch = build_batch(header, decode_columns(header, item.body), item.record.append_time_ms * 1000)
-    declared = job.streams.get(header.stream)
-    try:
-        if declared is None:
-            group, columns = _group_undeclared_batch(header.stream, batch.columns, decoded)
-        else:
-            columns = match_declared_columns(batch.columns, declared)
-            existing = decoded.groups.get(header.stream)
-            group = existing or decoded.groups.setdefault(header.stream, BatchGroup(header.stream, declared))
-    except RejectError as error:
-        # Every job declares the built-in streams, so only the default job dead-letters their invalid batches.
-        if job.is_default or header.stream not in KNOWN_STREAMS:
-            decoded.dead_letters.append(reject_record(item.record, str(error), header, job.name))
-        return
-    group.batches.append(batch if columns is batch.columns else batch._replace(columns=columns))
-    group.records.append(item.record)
+def _add_batch(item: AcceptedRecord, job: Job, decoded: DecodeResult, layouts: BodyLayouts[BatchGroup]) -> None:
+    header, record = item.header, item.record
+    body = batch_body(header, record.value[header.header_bytes :])
+    known = layouts.decode(header, body, record.append_time_ms * 1000)
+    if known is not None:
+        group, batch = known
+    else:
+        batch = build_batch(header, decode_body(body, header.rows), record.append_time_ms * 1000)
+        try:
+            group, batch = _find_group(batch, job, decoded)
+        except RejectError as error:
+            # Every job declares the built-in streams, so only the default job dead-letters their invalid batches.
+            if job.is_default or header.stream not in KNOWN_STREAMS:
+                decoded.dead_letters.append(reject_record(record, str(error), header, job.name))
+            return
+        layouts.learn(body, batch, group)
+    group.batches.append(batch)
+    group.records.append(record)
+
+
+def _find_group(batch: DecodedBatch, job: Job, decoded: DecodeResult) -> tuple[BatchGroup, DecodedBatch]:
+    """Return the batch's group, and the batch with its columns in the group's order. Raise RejectError if none fits."""
+    stream = batch.header.stream
+    declared = job.streams.get(stream)
+    if declared is None:
+        group, columns = _group_undeclared_batch(stream, batch.columns, decoded)
+    else:
+        columns = match_declared_columns(batch.columns, declared)
+        group = decoded.groups.get(stream) or decoded.groups.setdefault(stream, BatchGroup(stream, declared))
+    return group, batch if columns is batch.columns else msgspec.structs.replace(batch, columns=columns)
 
 
 def _group_undeclared_batch(
@@ -227,7 +249,7 @@ def _build_unknown_gap(item: AcceptedRecord) -> SkippedRows:
 def _decode_gap_record(item: AcceptedRecord) -> list[SkippedRows]:
     """Return one entry per stream, with the first and last of its newly covered seqs."""
     by_stream: dict[str, SkippedRows] = {}
-    for entry in decode_skipped(item.header, item.body):
+    for entry in decode_skipped(item.header, item.record.value[item.header.header_bytes :]):
         if entry.seq < item.verdict.seq_first:
             continue
         previous = by_stream.get(entry.stream)

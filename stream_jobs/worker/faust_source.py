@@ -74,7 +74,7 @@ class RecordSink(Protocol):
 
     def get_consumed_offsets(self, numbers: Sequence[int]) -> dict[int, int]: ...
 
-    async def offer(self, record: ConsumedRecord) -> None: ...
+    async def offer(self, *records: ConsumedRecord) -> None: ...
 
 
 def remove_pickle_codecs() -> None:
@@ -191,8 +191,7 @@ class _LakeConsumer(Consumer):  # type: ignore[misc,unused-ignore]
 
     async def _offer(self, records: Sequence[ConsumedRecord]) -> None:
         try:
-            for record in records:
-                await self.taker.offer(record)
+            await self.taker.offer(*records)
         except Exception as error:
             self.app.failed(error)  # type: ignore[attr-defined]
             raise
@@ -338,7 +337,7 @@ class FaustMember(_GroupMember):
 
 
 class FaustSource(_GroupMember):
-    """Delivers the records of this worker's assigned partitions to a sink, one at a time."""
+    """Delivers the records of this worker's assigned partitions to a sink."""
 
     def __init__(self, settings: WorkerSettings, job: str) -> None:
         super().__init__(_create_app(settings, get_consumer_group(job), _POLL_INTERVAL_MAX_S), _LakeTransport)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.columns import build_column
 from edgewater.protocol.wire import decode_columns, decode_header, encode_batch, encode_columns
@@ -43,6 +45,6 @@ def split_by_device(batch: DecodedBatch, columns: StreamColumns) -> Iterator[tup
         )
         device_header, device_body = decode_header(message)
         yield (
-            batch._replace(header=device_header, columns=decode_columns(device_header, device_body), devices=None),
+            replace(batch, header=device_header, columns=decode_columns(device_header, device_body), devices=None),
             message,
         )

@@ -171,9 +171,9 @@ class _ErrorRecordingSink:
             self._record_error(error)
             raise
 
-    async def offer(self, record: ConsumedRecord) -> None:
+    async def offer(self, *records: ConsumedRecord) -> None:
         try:
-            await self._service.offer(record)
+            await self._service.offer(*records)
         except Exception as error:
             self._record_error(error)
             raise

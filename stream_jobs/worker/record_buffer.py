@@ -13,7 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import NamedTuple
+
+import msgspec
 
 from edgewater import limits
 from edgewater.protocol.wire import declared_body_bytes
@@ -24,7 +25,7 @@ _RECORD_OVERHEAD_BYTES = 200
 """The memory that a record needs besides its message. Counting it also bounds a flood of tiny messages."""
 
 
-class ConsumedRecord(NamedTuple):
+class ConsumedRecord(msgspec.Struct, frozen=True, gc=False):
     """One record of the message log. `append_time_ms` is set by the log's clock."""
 
     partition: int
@@ -35,7 +36,10 @@ class ConsumedRecord(NamedTuple):
 
 def estimate_memory_bytes(value: bytes) -> int:
     """Return the memory that a message may need once it is decoded. The result is bounded even for invalid bytes."""
-    return _RECORD_OVERHEAD_BYTES + max(len(value), min(declared_body_bytes(value), limits.BODY_RAW_BYTES_MAX))
+    size, declared = len(value), declared_body_bytes(value)
+    if declared > size:
+        size = max(size, min(declared, limits.BODY_RAW_BYTES_MAX))
+    return _RECORD_OVERHEAD_BYTES + size
 
 
 class OfferResult(Enum):
@@ -76,7 +80,7 @@ class RecordBuffer:
     @property
     def full(self) -> bool:
         """Whether the caller must stop offering records."""
-        return self.bytes >= self.bytes_max
+        return self._bytes + self._in_progress_bytes >= self.bytes_max
 
     def get_expected_offset(self, partition: int) -> int | None:
         """Return the partition's next expected offset, or None if the partition is not assigned."""
@@ -121,6 +125,10 @@ class RecordBuffer:
     def take_micro_batch(self, bytes_max: int) -> dict[int, list[ConsumedRecord]]:
         """Remove and return about `bytes_max` of records. They count towards the limit until `finish_micro_batch()`."""
         batch: dict[int, list[ConsumedRecord]] = {}
+        if self.bytes <= bytes_max:
+            batch, self._records = self._records, batch
+            self._in_progress_bytes, self._bytes = self.bytes, 0
+            return batch
         for partition in list(self._records):
             records = self._records.pop(partition)
             for index, record in enumerate(records):

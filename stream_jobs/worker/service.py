@@ -193,22 +193,24 @@ class WorkerService:
 
     # Records
 
-    async def offer(self, record: ConsumedRecord) -> None:
-        """Buffer a record, and return once the buffer has capacity for another."""
-        verdict = self._buffer.offer(record)
-        if verdict is OfferResult.TAKEN:
-            if not self._arrived.is_set():
-                self._oldest_s = self._clock.monotonic_s()
-                self._arrived.set()
-            if self._buffer.pending_bytes >= self._settings.step_bytes_max:
-                self._due.set()
-            if self._seeks:
-                self._seeks.pop(record.partition, None)
-        elif verdict is OfferResult.AHEAD:
-            await self._seek_back(record)
-        while self._buffer.full and not self._stopping:
-            self._has_capacity.clear()
-            await self._has_capacity.wait()
+    async def offer(self, *records: ConsumedRecord) -> None:
+        """Buffer the records. After each, wait until the buffer has capacity for another."""
+        buffer, taken = self._buffer, OfferResult.TAKEN
+        for record in records:
+            verdict = buffer.offer(record)
+            if verdict is taken:
+                if not self._arrived.is_set():
+                    self._oldest_s = self._clock.monotonic_s()
+                    self._arrived.set()
+                if buffer.pending_bytes >= self._settings.step_bytes_max:
+                    self._due.set()
+                if self._seeks:
+                    self._seeks.pop(record.partition, None)
+            elif verdict is OfferResult.AHEAD:
+                await self._seek_back(record)
+            while buffer.full and not self._stopping:
+                self._has_capacity.clear()
+                await self._has_capacity.wait()
 
     async def _seek_back(self, record: ConsumedRecord) -> None:
         now_s = self._clock.monotonic_s()

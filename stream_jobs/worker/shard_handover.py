@@ -32,6 +32,8 @@ from .resume_position import AssignedPartition, CommittedPosition, LogView, choo
 
 __all__ = ["HandoverTracker", "PendingHandover", "parse_in_marker"]
 
+_IN_KIND = bytes((Kind.IN,))
+
 
 class PendingHandover(NamedTuple):
     """The location of an IN marker, and of the OUT marker that the lake must consume first."""
@@ -52,7 +54,7 @@ class PendingHandover(NamedTuple):
 
 def parse_in_marker(record: ConsumedRecord) -> PendingHandover | None:
     """Return the handover that `record` announces, or None if it is not an IN marker."""
-    if record.value[4:5] != bytes((Kind.IN,)):
+    if record.value[4:5] != _IN_KIND:
         return None
     try:
         header = parse_message_header(record.value)

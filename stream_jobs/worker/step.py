@@ -19,6 +19,7 @@ from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec.structs import replace
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.dedup import Outcome, PartitionDedup
@@ -46,6 +47,7 @@ from .record_buffer import ConsumedRecord
 
 __all__ = ["MicroBatchResult", "PhaseTimer", "process_deduplicated", "process_micro_batch"]
 
+_BATCH = Kind.BATCH  # Looking up the member of an enum is too slow to do for every record.
 _SAMPLE_ROWS = 1024
 _FILE_IMPORT_FUNCTIONS = pa.array([IMPORTED, REPLAYED])
 
@@ -112,9 +114,10 @@ def process_micro_batch(
         for partition, items in records.items():
             deduplicate(dedups[partition], items, deduplicated)
     result = process_deduplicated(job, deduplicated, phases, appends, tombstones)
-    result.streams = {batch.header.stream for batch in deduplicated.accepted if batch.header.kind is Kind.BATCH}
+    headers = [item.header for item in deduplicated.accepted if item.header.kind is _BATCH]
+    result.streams = {header.stream for header in headers}
     if tracing.ON:
-        result.traced = [record.header for record in deduplicated.accepted if record.header.kind is Kind.BATCH]
+        result.traced = headers
     return result
 
 
@@ -208,7 +211,7 @@ class _GroupProcessor:
         output = run_steps(job, group.stream, rows, [part.header.rows for part, _ in parts], into=self._appends)
         for failure in output.failures:
             part, message = parts[failure.batch]
-            self._add_dead_letter(failure, part, record._replace(value=message))
+            self._add_dead_letter(failure, part, replace(record, value=message))
         return sum(parts[failure.batch][0].header.rows for failure in output.failures)
 
     def finish(self) -> MicroBatchResult:

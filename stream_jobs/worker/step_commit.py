@@ -150,7 +150,5 @@ def _encode_dedup_state(partition: AssignedPartition) -> tuple[bytes, bool]:
         total_bytes = sum(partition.delta_sizes) + len(delta)
         if total_bytes <= partition.full_state_bytes * DELTAS_FRACTION_MAX and len(partition.delta_sizes) < DELTAS_MAX:
             return delta, True
-    full_state = partition.dedup.to_bytes()
-    return (
-        full_state if len(full_state) < DELTA_THRESHOLD_BYTES else partition.dedup.to_bytes(changed_later=True)
-    ), False
+    full_state = partition.dedup.to_bytes(changed_later=True)
+    return (partition.dedup.to_bytes() if len(full_state) < DELTA_THRESHOLD_BYTES else full_state), False

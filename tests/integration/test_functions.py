@@ -77,7 +77,7 @@ def rows(responder: Acknowledger, stream: str) -> list[dict[str, Any]]:
     for message in list(responder.accepted):
         header, body = wire.decode_header(message)
         if header.stream == stream:
-            raw = wire._decompress_body(header, body)
+            raw = wire.batch_body(header, body)
             found += decode_rows(raw, header.rows)
     return found
 

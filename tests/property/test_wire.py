@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import struct
+import zlib
 from array import array
 
 import pytest
@@ -125,3 +127,18 @@ def test_header_with_the_longest_names_fits_the_size_limit() -> None:
     )
     header, _ = wire.decode_header(message)
     assert header.header_bytes <= limits.HEADER_BYTES_MAX
+
+
+def test_batch_header_is_accepted_exactly_if_its_fields_are_within_their_limits() -> None:
+    epochs, seqs = (0, 1, (1 << 63) - 1, 1 << 63), (0, 1, 1 << 62, (1 << 62) + 1)
+    for device, epoch, first, last, trace in itertools.product((b"", b"d"), epochs, seqs, seqs, (0, 1, 24)):
+        names = device + b"s" + bytes(trace)
+        head = struct.pack("<2sH4B3Q24x", b"\xedG", 64 + len(names), 1, 1, 0, 0, epoch, first, last)
+        head += bytes([len(device), 1, 0, trace]) + names
+        message = head + struct.pack("<I", zlib.crc32(head))
+        if device and epoch in epochs[1:3] and first == last and first in seqs[1:3] and trace != 1:
+            header = wire.parse_message_header(message)
+            assert (header.device, header.epoch, header.seq_last, header.trace) == ("d", epoch, last, bytes(trace))
+        else:
+            with pytest.raises(DecodeError):
+                wire.parse_message_header(message)

@@ -21,6 +21,7 @@ from unittest.mock import patch
 import lake.commits
 import lake.tables.delta
 import lake.tables.staging
+from edgewater.protocol.sharding import shard_of
 from stream_jobs.bridge import message_handler
 from tests.simulation.lake_transaction import delta_table
 from tests.simulation.lake_transaction.delta_table import SimulatedDeltaTable
@@ -219,8 +220,9 @@ def patched() -> Iterator[None]:
         }.items():
             put(patch(target, value))
         put(patch.object(lake.tables.staging, "stage", workers.stage))
-        message_handler.parse_device_topic.cache_clear()
-        stack.callback(message_handler.parse_device_topic.cache_clear)
+        for cached in (message_handler.parse_device_topic, shard_of):  # Their results depend on the number of shards.
+            cached.cache_clear()
+            stack.callback(cached.cache_clear)
         yield
 
 

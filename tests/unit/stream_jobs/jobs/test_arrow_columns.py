@@ -6,6 +6,7 @@ from array import array
 
 import pyarrow as pa
 import pytest
+from msgspec.structs import replace
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol import wire
@@ -157,7 +158,7 @@ def test_dictionary_column_keeps_its_type_when_sent_as_plain_strings() -> None:
 def test_invalid_codes_offsets_and_utf8_raise_decode_error(bad: Column, kind: str) -> None:
     good = dictionary_column("d", array("B", [0, 1]), ("b", "a"))
     for parts in ([bad], [good, bad], [bad, good]):
-        batches = [batch([good], seq)._replace(columns=[part]) for seq, part in enumerate(parts, 1)]
+        batches = [replace(batch([good], seq), columns=[part]) for seq, part in enumerate(parts, 1)]
         with pytest.raises(DecodeError, match="column 'd'"):
             build_arrow_table(batches, {"d": kind})
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from edgewater.limits import EPOCH_FORGET_AFTER_S
 from edgewater.protocol import wire
@@ -254,7 +255,7 @@ def test_records_of_a_forgotten_epoch_become_dead_letters() -> None:
         readings_message("pi", 2),
     ]  # fmt: gap
     records = records_of(0, messages)
-    late = records[2]._replace(append_time_ms=records[1].append_time_ms + EPOCH_FORGET_AFTER_S * 1000)
+    late = replace(records[2], append_time_ms=records[1].append_time_ms + EPOCH_FORGET_AFTER_S * 1000)
     result = step([*records[:2], late])
     assert written(result) == expected_rows([("pi", 1, 3)])
     assert "closed and forgotten" in letters(result)[0]["reason"]
