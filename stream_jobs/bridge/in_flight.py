@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -58,6 +59,11 @@ class InFlightWindow(Wakeup):
         return self.bytes < self._bytes_max and self.records < self._records_max
 
     @property
+    def half_full(self) -> bool:
+        """Whether half of a limit is reached."""
+        return 2 * self.bytes >= self._bytes_max or 2 * self.records >= self._records_max
+
+    @property
     def overfull(self) -> bool:
         """Whether a limit is exceeded by more than a quarter, in which case incoming messages are dropped.
 
@@ -80,22 +86,27 @@ class InFlightWindow(Wakeup):
         """
         self.bytes += size
         self.records += 1
-        started_ns = tracing.begin()
+        return partial(self._add_result, topic, partition, ticket, size, value_crc32, connection, tracing.begin())
 
-        def done(offset: int, append_time_ms: int, error: Exception | None) -> None:
-            result = AppendResult(topic, partition, ticket, offset, append_time_ms, error, value_crc32, connection())
-            self._results.append((result, size))
-            self.wake()
-            if started_ns and error is None and ticket is not None and ticket.header.kind is Kind.BATCH:
-                batch_id = ticket.header.device, ticket.header.epoch, ticket.header.seq_last
-                tracing.record("bridge", "append", started_ns, batch_id, partition=partition)
-
-        return done
-
-    def cancel_append(self, size: int) -> None:
-        """Stop counting an append that could not be started."""
-        self.bytes -= size
-        self.records -= 1
+    def _add_result(
+        self,
+        topic: str,
+        partition: int,
+        ticket: AppendTicket | None,
+        size: int,
+        value_crc32: int,
+        connection: Callable[[], ConnectionId],
+        started_ns: int,
+        offset: int,
+        append_time_ms: int,
+        error: Exception | None,
+    ) -> None:
+        result = AppendResult(topic, partition, ticket, offset, append_time_ms, error, value_crc32, connection())
+        self._results.append((result, size))
+        self.wake()
+        if started_ns and error is None and ticket is not None and ticket.header.kind is Kind.BATCH:
+            batch_id = ticket.header.device, ticket.header.epoch, ticket.header.seq_last
+            tracing.record("bridge", "append", started_ns, batch_id, partition=partition)
 
     def take_results(self) -> list[AppendResult]:
         """Remove and return the results in order of arrival. Their appends no longer count as in flight."""

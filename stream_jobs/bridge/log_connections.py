@@ -93,6 +93,10 @@ def connect_producer(settings: LogConnectionSettings) -> Producer:
     )
 
 
+def _get_no_connection() -> ConnectionId:
+    return 0, 0
+
+
 class LogConnections:
     """A bridge's client and producer.
 
@@ -110,6 +114,8 @@ class LogConnections:
         self._connect_producer = connect_producer
         self.client: BridgeLogClient | None = None
         self.producer: Producer | None = None
+        self.get_producer_connection: Callable[[], ConnectionId] = _get_no_connection
+        """Returns the connection that the current producer uses at the time of the call, even once it is replaced."""
         self._producer_number = 0
         self._last_connection_counts = (0, 0)
 
@@ -119,14 +125,15 @@ class LogConnections:
             self.client = self._connect(self._settings)
             self.client.ensure_topics(self._settings.partitions)
         if self.producer is None:
-            self.producer = self._connect_producer(self._settings)
-            self._producer_number += 1
+            producer = self.producer = self._connect_producer(self._settings)
+            number = self._producer_number = self._producer_number + 1
+            self.get_producer_connection = lambda: (number, producer.connections)
         return self.client, self.producer
 
     @property
     def current_connection(self) -> ConnectionId | None:
         """The connection that appends currently use."""
-        return None if self.producer is None else (self._producer_number, self.producer.connections)
+        return None if self.producer is None else self.get_producer_connection()
 
     def has_reconnected(self) -> bool:
         """Return True if the client or producer has reconnected since the last call.
@@ -142,6 +149,7 @@ class LogConnections:
         """Close the client and the producer. Appends in flight fail."""
         producer, self.producer = self.producer, None
         client, self.client = self.client, None
+        self.get_producer_connection = _get_no_connection
         if producer is not None:
             producer.close()
         if client is not None:

@@ -127,15 +127,8 @@ class BridgeLogWriter:
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes, ticket: AppendTicket | None) -> None:
         """Start an append. Its result arrives through the in-flight window, even if it fails immediately."""
         producer = self._connections.producer
-        connection = self._connections.current_connection or (0, 0)
-        done = self._window.start_append(
-            topic,
-            partition,
-            ticket,
-            len(value),
-            zlib.crc32(value),
-            lambda: (connection[0], 0 if producer is None else producer.connections),
-        )
+        get_connection = self._connections.get_producer_connection
+        done = self._window.start_append(topic, partition, ticket, len(value), zlib.crc32(value), get_connection)
         if producer is None:
             done(-1, -1, RetryError("the log is not connected"))
             return
@@ -146,6 +139,11 @@ class BridgeLogWriter:
             done(-1, -1, error)
         else:
             crash_point("bridge.append.started")
+
+    def set_backlogged(self, backlogged: bool) -> None:
+        """Say whether more messages are waiting to be read. If so, and the window has room, appends wait for them."""
+        if self._connections.producer is not None:
+            self._connections.producer.set_backlogged(backlogged and not self._window.half_full)
 
     # Connecting and restoring partitions
 

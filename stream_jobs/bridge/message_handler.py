@@ -33,6 +33,8 @@ __all__ = ["BridgeMessageHandler", "parse_device_topic"]
 
 _log = logging.getLogger(__name__)
 
+_BATCH = Kind.BATCH  # Looking up the member of an enum is too slow to do for every message.
+
 
 @lru_cache(maxsize=65_536)
 def parse_device_topic(topic: str) -> tuple[str, str, int]:
@@ -130,7 +132,7 @@ class BridgeMessageHandler:
             return
         decision = state.receive(header)
         if isinstance(decision, AppendTicket):
-            rows = header.rows if header.kind is Kind.BATCH else 0
+            rows = header.rows if header.kind is _BATCH else 0
             self._devices.record_batch(device, self._clock.time_us(), rows, header.seq_last)
             self._bridge_log.append_message(partition, payload, decision)
             return

@@ -101,6 +101,8 @@ class PartitionReader:
         state = self.state
         just_read = False
         while self.pending_results and state is not None:
+            if self._apply_consecutive_batches(state):
+                continue
             result = self.pending_results[0]
             if self._needs_read_back(state, result, just_read):
                 next_offset = state.dedup.next_offset
@@ -125,6 +127,38 @@ class PartitionReader:
                     self._counters.durable_rows += result.ticket.header.rows
             self._remember_last_record(state, result)
             self.pending_results.popleft()
+
+    def _apply_consecutive_batches(self, state: BridgePartitionState) -> bool:
+        """Apply the leading results that need no read-back, and return whether there were any.
+
+        These are the usual results: devices' batches that directly follow the deduplication state, with an append time
+        and on the connection of the previous result. Only the last one's checksum has to be computed.
+        """
+        connection = self._log.current_connection
+        if connection != self._last_connection:
+            return False
+        results, dedup, counters, batch_kind = self.pending_results, state.dedup, self._counters, Kind.BATCH
+        last = None
+        while results:
+            result = results[0]
+            ticket = result.ticket
+            if (
+                ticket is None
+                or ticket.header.kind is not batch_kind
+                or result.error is not None
+                or result.offset != dedup.next_offset
+                or result.append_time_ms < 0
+                or result.connection != connection
+            ):
+                break
+            crash_point("bridge.append.after")
+            state.complete_append(ticket, result.offset, result.append_time_ms)
+            counters.durable_batches += 1
+            counters.durable_rows += ticket.header.rows
+            last = results.popleft()
+        if last is not None:
+            self._remember_last_record(state, last)
+        return last is not None
 
     def _highest_result_offset(self) -> int:
         return max((result.offset for result in self.pending_results), default=-1)

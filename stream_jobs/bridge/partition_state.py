@@ -32,6 +32,8 @@ __all__ = ["AppendTicket", "BridgePartitionState", "HelloAction", "LostRange", "
 
 EXPIRED_MAX = 4096
 CLOSED_MAX = 4096
+# Looking up the member of an enum is too slow for code that runs for every message.
+_ACCEPTED, _CLOSE, _IN = Outcome.ACCEPTED, Kind.CLOSE, Kind.IN
 
 SessionKey = tuple[str, int]
 K = TypeVar("K")
@@ -104,7 +106,7 @@ class BridgePartitionState:
 
     def acknowledged_seq(self, device: str, epoch: int) -> int:
         """Return the seq up to which the device may delete batches from its spool."""
-        if self.dedup.is_expired(device, epoch):
+        if self._expired and self.dedup.is_expired(device, epoch):
             return self._expired.get((device, epoch), 0)
         return self.dedup.acknowledged(device, epoch)
 
@@ -124,7 +126,7 @@ class BridgePartitionState:
         if in_flight is not None and header.seq_first > position + 1:
             # Another bridge may have appended for this device in the meantime.
             position = max(position, self.acknowledged_seq(*key))
-        if header.kind is Kind.CLOSE:
+        if header.kind is _CLOSE:
             if header.seq_last > position:
                 return RejectReason.GAP
             if key in self._closed or key in self._closing:
@@ -198,9 +200,10 @@ class BridgePartitionState:
 
     def complete_append(self, ticket: AppendTicket, offset: int, append_time_ms: int) -> None:
         """Record that the append is durable at `offset`. The log must have been read up to `read_back_target()`."""
+        header, accepted = ticket.header, False
         if offset == self.dedup.next_offset:
-            self._apply_record(offset, append_time_ms, ticket.header)
-        counted = ticket.header.kind is Kind.CLOSE or self.acknowledged_seq(*ticket.key) >= ticket.header.seq_last
+            accepted = self._apply_record(offset, append_time_ms, header).outcome is _ACCEPTED
+        counted = accepted or header.kind is _CLOSE or self.acknowledged_seq(*ticket.key) >= header.seq_last
         self._release_ticket(ticket, counted)
 
     def complete_dead_letter(self, offset: int, append_time_ms: int) -> None:
@@ -223,10 +226,10 @@ class BridgePartitionState:
         if header is None:
             return verdict
         key = (header.device, header.epoch)
-        if header.kind is Kind.IN and verdict.outcome is Outcome.MOVED:
+        if header.kind is _IN and verdict.outcome is Outcome.MOVED:
             # Devices that were rejected during the move resume when they get an acknowledgement.
             self.progressed.update(self.dedup.epochs_of(header.shard))
-        elif verdict.outcome is Outcome.ACCEPTED:
+        elif verdict.outcome is _ACCEPTED:
             self.progressed.add(key)
             # A copy of the device's spool closed the session. The close message of the original is still to come.
             self._closed.pop(key, None)
@@ -241,7 +244,7 @@ class BridgePartitionState:
 
     def _release_ticket(self, ticket: AppendTicket, counted: bool) -> None:
         key = ticket.key
-        if ticket.header.kind is Kind.CLOSE:
+        if ticket.header.kind is _CLOSE:
             self._closing.discard(key)
         in_flight = self._ahead.get(key)
         if in_flight is None:

@@ -138,6 +138,7 @@ class BridgeService:
         if accepting:
             self._last_accepting_at_s = now_s
         self._poll_sockets(accepting, now_s)
+        self._bridge_log.set_backlogged(self._mqtt.unread)
         self._process_results()
         now_s = self._clock.monotonic_s()
         if now_s >= self._flush_at_s and self._acknowledgements.pending_count:

@@ -77,7 +77,11 @@ class BridgeSettings:
         minimum=0.01,
     )
     linger_s: float = setting(
-        0.01, help="how long the producer waits to batch appends (Kafka's linger.ms)", minimum=0, maximum=0.2
+        0.01,
+        help="how long the producer waits to batch appends (Kafka's linger.ms); unless it is 0, up to 0.1 s while more "
+        "messages are waiting to be read",
+        minimum=0,
+        maximum=0.2,
     )
     delivery_timeout_s: float = setting(
         30.0, help="time after which an unacknowledged append fails", minimum=1, maximum=600

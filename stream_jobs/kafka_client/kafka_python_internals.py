@@ -1,4 +1,4 @@
-"""Two speed-ups and two workarounds for kafka-python. This is the only module that uses its private names.
+"""Speed-ups and workarounds for kafka-python. This is the only module that uses its private names.
 
 tests/house/test_private_names.py fails if one of them moves.
 """
@@ -9,11 +9,21 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Any
+
+import msgspec
 
 from .kafka_python import translate_error
 
-__all__ = ["AppendCallback", "append_to_open_batch", "continue_join", "force_close", "install_fast_decoder"]
+__all__ = [
+    "AppendCallback",
+    "append_to_open_batch",
+    "continue_join",
+    "force_close",
+    "install_fast_decoder",
+    "set_linger",
+]
 
 AppendCallback = Callable[[int, int, Exception | None], None]
 """Receives (offset or -1, append time in ms or -1, None) on success, and (-1, -1, error) on failure.
@@ -22,27 +32,25 @@ It is called in the producer's thread, so it must return quickly and must not ra
 """
 
 
-class _RecordCallback:
-    """Stands in for kafka-python's per-record future in a batch."""
+class _RecordCallback(msgspec.Struct):
+    """Stands in for kafka-python's future of the record at `index` in a batch."""
 
-    __slots__ = ("_done", "_index", "_place")
-
-    def __init__(self, topic_partition: tuple[str, int], done: AppendCallback) -> None:
-        self._place = topic_partition
-        self._done = done
-        self._index = 0
+    topic_partition: tuple[str, int]
+    done: AppendCallback
+    index: int
 
     def rebind(self, produce_future: Any, index: int) -> None:
-        """Attach to record `index` of a batch. kafka-python also calls this when it splits an oversized batch."""
-        self._index = index
-        produce_future.add_callback(self._on_result)
+        """Attach to record `index` of another batch. kafka-python calls this when it splits an oversized batch."""
+        self.index = index
+        produce_future.add_callback(self.on_result)
 
-    def _on_result(self, result: tuple[int, int | None, Callable[[int], Exception] | None]) -> None:
+    def on_result(self, result: tuple[int, int | None, Callable[[int], Exception] | None]) -> None:
         first_offset, append_time_ms, get_error = result
         if get_error is not None:
-            self._done(-1, -1, translate_error(get_error(self._index), "appending to {}/{}".format(*self._place)))
+            action = "appending to {}/{}".format(*self.topic_partition)
+            self.done(-1, -1, translate_error(get_error(self.index), action))
         else:
-            self._done(first_offset + self._index if first_offset >= 0 else -1, append_time_ms or -1, None)
+            self.done(first_offset + self.index if first_offset >= 0 else -1, append_time_ms or -1, None)
 
 
 def append_to_open_batch(
@@ -61,12 +69,56 @@ def append_to_open_batch(
     # A batch is closed under this lock before it is sent or failed, and a closed batch accepts no records.
     with accumulator._tp_lock(topic_partition):
         batch = batches[-1] if batches else None
-        if batch is None or (record := batch.records.append(0, key, value)) is None:
+        if batch is None or (index := _write_record(batch.records, key, value)) is None:
             return False
-        callback = _RecordCallback(topic_partition, done)
+        callback = _RecordCallback(topic_partition, done, index)
         batch._record_futures.append(callback)
-        callback.rebind(batch.produce_future, record.offset)
+        batch.produce_future.add_callback(callback.on_result)
     return True
+
+
+def _write_record(records: Any, key: bytes | None, value: bytes | bytearray) -> int | None:
+    """Add a record to a batch whose timestamps are all 0. Return its index, or None if the batch is closed or full.
+
+    This writes the same bytes as `records.append(0, key, value)` in a third of the time, because that encodes each
+    number byte by byte.
+    """
+    builder = records._builder
+    index: int = records._next_offset
+    if builder is None:
+        return None
+    key_field = _encode_varint(-1) if key is None else _encode_varint(len(key)) + key
+    # A record has attributes, a timestamp delta, an offset delta, a key, a value and the number of headers.
+    record = b"".join((b"\0\0", _encode_varint(index), key_field, _encode_varint(len(value)), value, b"\0"))
+    size_field, buffer = _encode_varint(len(record)), builder._buffer
+    if len(buffer) + len(size_field) + len(record) > builder._batch_size:
+        return None
+    buffer += size_field
+    buffer += record
+    builder._last_offset = index
+    builder._num_records = records._next_offset = index + 1
+    return index
+
+
+@lru_cache(4096)
+def _encode_varint(number: int) -> bytes:
+    """Encode a signed number as Kafka's records do: zigzag, and then seven bits to a byte."""
+    rest = (number << 1) ^ (number >> 63)
+    encoded = bytearray()
+    while rest > 0x7F:
+        encoded.append(rest & 0x7F | 0x80)
+        rest >>= 7
+    encoded.append(rest)
+    return bytes(encoded)
+
+
+def set_linger(producer: Any, linger_s: float) -> None:
+    """Change how long batches wait for more records, including the open ones. The public option is fixed."""
+    config = producer._accumulator.config
+    is_shorter = linger_s * 1000 < config["linger_ms"]
+    config["linger_ms"] = linger_s * 1000
+    if is_shorter:
+        producer._sender.wakeup()
 
 
 def force_close(producer: Any) -> None:

@@ -22,12 +22,13 @@ from .kafka_python import (
     translate_error,
     translating_errors,
 )
-from .kafka_python_internals import AppendCallback, append_to_open_batch, force_close
+from .kafka_python_internals import AppendCallback, append_to_open_batch, force_close, set_linger
 from .topic_setup import FRAME_BYTES
 
 __all__ = ["AppendCallback", "LogProducer", "Producer"]
 
 _PRODUCER_BATCH_BYTES = 512 * limits.KIB
+_BACKLOG_LINGER_S = 0.1
 
 
 class Producer(Protocol):
@@ -39,6 +40,8 @@ class Producer(Protocol):
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None: ...
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int: ...
+
+    def set_backlogged(self, backlogged: bool) -> None: ...
 
     def close(self, timeout_s: float = 0.0) -> None: ...
 
@@ -76,6 +79,7 @@ class LogProducer:
             metrics_enabled=False,
         )
         self._delivery_timeout_s = delivery_timeout_s
+        self._linger_s = linger_s
 
     def _count_connection(self) -> None:
         self._connections += 1
@@ -117,6 +121,15 @@ class LogProducer:
         with translating_errors(f"appending to {topic}/{partition}"):
             future = self._producer.send(topic, value=value, key=key, partition=partition, timestamp_ms=0)
             return int(future.get(self._delivery_timeout_s).offset)
+
+    def set_backlogged(self, backlogged: bool) -> None:
+        """Say whether the caller has more records ready. While it has, batches stay open for up to _BACKLOG_LINGER_S.
+
+        A request costs this process and the log as much as a hundred small records, so a backlog shrinks faster with
+        fewer requests. A `linger_s` of 0 is never extended.
+        """
+        is_extended = backlogged and 0 < self._linger_s < _BACKLOG_LINGER_S
+        set_linger(self._producer, _BACKLOG_LINGER_S if is_extended else self._linger_s)
 
     def close(self, timeout_s: float = 0.0) -> None:
         """Send what is queued for at most `timeout_s`, then fail the rest (each `done` is called) and close."""

@@ -125,7 +125,7 @@ class PacketBuffer:
 def _parse_publish(data: bytes, header_byte: int, position: int, end: int, has_properties: bool) -> Publish:
     qos = (header_byte >> 1) & 3
     topic_at = position + 2
-    topic_end = topic_at + int.from_bytes(data[position:topic_at])
+    topic_end = topic_at + (data[position] << 8 | data[position + 1] if topic_at <= end else 0)
     id_end = payload_at = topic_end + 2 if qos else topic_end
     if has_properties:
         # Skip the MQTT 5 properties. None is needed, because the broker is not allowed to use topic aliases.
@@ -135,9 +135,9 @@ def _parse_publish(data: bytes, header_byte: int, position: int, end: int, has_p
             f"a PUBLISH of {end - position} bytes with QoS {qos} lacks a topic or packet id, or has QoS above 1"
         )
     return Publish(
-        str(data[topic_at:topic_end], "utf-8", "backslashreplace"),
+        data[topic_at:topic_end].decode("utf-8", "backslashreplace"),
         data[payload_at:end],
-        int.from_bytes(data[topic_end:id_end]),
+        data[topic_end] << 8 | data[topic_end + 1] if qos else 0,
         qos,
         header_byte & 8 != 0,
         header_byte & 1 != 0,

@@ -72,9 +72,16 @@ KAFKA_PYTHON_NAMES = {
     "kafka.coordinator.base:BaseCoordinator": {"rejoining", "request_rejoin"},
     "kafka.producer.future:FutureRecordMetadata": {"rebind"},
     "kafka.producer.producer_batch:ProducerBatch": {"_record_futures", "produce_future", "records"},
-    "kafka.producer.record_accumulator:RecordAccumulator": {"_batches", "_tp_lock"},
-    "kafka.producer.sender:Sender": {"force_close"},
+    "kafka.producer.record_accumulator:RecordAccumulator": {"_batches", "_tp_lock", "config"},
+    "kafka.producer.sender:Sender": {"force_close", "wakeup"},
     "kafka.record.default_records:DefaultRecordBatch": {"_buffer"},
+    "kafka.record.default_records:DefaultRecordBatchBuilder": {
+        "_batch_size",
+        "_buffer",
+        "_last_offset",
+        "_num_records",
+    },
+    "kafka.record.memory_records:MemoryRecordsBuilder": {"_builder", "_next_offset"},
 }
 """The members that the adapter uses, by class. It reaches them through objects instead of inheriting them."""
 

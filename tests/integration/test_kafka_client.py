@@ -133,6 +133,24 @@ def test_producer_splits_an_oversized_batch_and_fails_only_the_oversized_record(
     assert answers == {record.value: (record.offset, answers[record.value][1], None) for record in records}
 
 
+def test_backlogged_producer_holds_its_records_until_the_backlog_ends(
+    bootstrap: str, client: LogClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stream_jobs.kafka_client.producer._BACKLOG_LINGER_S", 10 * DEADLINE_S)
+    answers = []
+    with (
+        closing(LogProducer(bootstrap, linger_s=0.001, delivery_timeout_s=20 * DEADLINE_S)) as producer,
+        closing(LogProducer(bootstrap, linger_s=0.1)) as other,
+    ):
+        first = producer.append_now(LOG_BATCHES, 0, None, b"first")
+        producer.set_backlogged(True)
+        producer.append(LOG_BATCHES, 0, None, b"held", lambda offset, *_: answers.append(offset))
+        assert other.append_now(LOG_BATCHES, 0, None, b"later") == first + 1
+        producer.set_backlogged(False)
+        assert until(lambda: answers, what="the held record") == [first + 2]
+    assert [record.value for record in client.read(LOG_BATCHES, 0, first, first + 3)] == [b"first", b"later", b"held"]
+
+
 def test_producer_fails_each_packed_record_once_when_the_log_is_down(embedded_log: EmbeddedLog) -> None:
     ensure_topics(embedded_log.bootstrap_servers, 1)
     answers = []

@@ -234,6 +234,7 @@ class FakeLogProducer:
         self._log = log
         self._on_close = on_close
         self.waiting: list[AppendRequest] = []
+        self.backlogged = False
 
     @property
     def connections(self) -> int:
@@ -244,6 +245,9 @@ class FakeLogProducer:
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
         return self._log.append(topic, partition, key, bytes(value)).offset
+
+    def set_backlogged(self, backlogged: bool) -> None:
+        self.backlogged = backlogged
 
     def close(self, timeout_s: float = 0.0) -> None:
         """Fail the appends in flight. They may still reach the log."""

@@ -568,6 +568,19 @@ def test_window_counts_appends_until_their_results_are_taken() -> None:
     window.close()
 
 
+def test_appends_wait_for_unread_messages_only_while_the_window_has_room(
+    world: BridgeWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bridge, producer = _bridge(world), world.producers[0]
+    assert producer is not None
+    monkeypatch.setattr(bridge, "_poll_sockets", lambda *_: None)
+    for unread, in_flight, expected in ((True, 2047, True), (False, 0, False), (True, 0, True), (True, 2048, False)):
+        monkeypatch.setattr(bridge._mqtt, "unread", unread)
+        bridge._window.records = in_flight
+        bridge._run_once()
+        assert producer.backlogged is expected
+
+
 def test_message_over_the_record_size_limit_is_not_appended(world: BridgeWorld) -> None:
     """This includes a truncated oversized packet, whose header is intact."""
     bridge, device = _bridge(world), world.devices[0]

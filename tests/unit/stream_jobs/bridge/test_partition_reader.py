@@ -1,0 +1,114 @@
+"""Append results that are applied together must have the same effect as when each is examined on its own."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+import pytest
+from msgspec.structs import replace
+
+from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic
+from stream_jobs.bridge.partition_reader import PartitionReader
+from stream_jobs.bridge.partition_state import BridgePartitionState
+from stream_jobs.kafka_client import AppendCallback
+from tests.kit.bridge_world import BridgeWorld
+
+
+def send_with_faults(world: BridgeWorld) -> None:
+    """Let the devices send, and repeat, reorder or damage some of their messages."""
+    rng = world.random
+    for device in world.devices:
+        device.accepted += rng.randrange(4)
+    if rng.random() < 0.15:
+        world.send_hellos()
+    world.send_batches()
+    messages = world.to_bridges
+    if messages and rng.random() < 0.3:
+        messages.insert(rng.randrange(len(messages)), rng.choice(messages))
+    if rng.random() < 0.2:
+        device = rng.choice(world.devices)
+        messages.insert(rng.randint(0, len(messages)), (batch_topic(device.name), device.message(1)[1:]))
+    world.deliver_to_bridges()
+
+
+def without_time(done: Any, *, with_offset: bool) -> AppendCallback:
+    return lambda offset, _, error: done(offset if with_offset else -1, -1, error)
+
+
+def answer_with_faults(world: BridgeWorld) -> None:
+    """Complete the appends in flight, with foreign records, restarts and incomplete answers in between."""
+    rng, producer = world.random, world.producers[0]
+    while producer is not None and producer.waiting and rng.random() < 0.98:
+        chance = rng.random()
+        if chance < 0.05:
+            world.log.append(LOG_BATCHES, rng.randrange(2), None, b"from another writer")
+        elif chance < 0.06:
+            world.log.starts += 1
+        elif chance < 0.065:
+            producer.lose(rng)
+        elif chance < 0.09:
+            request = producer.waiting[0]
+            request.done = without_time(request.done, with_offset=rng.random() < 0.5)
+        else:
+            producer.complete_next(rng)
+
+
+def run_bridge(seed: int) -> tuple[list[Any], int]:
+    """Return all that a bridge knows and sends after each iteration, and how many results it examined on their own."""
+    world = BridgeWorld(seed, bridges=1, devices=4, partitions=2)
+    trace: list[Any] = []
+    general = BridgePartitionState.read_back_target
+    with mock.patch.object(BridgePartitionState, "read_back_target", autospec=True, side_effect=general) as examined:
+        for _ in range(60):
+            world.clock.advance(0.1)
+            world.turn(0)
+            bridge = world.bridges[0]
+            assert bridge is not None
+            trace.append((list(world.to_devices), bridge._counters.status_fields()))
+            for reader in bridge._bridge_log._partitions:
+                state = reader.state and (reader.state.dedup.to_bytes(), repr(reader.state._ahead))
+                trace.append((state, reader.last_crc, reader._last_connection))
+            world.deliver_to_devices()
+            send_with_faults(world)
+            answer_with_faults(world)
+    trace += [world.log.records(topic, number) for topic in (LOG_BATCHES, LOG_CHECKPOINTS) for number in range(2)]
+    world.settle()
+    world.check_end()
+    world.close()
+    return trace, examined.call_count
+
+
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, 20))])
+def test_consecutive_results_have_the_same_effect_together_as_one_by_one(
+    part: int, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    together, examined = run_bridge(seed + part)
+    monkeypatch.setattr(PartitionReader, "_apply_consecutive_batches", lambda *_: False)
+    one_by_one, all_examined = run_bridge(seed + part)
+    assert together == one_by_one
+    assert 0 < examined < all_examined
+
+
+@pytest.mark.parametrize(
+    "fault", [{}, {"connection": (0, 0)}, {"offset": 9}, {"append_time_ms": -1}, {"error": OSError()}]
+)
+def test_only_the_results_before_an_unusual_one_are_applied_together(fault: dict[str, Any]) -> None:
+    world = BridgeWorld(1, bridges=1, devices=1)
+    world.turn(0)
+    world.turn(0)
+    bridge, producer, device = world.bridges[0], world.producers[0], world.devices[0]
+    assert bridge is not None
+    assert producer is not None
+    for seq in range(1, 5):
+        bridge.receive(batch_topic(device.name), device.message(seq))
+        producer.complete_all()
+        if seq == 1:
+            world.turn(0)
+    second, third, fourth = bridge._window.take_results()
+    reader = bridge._bridge_log._partitions[0]
+    reader.pending_results += [second, replace(third, **fault), fourth]
+    assert reader.state is not None
+    assert reader._apply_consecutive_batches(reader.state)
+    assert reader.state.acknowledged_seq(device.name, device.epoch) == (2 if fault else 4)
+    world.close()
