@@ -173,7 +173,8 @@ class Lake:
             appends: The rows to append, by table name. A missing table is created, even for zero rows.
 
         Raises:
-            RejectError: The rows do not conform to a table's schema, or it is a job's stored, final or `key=` table.
+            RejectError: The rows do not conform to a table's schema, or it is a job's stored, final or `key=` table,
+            or they are minutes without readings while `readings_1m` is a view.
             RetryError: The storage failed; try again.
         """
         from lake.derived.guard import check_user_append
@@ -181,6 +182,10 @@ class Lake:
         snapshot = self._commits.snapshot(held=False)
         for table in appends:
             check_user_append(snapshot, table)
+        if snapshot.minutes_are_view:
+            from lake.user_transactions.commit import TableEdits, check_view_edits
+
+            check_view_edits({table: TableEdits([], [rows]) for table, rows in appends.items()})
         return self._commits.write(appends)
 
     def check(self, table: str, rows: pa.Table) -> pa.Table:
@@ -202,6 +207,7 @@ class Lake:
             retention_s: The maximum age of rows in seconds, by table name. Other tables keep all their rows.
 
         Raises:
+            RejectError: `readings_1m` is a view, and `retention_s` would keep it longer than `readings`.
             RetryError: The storage failed; try again.
         """
         maintenance = self._commits.maintenance(retention_s)

@@ -29,11 +29,13 @@ import pyarrow as pa
 
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
 from edgewater.protocol.state_deltas import pack_chunks
+from edgewater.protocol.streams import READINGS
 from edgewater.system.clock import Clock, SystemClock
 from lake.snapshot import ChangeTracking, Snapshot, TableVersionCache
 from lake.stores import paths
 from lake.stores.object_store_url import StoreAddress, is_url
 from lake.stores.storage import DirectoryStorage, Storage
+from lake.tables.minute_view import MINUTES, forbid_switch_after, is_view
 from lake.tables.schema import conform_rows, extend_columns, find_wider_types
 from lake.time_travel import parse_snapshot_selector, resolve_snapshot
 from lake.transaction_log.background_publisher import NEAR, REMOTE
@@ -269,12 +271,23 @@ class Commits:
 
         `appends` maps table names to rows; a missing table is created, even for zero rows. `links` advance consumer
         positions. `removals` name files to remove, and the rows to keep from them. If rows have a wider type than their
-        table, all files of that table are rewritten.
+        table, all files of that table are rewritten. Rows for `readings_1m` are left out while it is a view.
 
         Raises:
             RejectError: The rows do not conform to a table's schema.
             RetryError: The storage failed, or too many commits are waiting to be applied.
         """
+        if {READINGS, MINUTES}.isdisjoint({*appends, *(removals or ())}):
+            return self._stage(appends, links, removals)
+        number, has_view = self._coordinator.read_state(lambda log_state: (log_state.number, is_view(log_state.chains)))
+        kept = {table: rows for table, rows in appends.items() if table != MINUTES or not has_view}
+        prepared = self._stage(kept, links, removals)
+        prepared.find_conflict = forbid_switch_after(number)
+        return prepared
+
+    def _stage(
+        self, appends: Mapping[str, pa.Table], links: Sequence[PositionUpdate], removals: Mapping[str, Removal] | None
+    ) -> PreparedTransaction:
         from lake.tables.staging import stage
 
         def read_state(
@@ -330,7 +343,7 @@ class Commits:
         """
         while True:
             try:
-                return self._coordinator.commit(prepared.decision)
+                return self._coordinator.commit(prepared.decision, prepared.find_conflict)
             except AbortedError as error:
                 try:
                     if error.reason in ("files", "schema") and prepared.catch_up():
@@ -471,13 +484,28 @@ class Commits:
     def maintenance(self, retention_s: Mapping[str, int] | None = None) -> Maintenance:
         """Return a maintenance scheduler for this lake, for use by one thread.
 
-        `retention_s` maps table names to the maximum age of their rows in seconds.
+        `retention_s` maps table names to the maximum age of their rows in seconds. See `check_retention()`.
         """
         from lake.maintenance.scheduler import Maintenance, MaintenancePolicy
 
+        self.check_retention(retention_s or {})
         return Maintenance(
             self._storage, self._coordinator, self._clock, MaintenancePolicy(retention_s=retention_s or {})
         )
+
+    def check_retention(self, retention_s: Mapping[str, int]) -> None:
+        """Raise RejectError if `readings_1m` is a view, and these ages would keep minutes longer than readings."""
+        from lake.maintenance.retention_policy import check_view_retention
+
+        if is_view(self.list_positions()):
+            check_view_retention(retention_s)
+
+    def switch_minutes(self, *, to_view: bool) -> int | None:
+        """Make `readings_1m` a view or a table. See `user_transactions/minute_switch.py` for the result and errors."""
+        from lake.user_transactions.minute_switch import MinuteSwitch
+
+        switch = MinuteSwitch(self, self._storage, self._coordinator)
+        return switch.switch_to_view(self._clock.time_us()) if to_view else switch.switch_to_table()
 
     def examine(self, *, mend: bool = False, deep: bool = False, patience_s: float | None = None) -> DoctorReport:
         """Check the lake for problems (see `lake.doctor`). Unpublished commits get `patience_s` to become visible."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import reduce
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -25,6 +25,7 @@ from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.wide_view import WIDE, WideColumn, wide_columns
 from lake.stores import paths
 from lake.stores.storage import Storage
+from lake.tables.minute_view import MINUTES, VIEW_POSITION, convert_file_list, is_view
 from lake.tables.schema import (
     BUILTIN_TABLES,
     DROPPED,
@@ -103,6 +104,7 @@ class Snapshot:
 
     Attributes:
         transaction: The last transaction that the snapshot contains, or 0 if nothing is published yet.
+        minutes_are_view: Whether `readings_1m` is a view over `readings`, whose files then count as its files.
     """
 
     def __init__(
@@ -122,6 +124,7 @@ class Snapshot:
         self.transaction = transaction
         self._storage = storage
         self._tracking = tracking or ChangeTracking()
+        self.minutes_are_view = is_view(self._tracking.positions, transaction)
         self._uncommitted = held
         self._tables = {name: table for name, table in tables.items() if not self._is_dropped(name, table)}
         self._shared_cache = {} if newest is None else newest
@@ -136,6 +139,16 @@ class Snapshot:
             return False
         is_written = any(number > mark.transaction for number, _ in self._tracking.journal.tables.get(name, ()))
         return not is_written and all(name not in batch.tables for batch in self._uncommitted)
+
+    def as_stored(self) -> Snapshot:
+        """Return this snapshot with the files that `readings_1m` itself has, even if it is a view."""
+        positions = {key: position for key, position in self._tracking.positions.items() if key != VIEW_POSITION}
+        tracking = replace(self._tracking, positions=positions)
+        return Snapshot(self._storage, self.transaction, self._tables, self._shared_cache, self._uncommitted, tracking)
+
+    def get_source(self, table: str) -> str:
+        """Return the table whose files are read for `table`."""
+        return READINGS if table == MINUTES and self.minutes_are_view else table
 
     @property
     def tables(self) -> tuple[str, ...]:
@@ -164,14 +177,14 @@ class Snapshot:
 
     def files(self, table: str) -> list[str]:
         """Return the locations of the files of `table`, in the order of `file_list()`. An empty table has none."""
-        return [*self._get_all_locations(table)]
+        return [*self._get_all_locations(self.get_source(table))]
 
     def rows(self, table: str) -> int:
         """Return the number of rows in `table`, from file statistics. Raise RejectError if there is no such table.
 
         For a mergeable table, this is the number of partial rows.
         """
-        files, held = self._file_list(table), self.uncommitted_rows(table)
+        files, held = self._file_list(table), self.uncommitted_rows(self.get_source(table))
         in_files = int(pc.sum(files["num_records"], min_count=0).as_py()) if files.num_rows else 0
         return in_files + (held.num_rows if held is not None else 0)
 
@@ -304,6 +317,11 @@ class Snapshot:
         return self._tracking.journal
 
     @property
+    def positions(self) -> Mapping[tuple[str, int], PositionState]:
+        """The consumer positions by (job, partition). They may be ahead of the snapshot's tables."""
+        return self._tracking.positions
+
+    @property
     def progress(self) -> ProgressStore:
         """The progress of derived tables and of retention. It may be ahead of the snapshot's tables."""
         from lake.derived.progress import ProgressStore
@@ -380,6 +398,8 @@ class Snapshot:
 
         version = self._tables[table]
         locations = self._locations(table, files)
+        if self.get_source(table) != table:
+            return replace(self._make_relation(table, locations), file_column=file_column)
         held = self.uncommitted_rows(table)
         if held is not None:
             held = held.select([column.name for column in version.schema])
@@ -407,6 +427,9 @@ class Snapshot:
         from lake.query.engine import Relation
 
         columns, version = self.columns(table), self._tables.get(table)
+        if files is not None and self.get_source(table) != table:
+            readings = self._make_relation(READINGS, files)
+            return replace(readings, name=table, columns=get_builtin_columns(table), reading_columns=readings.columns)
         evolved = version is not None and (version.evolved or columns != version.schema)
         held = None if files is None else self.uncommitted_rows(table)
         return Relation(table, columns, files, evolved, self._storage.filesystem(), rows=held)
@@ -422,6 +445,8 @@ class Snapshot:
         return cache.locations
 
     def _file_list(self, table: str) -> pa.Table:
+        if self.get_source(table) != table:
+            return convert_file_list(self._file_list(READINGS))
         cache = self._get_version_cache(table)
         if cache.file_list is None:
             from lake.tables.delta import (
@@ -451,7 +476,7 @@ class Snapshot:
         return [self._location(table, name) for name in files["path"].to_pylist()]
 
     def _location(self, table: str, name: str) -> str:
-        return self._storage.location(f"{paths.table_folder(table)}/{name}")
+        return self._storage.location(f"{paths.table_folder(self.get_source(table))}/{name}")
 
 
 class Table:

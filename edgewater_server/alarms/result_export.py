@@ -63,7 +63,7 @@ class ResultExporter:
         """Queue the next unsent rows, unless earlier ones are still waiting to be delivered."""
         started_s = time.monotonic()
         table = self._result.table
-        state = snapshot.versions.get(table, snapshot.transaction), snapshot.uncommitted_file_names
+        state = snapshot.versions.get(snapshot.get_source(table), snapshot.transaction), snapshot.uncommitted_file_names
         if self._waiting or started_s < self._due_s or state == self._scanned_version:
             return
         try:

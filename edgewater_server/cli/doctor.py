@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import argparse
 import json
+import time
 from pathlib import Path
 from textwrap import indent
 
-from edgewater.errors import StopError
+from edgewater.errors import EdgewaterError, StopError
 from edgewater.text.escaping import escape_text
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
@@ -64,14 +65,31 @@ def _report_health(arguments: argparse.Namespace) -> int:
         problems, warnings = document["problems"], document["warnings"]
     except StopError as error:
         problems, warnings = [str(error)], []
+    advice = [] if problems else _list_lake_advice(arguments.dir)
     if arguments.json:
-        print(json.dumps({"ok": not problems, "problems": problems, "warnings": warnings}, indent=2))
+        print(json.dumps({"ok": not problems, "problems": problems, "warnings": warnings, "advice": advice}, indent=2))
         return 1 if problems else 0
     print("\n".join(problems) if problems else f"all services in {arguments.dir} are healthy")
     for warning in warnings:
         print(f"warning: {escape_text(warning['text'])}")
+    for text in advice:
+        print(f"advice: {escape_text(text)}")
     print("more: edgewater status (services), edgewater agent doctor (this device), edgewater doctor --security")
     return 1 if problems else 0
+
+
+def _list_lake_advice(directory: Path) -> list[str]:
+    from edgewater_server.status.reader import open_stack_lake
+
+    try:
+        from lake.doctor.minute_advice import advise_on_minutes
+
+        advice = advise_on_minutes(open_stack_lake(directory).snapshot(), time.time_ns() // 1000)
+    except (StopError, ModuleNotFoundError):
+        return []  # A stack without a worker may have no lake, nor its libraries.
+    except EdgewaterError as error:
+        return [f"the lake was not checked for ways to save space ({error}); run `edgewater lake doctor`"]
+    return [advice] if advice else []
 
 
 def _report_security(arguments: argparse.Namespace) -> int:

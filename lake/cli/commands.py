@@ -1,6 +1,7 @@
 """Register the subcommands of `edgewater lake`, and implement `tables`, `schema`, `drop` and `log`.
 
-Guarantees: only `load`, `drop`, `maintain` and `doctor --repair` write to the lake or publish pending transactions.
+Guarantees: only `load`, `drop`, `maintain`, `minutes` and `doctor --repair` write to the lake or publish pending
+transactions.
 
 Limits: `log` shows RECORDS_SHOWN_MAX records by default. See `lake.cli.shared_options` and `lake.query.result` for the
 limits on terminal output.
@@ -18,6 +19,7 @@ from edgewater.text.plurals import count_of
 from lake.cli.doctor import add_doctor_command
 from lake.cli.load import add_load_command
 from lake.cli.maintain import add_maintain_command
+from lake.cli.minutes import add_minutes_command
 from lake.cli.query import add_query_command
 from lake.cli.shared_options import (
     add_command,
@@ -75,6 +77,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     add_yes_option(drop)
     add_status_command(commands)
     add_maintain_command(commands)
+    add_minutes_command(commands)
     log = add_command(
         commands,
         "log",
@@ -98,7 +101,7 @@ def _run_tables(arguments: argparse.Namespace) -> None:
         {
             "table": name,
             "rows": snapshot.rows(name),
-            "files": len(snapshot.files(name)),
+            "files": len(snapshot.as_stored().files(name)),
             "columns": len(snapshot.columns(name)),
             "version": snapshot.versions[name],
             "partials": any(column.fold for column in snapshot.columns(name)),
@@ -110,6 +113,8 @@ def _run_tables(arguments: argparse.Namespace) -> None:
         return
     if rows:
         print_table(rows, "")
+    if snapshot.minutes_are_view:
+        print("readings_1m: view over readings")
     for entry in list_entries(snapshot):
         # Scripts wait for a table to be listed here before they query it.
         if entry.name in snapshot.tables or entry.name in snapshot.saved_queries:
@@ -142,7 +147,9 @@ def _run_schema(arguments: argparse.Namespace) -> None:
         print_json({"table": arguments.table, **row} for row in rows)
         return
     print_table(rows, "")
-    if mergeable:
+    if snapshot.get_source(table) != table:
+        print(f"{table} is a view over {snapshot.get_source(table)}, which plain Delta readers see as an empty table")
+    elif mergeable:
         keys = ", ".join(escape_text(column.name) for column in columns if column.fold == "key")
         print(
             f"{table} is merged when it is read: one row for each {keys}; its partial rows are "

@@ -6,6 +6,7 @@ The exit status is 0 if no problems remain, and 1 otherwise.
 from __future__ import annotations
 
 import argparse
+import time
 from dataclasses import replace
 
 from edgewater.text.plurals import count_of
@@ -22,6 +23,8 @@ files, and a lease held by a dead process. It is safe to run alongside writers, 
 --repair publishes committed transactions, releases a dead process's lease, and deletes leftovers. It deletes staged
 files only if their transaction can never commit, and aborts transactions that were staged over an hour ago. It cannot
 restore lost data.
+
+If there are no problems, it recommends `edgewater lake minutes view` where that is safe and saves much space.
 
 The exit status is 1 if there are problems, or if problems remain after --repair."""
 
@@ -45,6 +48,7 @@ def add_doctor_command(commands: argparse._SubParsersAction[argparse.ArgumentPar
 
 def _run_doctor(arguments: argparse.Namespace) -> int:
     from edgewater.text.doctor_findings import format_findings
+    from lake.doctor.minute_advice import advise_on_minutes
 
     with open_selected_commits(arguments) as commits:
         examination = commits.examine(mend=arguments.repair, deep=arguments.deep)
@@ -68,6 +72,8 @@ def _run_doctor(arguments: argparse.Namespace) -> int:
         f"{count_of(counts['tables'], 'table')} with {count_of(counts['files'], 'file')} "
         f"at transaction {counts['transaction']}"
     )
+    if not examination.findings and (advice := advise_on_minutes(commits.snapshot(), time.time_ns() // 1000)):
+        print(f"advice: {advice}")
     problems = count_of(len(examination.findings), "problem")
     print(f"{problems} in {scope}" if examination.findings else f"all is well: {scope}")
     return int(bool(examination.findings))

@@ -182,7 +182,7 @@ def _collect_row_counts(commits: Commits, records: Records, record: Record, deci
     # With clock skew, the snapshot may already include this transaction, and so lack the removed files.
     for table in decision.changes:
         if table in before.tables and before.transaction < record.number:
-            files = before.file_list(table)
+            files = before.as_stored().file_list(table)
             row_counts.update(zip(files["path"].to_pylist(), files["num_records"].to_pylist(), strict=True))
     return row_counts
 

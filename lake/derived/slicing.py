@@ -147,7 +147,7 @@ class Slicer:
         return " UNION ALL ".join(f"FROM ({rows}) WHERE {condition}" for condition in conditions)
 
     def _map_change(self, scan: Scan, span: Span) -> Span:
-        span = Span(span.start, span.end, span.devices if scan.by_device else None)
+        span = Span(span.start - span.start % scan.source.step_us, span.end, span.devices if scan.by_device else None)
         if scan.reach is None:
             return Span(BEFORE_ALL, AFTER_ALL, span.devices)
         if any(step.before or step.gap is not None for step in scan.neighbors) and self._is_among_latest(span):

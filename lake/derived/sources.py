@@ -12,6 +12,7 @@ from lake.derived.catalog import find_owners
 from lake.devices.registry_tables import DEVICE_FIELDS, DEVICES, LIMITS, get_labels, limits_schema
 from lake.query.engine import QueryLimits
 from lake.query.wide_view import WIDE, WideColumn, wide_sql
+from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import BUILTIN_TABLES, DROPPED
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_device_column, find_time_axis
@@ -40,6 +41,7 @@ class Source:
         is_missing: Whether it does not exist yet. It is then assumed to have `ts` and `device`.
         version: Changes when its rows change for a reason other than a change to `tables`.
         types: The types of the columns, if they can change.
+        step_us: A change to `tables` changes its rows from the last multiple of this many microseconds on.
     """
 
     name: str
@@ -53,6 +55,7 @@ class Source:
     is_missing: bool = False
     version: str = ""
     types: tuple[str, ...] = ()
+    step_us: int = 1
 
     @property
     def input_name(self) -> str:
@@ -72,6 +75,8 @@ def describe_source(snapshot: Snapshot, name: str) -> Source:
         progress = snapshot.progress.read_progress(table) if owner is not None and owner.kind == "stored" else None
         shown = None if progress is None else progress.columns
         source = describe_table(name, snapshot.columns(table), is_derived=owner is not None, shown=shown)
+        if snapshot.get_source(table) != table:
+            return replace(source, tables=(table, READINGS), version="view", step_us=MINUTE_US)
         if source.is_stream and _replaces_dropped_stream(snapshot, table):
             return replace(source, select=f"FROM {quote_identifier(name)}", is_stream=False)
         return source

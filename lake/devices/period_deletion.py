@@ -16,8 +16,9 @@ from edgewater.protocol.streams import CLOCK_CORRECTIONS, READINGS
 from lake.derived.catalog import find_owners
 from lake.maintenance.retention_policy import find_time_column
 from lake.tables.aggregate import partials_from
+from lake.tables.minute_view import MINUTES
 from lake.tables.sql_quoting import quote_identifier
-from lake.user_transactions.minute_rollup import MINUTES, read_readings_cutoff
+from lake.user_transactions.minute_rollup import read_readings_cutoff
 from lake.user_transactions.transaction import Transaction, transact
 
 if TYPE_CHECKING:
@@ -67,7 +68,10 @@ def delete_period(lake: Commits, period: DevicePeriod) -> int | None:
     def work(transaction: Transaction) -> None:
         for table, where in streams.items():
             transaction.delete(table, where, period.parameters)
-        minutes = _find_minutes(lake.snapshot(), period)
+        snapshot = lake.snapshot()
+        if snapshot.minutes_are_view:
+            return
+        minutes = _find_minutes(snapshot, period)
         remaining = transaction.query(
             f"FROM {READINGS} WHERE {_match_period('ts')} UNION ALL FROM {READINGS} WHERE {_match_period('ts')}",
             [period.device, minutes.start, period.start, period.device, period.end, minutes.end],

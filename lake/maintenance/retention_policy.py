@@ -12,22 +12,25 @@ Limits: an age is between one hour and 1000 years.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from edgewater.errors import SettingsError, quote_value
-from edgewater.protocol.streams import UNSET_CLOCK
+from edgewater.errors import RejectError, SettingsError, quote_value
+from edgewater.protocol.streams import READINGS, UNSET_CLOCK
 from edgewater.text.durations import match_duration
 from lake.maintenance.compaction_plan import FileStats
+from lake.tables.minute_view import MINUTES
 from lake.transaction_log.records import Column
 
 __all__ = [
     "AGE_S_MIN",
     "RECEIVED_AT",
     "ExpiredFiles",
+    "check_view_retention",
     "find_expired_files",
     "find_time_column",
     "has_unset_clock_column",
+    "minutes_outlive_readings",
     "parse_retention",
 ]
 
@@ -65,6 +68,21 @@ def parse_retention(text: str) -> dict[str, int]:
             raise SettingsError(f"retention {quote_value(part)} is {age_s} s; give an age from {AGE_S_MIN} s to 1000y")
         ages[match[1]] = age_s
     return ages
+
+
+def minutes_outlive_readings(ages_s: Mapping[str, int | None]) -> bool:
+    """Return True if these maximum ages keep the rows of `readings_1m` longer than those of `readings`."""
+    readings_s, minutes_s = ages_s.get(READINGS), ages_s.get(MINUTES)
+    return readings_s is not None and (minutes_s is None or minutes_s > readings_s)
+
+
+def check_view_retention(ages_s: Mapping[str, int]) -> None:
+    """Raise RejectError if these maximum ages do not suit a lake whose `readings_1m` is a view."""
+    if minutes_outlive_readings(ages_s):
+        raise RejectError(
+            f"retention would keep {MINUTES} longer than {READINGS}, but it is a view of them; give both the same age, "
+            "or first store the minutes again: edgewater lake minutes table"
+        )
 
 
 def find_time_column(columns: Iterable[Column]) -> str | None:

@@ -437,9 +437,8 @@ def _register_arrow_sources(connection: duckdb.DuckDBPyConnection, relations: Se
         if relation.files and relation.filesystem is not None:
             from lake.query.object_store_dataset import open_dataset
 
-            connection.register(
-                dataset_name(relation), open_dataset(relation.files, relation.columns, relation.filesystem)
-            )
+            columns = relation.reading_columns or relation.columns
+            connection.register(dataset_name(relation), open_dataset(relation.files, columns, relation.filesystem))
         if relation.rows is not None:
             connection.register(rows_name(relation), relation.rows)
 

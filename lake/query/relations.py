@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from lake.tables.aggregate import build_merge_sql, is_mergeable
+from lake.tables.minute_view import MINUTE_COLUMN, add_minute_column, build_partials_sql
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
@@ -46,6 +47,7 @@ class Relation:
         select: The SQL that defines a view. It may read the relations listed before this one.
         job: The job that wrote `select`, or empty if Edgewater did.
         names: Returns the names of the readings, to explain the error when a user mistakes one for a column.
+        reading_columns: For `readings_1m` as a view, the columns of `readings`. `files` and `rows` are then readings.
     """
 
     name: str
@@ -58,6 +60,7 @@ class Relation:
     select: str | None = None
     job: str = ""
     names: Callable[[], Collection[str]] | None = field(default=None, compare=False)
+    reading_columns: tuple[Column, ...] = ()
 
 
 def build_view_definitions(relation: Relation) -> dict[str, str]:
@@ -76,28 +79,32 @@ def build_view_definitions(relation: Relation) -> dict[str, str]:
     }
 
 
-def _build_rows_sql(relation: Relation) -> str:
+def _build_rows_sql(relation: Relation, wrap: Callable[[str], str] = str) -> str:
+    """Return a SELECT of the stored rows. `wrap` may replace each item of a FROM clause that reads them."""
+    if relation.reading_columns:
+        readings = replace(relation, columns=(*relation.reading_columns, MINUTE_COLUMN), reading_columns=())
+        return build_partials_sql(_build_rows_sql(readings, add_minute_column), relation.file_column)
     columns = ", ".join(quote_identifier(column.name) for column in relation.columns)
     typed = ", ".join(
         f"NULL::{SQL_TYPES[column.type]} AS {quote_identifier(column.name)}" for column in relation.columns
     )
     if relation.rows is not None:
-        rows = f"SELECT {columns} FROM {quote_identifier(rows_name(relation))}"  # noqa: S608 - names are quoted
-        return f"{_build_rows_sql(replace(relation, rows=None))} UNION ALL {rows}" if relation.files else rows
+        rows = f"SELECT {columns} FROM {wrap(quote_identifier(rows_name(relation)))}"  # noqa: S608 - names are quoted
+        return f"{_build_rows_sql(replace(relation, rows=None), wrap)} UNION ALL {rows}" if relation.files else rows
     if relation.files is None:
         message = f"table {relation.name} has to be named plainly in the query"
         return f"SELECT {typed} WHERE error({quote_literal(message)})::BOOLEAN"
     if not relation.files:
         return f"SELECT {typed} WHERE false"
     if relation.filesystem is not None:
-        return f"SELECT {columns} FROM {quote_identifier(dataset_name(relation))}"  # noqa: S608 - names are quoted
+        return f"SELECT {columns} FROM {wrap(quote_identifier(dataset_name(relation)))}"  # noqa: S608 - names are quoted
     # Without hive_partitioning = false, a folder such as site=a in the lake's path would become a column. Without
     # can_have_nan, DuckDB assumes that Parquet's bounds cover all values, although they omit NaN.
     options = "hive_partitioning = false, can_have_nan = true" + (", union_by_name = true" if relation.evolved else "")
     if relation.file_column is not None:
         options += f", filename = {quote_literal(relation.file_column)}"
         columns += f", {quote_identifier(relation.file_column)}"
-    files = f"read_parquet([{', '.join(quote_literal(escape_glob(file)) for file in relation.files)}], {options})"
+    files = wrap(f"read_parquet([{', '.join(quote_literal(escape_glob(file)) for file in relation.files)}], {options})")
     if relation.evolved:
         return f"SELECT {columns} FROM (SELECT {typed} WHERE false UNION ALL BY NAME SELECT * FROM {files})"  # noqa: S608
     rows = f"SELECT {columns} FROM {files}"  # noqa: S608 - names and file names are quoted

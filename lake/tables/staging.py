@@ -26,6 +26,7 @@ from lake.tables.parquet_writer import write_file
 from lake.tables.row_regions import find_changed_region
 from lake.tables.schema import BUILTIN_TABLES, add_builtin_columns, columns_from_schema, conform_rows, extend_columns
 from lake.transaction_log import records
+from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import (
     FILES_MAX,
     INLINE_CHANGE_BYTES_MAX,
@@ -94,9 +95,13 @@ class Removal:
 
 @dataclass(slots=True)
 class PreparedTransaction:
-    """A transaction whose files are staged and durable. Committing it can be attempted more than once."""
+    """A transaction whose files are staged and durable. Committing it can be attempted more than once.
+
+    `find_conflict` is a further condition of the commit (see `Coordinator.commit()`).
+    """
 
     decision: Decision
+    find_conflict: Callable[[LogState], str | None] | None = None
 
     def paths(self) -> list[str]:
         """Return the paths of the files written for this transaction, relative to the lake."""

@@ -52,11 +52,12 @@ _ADVICE_BY_REASON = {
     "got no response, it may have been committed then: check the tables first",
     "files": "a file it removes was removed by another transaction; read the table again and prepare it again",
     "schema": "the table's columns have been changed by another transaction; prepare it again",
+    "minutes": "readings_1m has been switched between a table and a view; prepare it again",
 }
 
 
 class AbortedError(FencedError):
-    """A commit was rejected. `reason` is one of the reasons listed in `log_state.py`."""
+    """A commit was rejected. `reason` is one of the reasons listed in `log_state.py`, or `minutes`."""
 
     def __init__(self, staging: str, reason: str) -> None:
         super().__init__(
@@ -123,8 +124,11 @@ class Coordinator:
         with self._log_lock:
             return self._log.records()
 
-    def commit(self, decision: Decision) -> int:
-        """Commit `decision` as the next transaction and return its number. Raise AbortedError if it is rejected."""
+    def commit(self, decision: Decision, find_conflict: Callable[[LogState], str | None] | None = None) -> int:
+        """Commit `decision` as the next transaction and return its number. Raise AbortedError if it is rejected.
+
+        `find_conflict` gets the state just before that transaction, and may return a reason not to commit.
+        """
         reason: str | None = None
 
         def body(log_state: LogState) -> RecordBody | None:
@@ -132,6 +136,8 @@ class Coordinator:
             reason = log_state.why_aborted(decision, log_state.number + 1) or (
                 None if keeps_file_types_consistent(log_state, decision) else "schema"
             )
+            if reason is None and find_conflict is not None:
+                reason = find_conflict(log_state)
             return None if reason else decision
 
         with self._log_lock:

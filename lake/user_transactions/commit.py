@@ -16,19 +16,20 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from edgewater.errors import RetryError, StopError
+from edgewater.errors import RejectError, RetryError, StopError
 from edgewater.protocol.streams import READINGS
 from edgewater.system.backoff import Backoff
 from edgewater.text.plurals import count_of
+from lake.tables.minute_view import MINUTES, forbid_switch_after
 from lake.tables.staging import PositionUpdate, PreparedTransaction
 from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.records import Decision
-from lake.user_transactions.minute_rollup import MINUTES, plan_rollup_change
+from lake.user_transactions.minute_rollup import plan_rollup_change
 from lake.user_transactions.predicates import RowPredicate
 from lake.user_transactions.row_deletion import RowDeletion, plan_deletion
 
@@ -43,8 +44,11 @@ __all__ = [
     "ConflictError",
     "TableEdits",
     "back_off",
+    "check_view_edits",
     "commit",
+    "commit_and_publish",
     "commit_pending_rows",
+    "publish_all",
 ]
 
 ATTEMPTS_MAX = 50
@@ -52,6 +56,10 @@ PUBLISH_TIMEOUT_S = 30.0
 
 _COMMIT_RECORD_ATTEMPTS_MAX = 5
 _BACKOFF = Backoff(0.04, 1.0, jitter=1.0)
+_SWITCH_CONFLICT = (
+    f"{MINUTES} was switched between a table and a view since this transaction began, so nothing was committed; "
+    "run its block again"
+)
 
 
 class ConflictError(RetryError):
@@ -142,29 +150,52 @@ def commit(
         prepared = lake.prepare(appends, links, removals=removals)
         if not prepared.decision.changes and not links:
             return None
+        if READINGS in work or MINUTES in work:
+            prepared.find_conflict = forbid_switch_after(snapshot.transaction)
         try:
-            number = _commit_with_retries(lake, prepared)
+            number = commit_and_publish(lake, prepared)
         except AbortedError as error:
             if error.reason == "chain":
                 raise
-            if error.reason == "files":
+            if error.reason in ("files", "minutes"):
                 # The next attempt, here or in the user's program, needs a snapshot that contains the other transaction.
                 # Publish it here, because its writer may have died.
                 _wait_until_published(lake, lake.progress().transaction, time.monotonic() + PUBLISH_TIMEOUT_S)
                 if not again or attempt == ATTEMPTS_MAX or time.monotonic() > deadline_s:
+                    if error.reason == "minutes":
+                        raise ConflictError(_SWITCH_CONFLICT, (MINUTES,), ()) from None
                     raise _build_conflict_error(lake, prepared.decision, snapshot.transaction, attempt) from None
                 snapshot = lake.snapshot(held=False)
             elif attempt == ATTEMPTS_MAX or time.monotonic() > deadline_s:
                 raise RetryError(f"{error} ({count_of(attempt, 'try', 'tries')})") from None
             back_off(attempt)
         else:
-            if not _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S):
-                raise StopError(
-                    f"transaction {number} is committed, but was not visible within {PUBLISH_TIMEOUT_S:g} s; do not "
-                    "run it again; `edgewater lake doctor` shows what is blocking it"
-                )
             return CommitResult(number, {table: deletions[table].rows for table in work if table in deletions})
     raise AssertionError("the last try raises")
+
+
+def commit_and_publish(lake: Commits, prepared: PreparedTransaction) -> int:
+    """Commit, wait until the transaction is visible, and return its number. Raise AbortedError if it is rejected."""
+    number = _commit_with_retries(lake, prepared)
+    if not _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S):
+        raise StopError(
+            f"transaction {number} is committed, but was not visible within {PUBLISH_TIMEOUT_S:g} s; do not "
+            "run it again; `edgewater lake doctor` shows what is blocking it"
+        )
+    return number
+
+
+def check_view_edits(work: Mapping[str, TableEdits]) -> None:
+    """Raise RejectError if `work` changes `readings_1m`, as a view, other than by the minutes of its own readings."""
+    if (minutes := work.get(MINUTES)) is None:
+        return
+    readings = work.get(READINGS, TableEdits())
+    only_appends = minutes.conditions == [] and readings.conditions == []
+    if not only_appends or sum(map(len, minutes.appended)) > sum(map(len, readings.appended)):
+        raise RejectError(
+            f"{MINUTES} is a view over {READINGS} in this lake; change only {READINGS}, or first store the minutes "
+            "again: edgewater lake minutes table"
+        )
 
 
 def _plan_changes(
@@ -172,7 +203,9 @@ def _plan_changes(
 ) -> tuple[dict[str, pa.Table], dict[str, RowDeletion]]:
     """Return the rows to append and the deletions by table, including those that keep `readings_1m` right."""
     expected_readings = None
-    if READINGS in work and MINUTES not in work:
+    if snapshot.minutes_are_view:
+        check_view_edits(work)
+    elif READINGS in work and MINUTES not in work:
         readings = work[READINGS]
         rollup = plan_rollup_change(snapshot, readings.conditions, readings.appended)
         work = {**work, MINUTES: TableEdits(rollup.conditions, rollup.partials)}
@@ -182,6 +215,10 @@ def _plan_changes(
         for table, edits in work.items()
         if edits.conditions != [] and (deletion := plan_deletion(snapshot, table, edits.conditions)) is not None
     }
+    # Files that an older release has added to the view's table may have the deleted readings too.
+    clears_view = snapshot.minutes_are_view and READINGS in work and work[READINGS].conditions != []
+    if clears_view and (stale := plan_deletion(snapshot.as_stored(), MINUTES, None)):
+        deletions[MINUTES] = RowDeletion(replace(stale.removal, deleted=()), 0)
     # A condition that reads the clock can match other rows each time that it is evaluated.
     if expected_readings not in (None, deletions[READINGS].rows if READINGS in deletions else 0):
         raise RetryError(
@@ -245,6 +282,11 @@ def commit_pending_rows(lake: Commits) -> None:
     Raise RetryError if that fails for now.
     """
     lake.flush_uncommitted()
+    publish_all(lake)
+
+
+def publish_all(lake: Commits) -> None:
+    """Wait until all commits are published. Raise RetryError if that fails for now."""
     number = lake.progress().transaction
     if not _wait_until_published(lake, number, time.monotonic() + PUBLISH_TIMEOUT_S):
         raise RetryError(f"transaction {number} is not visible yet; try again")

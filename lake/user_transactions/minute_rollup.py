@@ -25,14 +25,12 @@ from edgewater.protocol.streams import READINGS, UNSET_CLOCK
 from lake.query.engine import Relation, run_query, stream_query
 from lake.snapshot import Snapshot
 from lake.tables.aggregate import partials_from
+from lake.tables.minute_view import MINUTE_US, MINUTES
 from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.predicates import RowPredicate, find_candidate_files, parse_predicate
 from lake.user_transactions.row_deletion import get_filterable_columns
 
-__all__ = ["MINUTES", "MINUTE_US", "RollupChange", "plan_rollup_change", "read_readings_cutoff"]
-
-MINUTES = "readings_1m"
-MINUTE_US = 60_000_000
+__all__ = ["RollupChange", "plan_rollup_change", "read_readings_cutoff"]
 
 _RANGES_MAX = 32
 _BOUND_US_MAX = 1 << 62

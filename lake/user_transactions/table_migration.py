@@ -35,7 +35,15 @@ from lake.transaction_log.records import FILES_MAX, Column, Decision, File, Remo
 from lake.transaction_log.schema_rules import evolve_schema
 from lake.user_transactions.row_deletion import BYTES_MAX, ROWS_MAX
 
-__all__ = ["ROUNDS_MAX", "LiveTable", "WideningTransaction", "get_live_tables"]
+__all__ = [
+    "ROUNDS_MAX",
+    "LiveTable",
+    "SourceFile",
+    "WideningTransaction",
+    "describe_files",
+    "get_live_tables",
+    "group_files",
+]
 
 ROUNDS_MAX = 100
 _BATCH_ROWS = 8192
@@ -72,7 +80,9 @@ def get_live_tables(log_state: LogState, names: Iterable[str]) -> dict[str, Live
 
 
 @dataclass(frozen=True, slots=True)
-class _SourceFile:
+class SourceFile:
+    """A live file of a table, with its size in bytes and its number of rows."""
+
     path: str
     size: int
     rows: int
@@ -82,7 +92,7 @@ class _SourceFile:
 class _RewrittenGroup:
     """A group of source files, and the new files that have their rows in the wider types."""
 
-    sources: tuple[_SourceFile, ...]
+    sources: tuple[SourceFile, ...]
     files: tuple[File, ...]
 
 
@@ -94,7 +104,7 @@ class _TableMigration:
 
     narrow: tuple[Column, ...]
     own: TableChange
-    sources_by_path: dict[str, _SourceFile] = field(default_factory=dict)
+    sources_by_path: dict[str, SourceFile] = field(default_factory=dict)
     parts: list[_RewrittenGroup] = field(default_factory=list)
 
 
@@ -162,7 +172,8 @@ class WideningTransaction(PreparedTransaction):
             )
         table.parts = [part for part in table.parts if all(source.path in live.paths for source in part.sources)]
         handled_paths = removed_paths.union(source.path for part in table.parts for source in part.sources)
-        for sources in _group_sources(self._describe_sources(name, table, live, live.paths - handled_paths)):
+        missing = describe_files(self._storage, name, live, live.paths - handled_paths, table.sources_by_path)
+        for sources in group_files(missing):
             table.parts.append(_RewrittenGroup(sources, tuple(self._rewrite_files(name, sources, live, columns))))
         removes = [RemovedFile(source.path, source.size) for part in table.parts for source in part.sources]
         adds = [file for part in table.parts for file in part.files]
@@ -170,24 +181,8 @@ class WideningTransaction(PreparedTransaction):
             columns, (*table.own.adds, *adds), (*table.own.removes, *removes), invalidates=table.own.invalidates
         )
 
-    def _describe_sources(
-        self, name: str, table: _TableMigration, live: LiveTable, file_paths: Iterable[str]
-    ) -> list[_SourceFile]:
-        requested = set(file_paths)
-        for path, file in live.pending.items():
-            table.sources_by_path[path] = _SourceFile(path, file.size, int(file.stats["numRecords"]))
-        if live.version is not None and not requested <= table.sources_by_path.keys():
-            listed = read_file_list(self._storage, paths.table_folder(name), live.version)
-            for row in listed.select(["path", "size_bytes", "num_records"]).to_pylist():
-                table.sources_by_path[row["path"]] = _SourceFile(row["path"], row["size_bytes"], row["num_records"])
-        if not requested <= table.sources_by_path.keys():
-            raise RetryError(
-                f"table {name} has files that are in neither its Delta log nor a pending commit; try again"
-            )
-        return [table.sources_by_path[path] for path in requested]
-
     def _rewrite_files(
-        self, name: str, sources: tuple[_SourceFile, ...], live: LiveTable, columns: tuple[Column, ...]
+        self, name: str, sources: tuple[SourceFile, ...], live: LiveTable, columns: tuple[Column, ...]
     ) -> Iterator[File]:
         """Write the rows of `sources` with the types of `columns`, and yield the new files."""
         folder, staging = paths.table_folder(name), self.decision.staging
@@ -212,12 +207,28 @@ class WideningTransaction(PreparedTransaction):
             )
 
 
-def _group_sources(sources: Iterable[_SourceFile]) -> Iterator[tuple[_SourceFile, ...]]:
+def describe_files(
+    storage: Storage, name: str, live: LiveTable, file_paths: Iterable[str], known: dict[str, SourceFile]
+) -> list[SourceFile]:
+    """Return the files `file_paths` of the table `name`. `known` caches them by path between calls."""
+    requested = set(file_paths)
+    for path, file in live.pending.items():
+        known[path] = SourceFile(path, file.size, int(file.stats["numRecords"]))
+    if live.version is not None and not requested <= known.keys():
+        listed = read_file_list(storage, paths.table_folder(name), live.version)
+        for row in listed.select(["path", "size_bytes", "num_records"]).to_pylist():
+            known[row["path"]] = SourceFile(row["path"], row["size_bytes"], row["num_records"])
+    if not requested <= known.keys():
+        raise RetryError(f"table {name} has files that are in neither its Delta log nor a pending commit; try again")
+    return [known[path] for path in requested]
+
+
+def group_files(sources: Iterable[SourceFile]) -> Iterator[tuple[SourceFile, ...]]:
     """Split files into groups of about `ROWS_MAX` rows.
 
     Small files are grouped together, because compaction is likely to replace them, which invalidates their whole group.
     """
-    group: list[_SourceFile] = []
+    group: list[SourceFile] = []
     rows = 0
     for source in sorted(sources, key=lambda source: (source.rows, source.path)):
         if group and rows + source.rows > ROWS_MAX:

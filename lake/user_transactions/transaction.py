@@ -45,7 +45,8 @@ class Transaction:
     """An atomic change to one or more tables. Use it once, as `with lake.transaction() as transaction:`.
 
     A transaction that changes `readings` also updates the affected minutes of `readings_1m`, unless it writes that
-    table itself. Minutes before the retention cutoff of `readings` are not changed.
+    table itself. Minutes before the retention cutoff of `readings` are not changed. While `readings_1m` is a view,
+    it always follows `readings`, and other changes to it raise RejectError.
 
     A stored, final or `key=` table of a job cannot be changed, except to delete final results or those that retention
     has frozen. Any other change to it raises RejectError.

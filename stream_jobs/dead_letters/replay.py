@@ -21,8 +21,8 @@ from edgewater.protocol.wire import Header
 from lake.api import Lake
 from lake.dead_letters.search import LOG_POSITION_SQL
 from lake.query.result import Result
+from lake.tables.minute_view import MINUTES
 from lake.tables.schema import READINGS_1M
-from lake.user_transactions.minute_rollup import MINUTES
 from lake.user_transactions.transaction import Transaction
 from stream_jobs.jobs.append_buffer import concat_chunks
 from stream_jobs.worker.dead_letter_rows import DEAD_LETTERS
@@ -110,7 +110,8 @@ def _commit_chunk(
         nonlocal outcome
         outcome, converter, keys = _convert_chunk(lake, transaction, letters, create_converter)
         for table, parts in converter.appends.tables.items():
-            transaction.append(table, concat_chunks(parts))
+            if table != MINUTES or not lake.snapshot().minutes_are_view:
+                transaction.append(table, concat_chunks(parts))
         if READINGS in converter.appends.tables:
             # A step of its own computes the minutes, and it may have counted these readings before. Writing the table
             # keeps the transaction from counting them again.

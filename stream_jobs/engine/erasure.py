@@ -145,7 +145,8 @@ class _Erasure:
         commit_pending_rows(lake)
         snapshot = lake.snapshot(held=False)
         links = [build_tombstone_update(lake, self.device, self.clock.time_us())] if inputs else []
-        tables = snapshot.tables if inputs else find_owners(snapshot.catalog)
+        stored = [table for table in snapshot.tables if snapshot.get_source(table) == table]
+        tables = stored if inputs else find_owners(snapshot.catalog)
         conditions = {table: [match] for table, match in _match_device(snapshot, self.device, tables).items()}
         if state:
             links += self._fence_engines(snapshot)

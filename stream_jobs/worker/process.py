@@ -285,6 +285,7 @@ class _WorkerProcess:
 
         settings, job = self._settings, self._job
         commits = open_commits(settings.lake, create=True)
+        commits.check_retention(self._retention_s)
         if not job.is_default:
             self._job_id = _register(commits, settings, job)
         # After `jobs rename`, consumer positions and dead letters keep the job's first name.

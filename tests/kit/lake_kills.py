@@ -26,6 +26,7 @@ import lake
 import lake.maintenance.scheduler
 from edgewater.errors import StopError
 from edgewater.system import crash_points as crash
+from lake.commits import open_commits
 
 from . import lake_keeper, lake_writer
 from .processes import ROOT
@@ -40,7 +41,11 @@ _PAUSE_S = 0.02
 _CALL = re.compile(r'crash_point\("(lake\.[a-z_.]+)"\)')
 _CREATED = re.compile(r'"(lake\.[a-z_]+)"\)')
 _OF_CREATE = ("before_link", "after_link", "after_sync")
-_RUNS: dict[str, Callable[..., None]] = {"keeper": lake_keeper.run, "writer": lake_writer.run}
+_RUNS: dict[str, Callable[..., object]] = {
+    "keeper": lake_keeper.run,
+    "writer": lake_writer.run,
+    "switcher": lambda directory, to_view: open_commits(directory).switch_minutes(to_view=to_view),
+}
 _BEFORE_A_LAKE = "lake.probe"
 """The crash point of the probe that tests whether an object store can hold a lake."""
 
@@ -86,7 +91,7 @@ class Forks:
         return json.loads(self._server.stdout.readline())
 
     def start(self, point: str, name: str, *arguments: Any) -> Forked:
-        """Start a process that runs `name` ("keeper" or "writer") and crashes at `point`, unless that is empty."""
+        """Start a process that runs `name` (see `_RUNS`) and crashes at `point`, unless that is empty."""
         return Forked(self, self.ask(point, name, *arguments))
 
 

@@ -69,7 +69,7 @@ def test_random_queries_match_plain_duckdb_with_more_seeds(tmp_path: Path, seed:
 @pytest.mark.long
 @pytest.mark.parametrize(
     "state",
-    ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes"],
+    ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes", "minutes_as_a_view"],
 )
 def test_random_queries_on_an_object_store_match_plain_duckdb(
     moto: Moto, monkeypatch: pytest.MonkeyPatch, seed: int, state: str

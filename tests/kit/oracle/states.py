@@ -139,6 +139,18 @@ def retention(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> I
     yield Stage("after retention", "readings summaries")
 
 
+def minutes_as_a_view(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
+    mirror.commit(rows.batch(_MIXED), rows.batch(device="gone"))
+    mirror.lake._commits.switch_minutes(to_view=True)
+    mirror.commit(rows.batch(Traits(odd_numbers=NON_FINITE)), rows.batch(Traits(odd_times_us=[-1, 1 << 58])))
+    mirror.delete(("readings", "device = 'gone'"))
+    mirror.reference.delete("readings_1m", "device = 'gone'")
+    mirror.hold(rows.batch(_MIXED), encode=_encode_as_dictionaries)
+    yield Stage("minutes as a view", "readings_1m scan summaries console")
+    mirror.lake._commits.switch_minutes(to_view=False)
+    yield Stage("minutes stored again", "readings_1m")
+
+
 def added_and_widened_columns(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
     mirror.commit(rows.batch())
     mirror.commit(_with_added_columns(rows.batch(Traits(null_share=0.2))))
@@ -202,6 +214,7 @@ STATES: dict[str, State] = {
         nulls_and_extreme_values,
         deletes,
         retention,
+        minutes_as_a_view,
         added_and_widened_columns,
         written_by_releases,
     )

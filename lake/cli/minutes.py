@@ -1,0 +1,44 @@
+"""The command `edgewater lake minutes`, which shows or chooses whether `readings_1m` is a table or a view."""
+
+from __future__ import annotations
+
+import argparse
+
+from edgewater.text.units import format_size
+from lake.cli.shared_options import add_command, open_selected_commits
+
+__all__ = ["add_minutes_command"]
+
+_DESCRIPTION = """\
+Where each reading arrives about once a minute or less often, readings_1m takes several times the space of readings. As
+a view it takes none, and queries give the same answers. Programs that read the Delta tables directly, and older
+releases, then see it empty. The view is refused if minutes outlive their readings. `table` computes it again from all
+readings. The choice is stored in the lake, and workers can keep running."""
+
+
+def add_minutes_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    parser = add_command(
+        commands,
+        "minutes",
+        _run_minutes,
+        "show or choose whether readings_1m is a stored table or a view",
+        "  edgewater lake minutes\n  edgewater lake minutes view\n  edgewater lake minutes table\n",
+        _DESCRIPTION,
+    )
+    parser.add_argument("kind", nargs="?", choices=("table", "view"), help="without it, nothing is changed")
+
+
+def _run_minutes(arguments: argparse.Namespace) -> None:
+    from lake.doctor.minute_advice import count_bytes
+    from lake.tables.minute_view import MINUTES
+
+    with open_selected_commits(arguments) as commits:
+        before = count_bytes(commits.snapshot(), MINUTES)
+        number = None if arguments.kind is None else commits.switch_minutes(to_view=arguments.kind == "view")
+        snapshot = commits.snapshot()
+    if not snapshot.minutes_are_view:
+        print(f"{MINUTES} is a table of {format_size(count_bytes(snapshot, MINUTES))}")
+    elif number is not None and before:
+        print(f"{MINUTES} is a view over readings; maintenance frees {format_size(before)} in an hour")
+    else:
+        print(f"{MINUTES} is a view over readings")

@@ -1,0 +1,192 @@
+"""Switch `readings_1m` between a stored table and a view over `readings` (see `tables/minute_view.py`).
+
+Each switch is one transaction. A writer that prepared a change to either table before it has to prepare it again.
+
+Guarantees: `kill -9` before the commit changes nothing. No minute is lost: the switch to the view is refused if the
+table counts a reading that `readings` lacks, unless the table's own retention has expired that minute.
+
+Limits: that check reads both tables once, within `_LIMITS`. `minute_rebuild.py` has the limits of the way back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from edgewater.errors import RejectError, RetryError
+from edgewater.limits import MIB
+from edgewater.protocol.streams import READINGS
+from edgewater.text.plurals import count_of
+from edgewater.text.units import format_duration
+from lake.derived.progress import RETENTION, ProgressStore, Retention
+from lake.maintenance.retention_policy import minutes_outlive_readings
+from lake.query.engine import QueryLimits, run_query
+from lake.snapshot import Snapshot
+from lake.stores import paths
+from lake.stores.storage import Storage
+from lake.tables.minute_view import MINUTE_US, MINUTES, VIEW_POSITION, Positions, encode_switch, get_last_switch
+from lake.tables.row_regions import format_time
+from lake.tables.schema import READINGS_1M, get_builtin_columns
+from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal, stage
+from lake.transaction_log.coordinator import AbortedError, Coordinator
+from lake.transaction_log.log_state import LogState
+from lake.transaction_log.records import RemovedFile
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
+from lake.user_transactions.commit import ATTEMPTS_MAX, back_off, commit_and_publish, publish_all
+from lake.user_transactions.minute_rebuild import MinuteRebuild
+from lake.user_transactions.table_migration import describe_files, get_live_tables
+
+if TYPE_CHECKING:
+    from lake.commits import Commits
+
+__all__ = ["MinuteSwitch", "find_kept_from", "find_obstacle"]
+
+_DAY_US = 86_400_000_000
+_LIMITS = QueryLimits(None, 256 * MIB, 1)
+
+
+class MinuteSwitch:
+    """The two switches of one lake. Each returns its transaction's number, or None if there was nothing to change."""
+
+    def __init__(self, lake: Commits, storage: Storage, coordinator: Coordinator) -> None:
+        self._lake = lake
+        self._storage = storage
+        self._coordinator = coordinator
+
+    def switch_to_view(self, now_us: int) -> int | None:
+        """Make `readings_1m` a view and remove its files. If it is one already, remove those of older releases.
+
+        Raises:
+            RejectError: Minutes would be lost. The message gives the remedy.
+            RetryError: The storage failed, or other writers kept causing conflicts.
+        """
+        checked: object = None
+        for attempt in range(1, ATTEMPTS_MAX + 1):
+            publish_all(self._lake)
+            snapshot = self._lake.snapshot(held=False)
+            if snapshot.minutes_are_view and not snapshot.as_stored().files(MINUTES):
+                return None
+            # After a conflict with a worker or with compaction, the long check need not be repeated.
+            if not snapshot.minutes_are_view and checked != (retentions := _get_retention_numbers(snapshot.positions)):
+                if obstacle := find_obstacle(snapshot) or _find_lone_minutes(snapshot, now_us):
+                    raise RejectError(f"{MINUTES} cannot become a view: {obstacle}")
+                checked = retentions
+            with suppress(AbortedError):
+                return commit_and_publish(self._lake, self._prepare_view(snapshot))
+            back_off(attempt)
+        raise RetryError(f"other writers kept changing {MINUTES}, so it is unchanged; run the command again")
+
+    def _prepare_view(self, snapshot: Snapshot) -> PreparedTransaction:
+        staging, tables = self._coordinator.read_state(
+            lambda state: (paths.new_staging(state.number), get_live_tables(state, state.tables.keys() & {MINUTES}))
+        )
+        live = tables.get(MINUTES)
+        files = [] if live is None else describe_files(self._storage, MINUTES, live, live.paths, {})
+
+        def find_conflict(log_state: LogState) -> str | None:
+            table = log_state.tables.get(MINUTES)
+            is_current = (
+                {*(table.files if table else ())} == {file.path for file in files}
+                and _get_retention_numbers(log_state.chains) == _get_retention_numbers(snapshot.positions)
+                and get_last_switch(log_state.chains) <= snapshot.transaction
+            )
+            return None if is_current else "files"
+
+        prepared = stage(
+            self._storage,
+            staging,
+            {name: table.columns for name, table in tables.items()},
+            # The table exists from now on, because readers and workers look for it among the snapshot's tables.
+            {MINUTES: READINGS_1M.empty_table()},
+            [] if snapshot.minutes_are_view else [_build_switch_update(snapshot)],
+            {MINUTES: Removal(tuple(RemovedFile(file.path, file.size) for file in files))},
+        )
+        return PreparedTransaction(prepared.decision, find_conflict)
+
+    def switch_to_table(self) -> int | None:
+        """Compute `readings_1m` from `readings`, and store it again from now on.
+
+        Raise RetryError if the storage fails, or if other writers prevent the commit.
+        """
+        publish_all(self._lake)
+        snapshot = self._lake.snapshot(held=False)
+        if not snapshot.minutes_are_view:
+            return None
+        rebuild = MinuteRebuild(self._storage, self._coordinator, _build_switch_update(snapshot), _follow_cutoff)
+        try:
+            rebuild.catch_up()
+        except BaseException:
+            for path in rebuild.paths():  # Only this call knows the staging id, so it can never be committed.
+                self._storage.delete(path)
+            raise
+        try:
+            return commit_and_publish(self._lake, rebuild)
+        except AbortedError as error:
+            raise RetryError(
+                f"{MINUTES} was not rebuilt, because other processes changed the lake too often or for too long "
+                f"({error.reason}); stop `edgewater up` and run the command again"
+            ) from None
+
+
+def _build_switch_update(snapshot: Snapshot) -> PositionUpdate:
+    """Return the update that reverses the snapshot's choice. It is rejected if there has been another switch."""
+    update = snapshot.progress.update_state(*VIEW_POSITION, encode_switch(snapshot.positions))
+    return replace(update, origin_transaction=min(update.origin_transaction, snapshot.transaction))
+
+
+def _follow_cutoff(store: ProgressStore) -> list[PositionUpdate]:
+    """Return the update that tells derived tables that the minutes of expired readings are gone."""
+    minutes, cutoff = store.read_retention(MINUTES), store.read_retention(READINGS).cutoff
+    return [store.update_retention(MINUTES, Retention(minutes.age_s, cutoff))] if cutoff > minutes.cutoff else []
+
+
+def _get_retention_numbers(positions: Positions) -> list[int]:
+    keys = [(table + RETENTION, 0) for table in (READINGS, MINUTES)]
+    return [positions[key].transaction if key in positions else 0 for key in keys]
+
+
+def find_obstacle(snapshot: Snapshot) -> str:
+    """Return why the table's retention or columns rule out the view, with the remedy, or an empty string."""
+    ages_s: Mapping[str, int | None] = {
+        table: snapshot.progress.read_retention(table).age_s for table in (READINGS, MINUTES)
+    }
+    if minutes_outlive_readings(ages_s):
+        return (
+            f"retention deletes readings after {format_duration(ages_s[READINGS])} and keeps their minutes longer; "
+            f"give {READINGS} and {MINUTES} the same age in `retention` and restart the workers, or keep the table"
+        )
+    if added := snapshot.columns(MINUTES)[len(get_builtin_columns(MINUTES)) :]:
+        return f"it has the added column {added[0].name}, which the readings do not determine; keep the table"
+    return ""
+
+
+def find_kept_from(snapshot: Snapshot, now_us: int) -> int:
+    """Return the first minute that the retention of `readings_1m` keeps."""
+    retention = snapshot.progress.read_retention(MINUTES)
+    cutoff_us = max(retention.cutoff, BEFORE_ALL if retention.age_s is None else now_us - retention.age_s * 1_000_000)
+    return -(-cutoff_us // MINUTE_US) * MINUTE_US
+
+
+def _find_lone_minutes(snapshot: Snapshot, now_us: int) -> str:
+    """Describe the stored minutes that lack readings, with the remedy. Counts are compared by series and day."""
+    kept_from = find_kept_from(snapshot, now_us)
+
+    def count_by_day(time: str, count: str, rows: str) -> str:
+        day = f"epoch_us({time}) // {_DAY_US} - (epoch_us({time}) % {_DAY_US} < 0)::BIGINT"
+        where = f"{time} >= make_timestamptz({kept_from}) AND {time} <= make_timestamptz({AFTER_ALL})"
+        return f"SELECT device, name, {day} AS day, {count} AS n FROM ({rows}) WHERE {where}"  # noqa: S608 - constants
+
+    stored = count_by_day("minute", "coalesce(count, 1) + coalesce(nan_count, 0)", f"FROM {MINUTES}_partials")
+    present = count_by_day("ts", "-1", f"FROM {READINGS} WHERE value IS NOT NULL AND unset_clock IS NULL")
+    sql = f"""SELECT sum(n)::BIGINT AS n, min(day) AS first, max(day) AS last, arg_min(device, day) AS device FROM (
+        SELECT device, name, day, sum(n) AS n FROM ({stored} UNION ALL {present}) GROUP BY ALL) WHERE n > 0"""  # noqa: S608
+    (lone,) = run_query([snapshot.relation(MINUTES), snapshot.relation(READINGS)], sql, None, _LIMITS).dicts()
+    if not lone["n"]:
+        return ""
+    return (
+        f"its minutes between {format_time(lone['first'] * _DAY_US)} and {format_time((lone['last'] + 1) * _DAY_US)} "
+        f"count {count_of(lone['n'], 'reading')} that {READINGS} no longer has, for example of device "
+        f"{lone['device']}; keep the table, or first delete those minutes (give {MINUTES} an age in `retention`)"
+    )
