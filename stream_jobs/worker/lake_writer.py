@@ -353,6 +353,8 @@ class LakeWriter:
         # An erasure that commits after this read also advances the partitions' positions, which fences this batch.
         erasures = retry(lambda: self._lake.read_position(*TOMBSTONES_POSITION))
         tombstones = decode_tombstones(erasures.state if erasures else b"")
+        if self._job.is_default:
+            transaction.merge_minutes()
         result = process_micro_batch(self._job, dedups, records, self.phases, transaction.appends, tombstones)
         for partition in advanced:
             last = records[partition.number][-1]
