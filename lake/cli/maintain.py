@@ -9,10 +9,12 @@ works for `--share` of the time.
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 import time
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError, RetryError, SettingsError
+from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.clock import SystemClock
 from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of
@@ -51,6 +53,9 @@ def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentP
 
 
 def _run_maintain(arguments: argparse.Namespace) -> None:
+    # pyarrow reads its variable when it is imported. With its own allocator, a large merge takes about 30 MB more.
+    if "pyarrow" not in sys.modules:
+        os.environ.update(get_allocator_variables())
     from lake.maintenance.retention_policy import parse_retention
     from lake.maintenance.throttle import MaintenanceThrottle
     from lake.names.checker import check_names

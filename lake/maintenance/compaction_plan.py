@@ -6,8 +6,8 @@ log_GROWTH(rows of the largest file) times, however the files arrived. A rejecte
 (GROWTH - 1) times the rows of the run of k - 1, so the number of small files is logarithmic too. In a mergeable table,
 compaction also reduces the number of rows.
 
-Limits: one merge reads at most `INPUTS_MAX` files, `MergeLimits.file_bytes` and `MergeLimits.rows`. A file that has
-half of either limit is left alone.
+Limits: one merge reads at most `INPUTS_MAX` files, of which `LARGE_INPUTS_MAX` may be large. It reads at most
+`MergeLimits.file_bytes` and `MergeLimits.rows`, and a file that has half of either is left alone.
 """
 
 from __future__ import annotations
@@ -15,11 +15,24 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-__all__ = ["FILES_MIN", "GROWTH", "INPUTS_MAX", "FileStats", "MergeLimits", "choose_files_to_merge"]
+__all__ = [
+    "FILES_MIN",
+    "GROWTH",
+    "INPUTS_MAX",
+    "LARGE_FILE_ROWS",
+    "LARGE_INPUTS_MAX",
+    "FileStats",
+    "MergeLimits",
+    "choose_files_to_merge",
+]
 
 FILES_MIN = 8
 GROWTH = 4
 INPUTS_MAX = 500
+LARGE_FILE_ROWS = 32_768
+"""A merge keeps a sorted file of this size open. Sorting a smaller one again is cheaper."""
+LARGE_INPUTS_MAX = 20
+"""More large files do not fit in memory at once, and would take a second pass (see `sorted_runs.py`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,11 +64,12 @@ def choose_files_to_merge(files: Iterable[FileStats], limits: MergeLimits) -> tu
         (file for file in files if file.size * 2 < limits.file_bytes and file.rows * 2 < limits.rows),
         key=lambda file: (file.rows, file.path),
     )
-    size = rows = best = 0
+    size = rows = large = best = 0
     for count, file in enumerate(small[:INPUTS_MAX], start=1):
         size += file.size
         rows += file.rows
-        if size > limits.file_bytes or rows > limits.rows:
+        large += file.rows >= LARGE_FILE_ROWS
+        if size > limits.file_bytes or rows > limits.rows or large > LARGE_INPUTS_MAX:
             break
         if count >= FILES_MIN and file.rows * GROWTH <= rows:
             best = count

@@ -1,64 +1,61 @@
-"""Merge several data files into one sorted file. DuckDB reads and sorts, and pyarrow writes.
+"""Merge several data files into one sorted file.
 
-Rows are sorted by `device` and the time column, where the table has them, and partial rows by their other keys too. A
-single file keeps its order, because a merged file is sorted already and sorting needs memory.
-
-Partial rows with equal keys are then merged in chunks of `MERGE_CHUNK_ROWS`, because DuckDB can sort on disk but
-aggregates only in memory. Rows with a null among their first or last values stay separate, since merging them depends
-on the order. A key may also be split across two chunks. Queries merge whatever remains.
+Rows are sorted by `device` and the time column, where the table has them, and partial rows by their other keys too (see
+`sorted_runs.py`). Partial rows with equal keys are then merged (see `partial_folding.py`). A single file keeps its
+order, because a merged file is sorted already.
 
 The new file is named after `staging`, the staging id of the transaction that will commit it.
 
-Guarantees: when `write_merged_file()` returns, the file is durable but not committed. Its row count is checked against
-the Delta log's statistics, and a mismatch fails the merge.
+Guarantees: when `write_merged_file()` returns, the file is durable but not committed. The number of rows read is
+checked against the Delta log's statistics, and a mismatch fails the merge.
 
-Limits: DuckDB gets one thread and `memory_bytes` (for partial rows, half to sort and half to merge), and spills larger
-sorts to disk (`engine.SPILL_MAX`). Two parts, each of one row group or `PART_BYTES`, are held in addition.
+Limits: memory does not depend on the number or size of the files. It holds what `sorted_runs.py` needs, and one row
+group or `PART_BYTES` of the new file. Files in an object store are first copied to a temporary folder.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+import shutil
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pyarrow as pa
 
+import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RetryError
 from edgewater.limits import MIB
 from edgewater.protocol.streams import UNSET_CLOCK
+from lake.maintenance.batch_reading import count_bytes, read_batches
 from lake.maintenance.compaction_plan import FileStats
+from lake.maintenance.partial_folding import fold_repeated_keys
 from lake.maintenance.retention_policy import RECEIVED_AT, find_time_column, has_unset_clock_column
-from lake.query.engine import QueryLimits, Relation, ResultStream, run_query, stream_query
-from lake.query.raw_rows import raw_rows_source, rechunk_batches
+from lake.maintenance.sorted_runs import RunMerger
+from lake.query.spill import spill_folder
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.aggregate import build_merge_sql, is_mergeable
-from lake.tables.parquet_writer import ROW_GROUP_ROWS, write_parts
-from lake.tables.schema import arrow_schema, conform_rows
-from lake.tables.sql_quoting import quote_identifier, quote_literal
+from lake.tables.aggregate import is_mergeable
+from lake.tables.parquet_writer import PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS, write_parts
+from lake.tables.schema import arrow_schema
 from lake.transaction_log.records import Column, File
 
-__all__ = ["MERGE_CHUNK_ROWS", "PART_BYTES", "MergeInput", "count_expired_rows", "write_merged_file"]
-
-MERGE_CHUNK_ROWS = 131_072
-"""With 128 MiB, DuckDB can merge three times this many rows of `readings_1m` before it slows down."""
+__all__ = ["PART_BYTES", "MergeInput", "count_expired_rows", "get_sort_columns", "write_merged_file"]
 
 PART_BYTES = 32 * MIB
 """Limits the size of row groups with long strings: 262,144 names of 2,500 characters would take 655 MB."""
 
-_BATCH_ROWS = 8192
-
+_BATCH_ROWS = 4096
+_DOWNLOAD_BYTES = 8 * MIB
 _DEVICE = "device"
 
 
 @dataclass(frozen=True, slots=True)
 class MergeInput:
-    """Files of one table, with its columns. `evolved` is True if some files may lack columns."""
+    """Files of one table, with its columns. Older files may lack some of them."""
 
     table: str
     columns: tuple[Column, ...]
-    evolved: bool
     files: tuple[FileStats, ...]
 
     @property
@@ -67,12 +64,26 @@ class MergeInput:
         return sum(file.rows for file in self.files)
 
 
-def count_expired_rows(storage: Storage, source: MergeInput, cutoff_us: int, memory_bytes: int) -> int:
+def get_sort_columns(columns: Sequence[Column]) -> list[str]:
+    """Return the names of the columns by which a merged file is sorted."""
+    mergeable = is_mergeable(columns)
+    keys = [column.name for column in columns if column.fold == "key" or not mergeable]
+    leading = [
+        name for name in dict.fromkeys((_DEVICE, find_time_column(columns))) if name is not None and name in keys
+    ]
+    return leading + [name for name in keys if mergeable and name not in leading]
+
+
+def count_expired_rows(storage: Storage, source: MergeInput, cutoff_us: int) -> int:
     """Return the number of rows in `source` whose retention time is before `cutoff_us`."""
-    relation = _make_relation(storage, source)
-    sql = f"SELECT count(*) AS rows FROM {raw_rows_source(relation)} WHERE {_build_row_time_sql(source)} < ?"  # noqa: S608
-    result = run_query([relation], sql, [_to_datetime(cutoff_us)], QueryLimits(None, memory_bytes, 1))
-    return int(result.arrow()["rows"][0].as_py())
+    needed = (find_time_column(source.columns), UNSET_CLOCK, RECEIVED_AT)
+    schema = arrow_schema(column for column in source.columns if column.name in needed)
+    with _temporary_folder(source) as folder:
+        return sum(
+            _find_expired_rows(batch, source.columns, cutoff_us).true_count
+            for file in source.files
+            for batch in read_batches(_fetch_file(storage, source, file, folder), schema)
+        )
 
 
 def write_merged_file(
@@ -87,144 +98,125 @@ def write_merged_file(
 ) -> File:
     """Write the rows of `source` as the only file of `staging`.
 
-    With `cutoff_us`, older rows are dropped; `expired` is their number. `throttle` is called between parts of the work,
-    and may raise an exception to cancel it.
+    With `cutoff_us`, older rows are dropped; `expired` is their number. `memory_bytes` limits DuckDB, which merges
+    partial rows. `throttle` is called between parts of the work, and may raise an exception to cancel it.
 
     Raises:
-        RejectError: DuckDB ran out of memory, or a file is damaged.
-        RetryError: The storage failed, or the row count is wrong.
+        RejectError: A file is damaged, or partial rows cannot be merged.
+        RetryError: The storage or the temporary folder failed, or the row count is wrong.
     """
-    relation = _make_relation(storage, source)
-    sql, parameters = _build_sorted_sql(source, raw_rows_source(relation), cutoff_us)
-    merges_partials = _has_several_files(source) and is_mergeable(source.columns)
-    limits = QueryLimits(None, memory_bytes // 2 if merges_partials else memory_bytes, 1)
-    with stream_query([relation], sql, parameters, limits, batch_rows=min(_BATCH_ROWS, MERGE_CHUNK_ROWS)) as result:
-        batches = _merge_partial_rows(result, source, limits, throttle) if merges_partials else result
-        parts = _split_into_row_groups(batches, result.schema, source, throttle)
+    with _temporary_folder(source) as folder, closing(_read_sorted(storage, source, folder, throttle)) as all_batches:
+        batches: Iterable[pa.RecordBatch] = all_batches
+        if cutoff_us is not None:
+            batches = (b.filter(pc.invert(_find_expired_rows(b, source.columns, cutoff_us))) for b in all_batches)
+        batches = _check_row_count(batches, source, source.rows - expired)
+        if len(source.files) > 1 and is_mergeable(source.columns):
+            batches = _fold_partial_rows(batches, source, memory_bytes)
+        parts = _split_into_row_groups(batches, source, throttle)
         file = write_parts(storage, arrow_schema(source.columns), parts, source.table, staging, 0)
-    rows, expected = int(file.stats["numRecords"]), source.rows - expired
-    if rows > expected or (rows < expected and not merges_partials) or not rows:
-        raise RetryError(
-            f"table {source.table}: {rows} rows were read of {len(source.files)} files, {expected} are there"
-        )
     storage.sync_files([paths.data_path(source.table, staging, 0)])
     return file
 
 
-def _make_relation(storage: Storage, source: MergeInput) -> Relation:
-    folder = paths.table_folder(source.table)
-    locations = [storage.location(f"{folder}/{file.path}") for file in source.files]
-    return Relation(source.table, source.columns, locations, source.evolved, storage.filesystem())
+@contextmanager
+def _temporary_folder(source: MergeInput) -> Iterator[Path]:
+    """Provide a folder for temporary files. Afterwards delete it, and return freed memory to the operating system."""
+    try:
+        with _translate_errors(source), spill_folder() as folder:
+            yield folder
+    finally:
+        pa.default_memory_pool().release_unused()
 
 
-def _build_row_time_sql(source: MergeInput) -> str:
-    """Return the SQL expression for the time that determines a row's age."""
-    column = find_time_column(source.columns)
-    assert column is not None, "retention is for tables that have a time column"
-    if not has_unset_clock_column(source.columns):
-        return quote_identifier(column)
-    return (
-        f"CASE WHEN {quote_identifier(UNSET_CLOCK)} IS NULL THEN {quote_identifier(column)} ELSE "
-        f"{quote_identifier(RECEIVED_AT)} END"
-    )
+@contextmanager
+def _translate_errors(source: MergeInput) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise RetryError(
+            f"table {source.table}: writing temporary files failed: {error.strerror or error}; "
+            "free some space in the folder that TMPDIR names (by default /tmp)"
+        ) from error
 
 
-def _to_datetime(time_us: int) -> datetime:
-    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=time_us)
+def _fetch_file(storage: Storage, source: MergeInput, file: FileStats, folder: Path) -> str:
+    """Return a local path of `file`. One download is much faster than a request for each page."""
+    location = storage.location(f"{paths.table_folder(source.table)}/{file.path}")
+    filesystem = storage.filesystem()
+    if filesystem is None:
+        return location
+    copy = folder / Path(file.path).name
+    try:
+        with filesystem.open_input_file(location.partition("://")[2]) as stored, copy.open("wb") as output:
+            shutil.copyfileobj(stored, output, _DOWNLOAD_BYTES)
+    except OSError as error:
+        raise RetryError(f"copying {location} to a temporary file failed: {error}") from error
+    return str(copy)
 
 
-def _has_several_files(source: MergeInput) -> bool:
-    return len(source.files) > 1
+def _read_sorted(
+    storage: Storage, source: MergeInput, folder: Path, throttle: Callable[[], None]
+) -> Generator[pa.RecordBatch, None, None]:
+    schema, keys = arrow_schema(source.columns), get_sort_columns(source.columns)
+    files = ((_fetch_file(storage, source, file, folder), file.rows) for file in source.files)
+    # Without this, `write_parts()` would blame the lake's disk.
+    with _translate_errors(source):
+        if keys and len(source.files) > 1:
+            yield from RunMerger(schema, keys, folder, throttle).merge_files(files)
+        else:
+            for path, _ in files:
+                yield from read_batches(path, schema)
 
 
-def _build_sorted_sql(source: MergeInput, stored: str, cutoff_us: int | None) -> tuple[str, list[object]]:
-    order = _get_sort_columns(source) if _has_several_files(source) else []
-    if _has_several_files(source) and is_mergeable(source.columns):
-        order += [column.name for column in source.columns if column.fold == "key" and column.name not in order]
-    where = (
-        ""
-        if cutoff_us is None
-        else f" WHERE {_build_row_time_sql(source)} >= ? OR {_build_row_time_sql(source)} IS NULL"
-    )
-    sql = f"SELECT {_build_column_list(source.columns)} FROM {stored}{where}"  # noqa: S608 - names are quoted
-    return sql + _build_order_by(order), [] if cutoff_us is None else [_to_datetime(cutoff_us)]
+def _find_expired_rows(rows: pa.RecordBatch, columns: Sequence[Column], cutoff_us: int) -> pa.BooleanArray:
+    """Return for each row whether the time that determines its age is before `cutoff_us`."""
+    time = rows.column(find_time_column(columns))
+    if has_unset_clock_column(columns):
+        time = pc.if_else(pc.is_null(rows.column(UNSET_CLOCK)), time, rows.column(RECEIVED_AT))
+    return pc.less(time.cast(pa.int64()), cutoff_us).fill_null(False)
 
 
-def _get_sort_columns(source: MergeInput) -> list[str]:
-    names = [column.name for column in source.columns]
-    return [name for name in (_DEVICE, find_time_column(source.columns)) if name in names]
-
-
-def _build_order_by(names: Iterable[str]) -> str:
-    listed = ", ".join(map(quote_identifier, names))
-    return f" ORDER BY {listed}" if listed else ""
-
-
-def _build_column_list(columns: Iterable[Column]) -> str:
-    return ", ".join(quote_identifier(column.name) for column in columns)
-
-
-def _merge_partial_rows(
-    result: ResultStream, source: MergeInput, limits: QueryLimits, throttle: Callable[[], None]
-) -> Iterator[pa.RecordBatch]:
-    """Yield the rows of `result` with the partial rows merged, one chunk at a time."""
-    for chunk in rechunk_batches(result, result.schema, MERGE_CHUNK_ROWS, limits.result_bytes // 4):
-        throttle()
-        relation = Relation(source.table, source.columns, None, rows=chunk)
-        yield from (
-            run_query([relation], _build_chunk_merge_sql(source, raw_rows_source(relation)), None, limits)
-            .arrow()
-            .to_batches()
+def _check_row_count(batches: Iterable[pa.RecordBatch], source: MergeInput, expected: int) -> Iterator[pa.RecordBatch]:
+    rows = 0
+    for batch in batches:
+        rows += batch.num_rows
+        yield batch
+    if rows != expected or not rows:
+        raise RetryError(
+            f"table {source.table}: {rows} rows were read of {len(source.files)} files, {expected} are there"
         )
 
 
-def _build_chunk_merge_sql(source: MergeInput, stored: str) -> str:
-    """Return a SELECT that merges all partial rows, except those with a null among their first or last values."""
-    boundary_columns = [name for group in _group_boundary_columns(source).values() for name in group]
-    has_null = " OR ".join(f"{quote_identifier(name)} IS NULL" for name in boundary_columns) or "false"
-    rows = f"SELECT {_build_column_list(source.columns)} FROM {stored}"  # noqa: S608 - names are quoted
-    merged = _build_packed_merge_sql(source, f"{rows} WHERE NOT ({has_null})")
-    return f"SELECT * FROM ({merged} UNION ALL {rows} WHERE {has_null})" + _build_order_by(_get_sort_columns(source))  # noqa: S608
-
-
-def _group_boundary_columns(source: MergeInput) -> dict[str, list[str]]:
-    """Return the columns that merge to a first or last value, grouped by their merge rule."""
-    groups: dict[str, list[str]] = {}
-    for column in source.columns:
-        if column.fold and column.fold.startswith(("first(", "last(")):
-            groups.setdefault(column.fold, []).append(column.name)
-    return groups
-
-
-def _build_packed_merge_sql(source: MergeInput, rows: str) -> str:
-    """Return a SELECT that merges the partial rows of `rows`.
-
-    Columns with the same first or last rule are packed into one struct. DuckDB then keeps one state per group for all
-    of them, which needs a third of the memory.
-    """
-    groups = {f"edgewater ends {index}": group for index, group in enumerate(_group_boundary_columns(source).items())}
-    packed = "".join(
-        f", {{{', '.join(f'{quote_literal(name)}: {quote_identifier(name)}' for name in names)}}} AS "
-        f"{quote_identifier(pack)}"
-        for pack, (_, names) in groups.items()
-    )
-    unpacked = {
-        name: f"struct_extract({quote_identifier(pack)}, {quote_literal(name)})"
-        for pack, (_, names) in groups.items()
-        for name in names
-    }
-    columns = [column for column in source.columns if column.name not in unpacked]
-    columns += [Column(pack, "struct", fold) for pack, (fold, _) in groups.items()]
-    merged = build_merge_sql(columns, f"(SELECT *{packed} FROM ({rows}))")  # noqa: S608 - names are quoted
-    selected = ", ".join(
-        f"{unpacked.get(c.name, quote_identifier(c.name))} AS {quote_identifier(c.name)}" for c in source.columns
-    )
-    return f"SELECT {selected} FROM ({merged})"  # noqa: S608
+def _fold_partial_rows(
+    batches: Iterable[pa.RecordBatch], source: MergeInput, memory_bytes: int
+) -> Iterator[pa.RecordBatch]:
+    for rows in _join_batches(batches, PARTIAL_GROUP_ROWS, PART_BYTES // 2):
+        yield from fold_repeated_keys(rows, source.table, source.columns, memory_bytes).to_batches(_BATCH_ROWS)
+        del rows
 
 
 def _split_into_row_groups(
-    rows: Iterable[pa.RecordBatch], schema: pa.Schema, source: MergeInput, throttle: Callable[[], None]
+    batches: Iterable[pa.RecordBatch], source: MergeInput, throttle: Callable[[], None]
 ) -> Iterator[pa.Table]:
-    for part in rechunk_batches(rows, schema, ROW_GROUP_ROWS, PART_BYTES):
+    rows = PARTIAL_GROUP_ROWS if is_mergeable(source.columns) else ROW_GROUP_ROWS
+    for part in _join_batches(batches, rows, PART_BYTES):
         throttle()
-        yield conform_rows(part, source.columns, source.table)
+        yield part
+        del part
+        # Between parts, the allocators hold about as much freed memory as the merge uses.
+        pa.default_memory_pool().release_unused()
+
+
+def _join_batches(batches: Iterable[pa.RecordBatch], rows: int, size: int) -> Iterator[pa.Table]:
+    """Yield tables that reach `rows` rows or `size` bytes, except for the last."""
+    held: list[pa.RecordBatch] = []
+    held_rows = held_bytes = 0
+    for batch in batches:
+        held.append(batch)
+        held_rows += batch.num_rows
+        held_bytes += count_bytes(batch)
+        if held_rows >= rows or held_bytes >= size:
+            yield pa.Table.from_batches(held)
+            held, held_rows, held_bytes = [], 0, 0
+    if held_rows:
+        yield pa.Table.from_batches(held)

@@ -2,8 +2,7 @@
 
 A staging id (`staging`) identifies the transaction before it is committed, and is part of the new file's name.
 
-Limits: a table whose files cannot be read is skipped for a time that doubles up to `SUSPENSION_S_MAX`. After a merge
-runs out of memory, merges get half as many rows for the next `SUSPENSION_S_MAX`.
+Limits: a table whose files cannot be read is skipped for a time that doubles up to `SUSPENSION_S_MAX`.
 """
 
 from __future__ import annotations
@@ -33,15 +32,14 @@ __all__ = ["SUSPENSION_S_MAX", "MaintenanceContext", "MaintenancePolicy"]
 SUSPENSION_S_MAX = 3600.0
 
 _FIRST_SUSPENSION_S = 60.0
-_ROWS_MAX = 20_000_000
-_ROWS_MIN = 10_000
 
 
 @dataclass(frozen=True, slots=True)
 class MaintenancePolicy:
-    """The maximum size of a merged file, DuckDB's memory limit, and the maximum age of rows by table name."""
+    """The maximum bytes and rows that one merge reads, DuckDB's memory limit, and the maximum age of rows by table."""
 
     file_bytes: int = 128 * MIB
+    file_rows: int = 20_000_000
     memory_bytes: int = 256 * MIB
     retention_s: Mapping[str, int] = field(default_factory=dict)
 
@@ -72,29 +70,11 @@ class MaintenanceContext:
         self.report = report
         self.tables = TableCache(storage, coordinator, clock)
         self._suspensions: dict[str, _Suspension] = {}
-        self._reduced_row_limits: dict[str, tuple[int, float]] = {}
-        """By table, the reduced row limit for merges and the time until which it applies."""
 
     def is_suspended(self, view: CachedTable) -> bool:
         """Return True if the table is being skipped after a failure."""
         suspension = self._suspensions.get(view.name)
         return suspension is not None and self.clock.monotonic_s() < suspension.until_s
-
-    def rows_max(self, view: CachedTable) -> int:
-        """Return the maximum number of rows in one merge of the table."""
-        rows, until_s = self._reduced_row_limits.get(view.name, (_ROWS_MAX, 0.0))
-        return rows if self.clock.monotonic_s() < until_s else _ROWS_MAX
-
-    def reduce_row_limit(self, view: CachedTable, rows: int) -> int | None:
-        """Limit the table's merges to half of `rows`, after a merge of that many rows ran out of memory.
-
-        Return the new limit, or None if `rows` is already at or below the minimum.
-        """
-        limit = max(_ROWS_MIN, rows // 2)
-        if limit >= rows:
-            return None
-        self._reduced_row_limits[view.name] = limit, self.clock.monotonic_s() + SUSPENSION_S_MAX
-        return limit
 
     @contextmanager
     def suspend_on_failure(self, view: CachedTable) -> Iterator[None]:

@@ -117,10 +117,10 @@ class RetentionEnforcer:
         view = context.tables.get_table(table)
         if view is None or file not in view.files or context.is_suspended(view):
             return None
-        source = MergeInput(table, view.columns, view.evolved, (file,))
+        source = MergeInput(table, view.columns, (file,))
         with context.suspend_on_failure(view):
             context.report.bytes_read += file.size
-            expired = count_expired_rows(context.storage, source, cutoff_us, context.policy.memory_bytes)
+            expired = count_expired_rows(context.storage, source, cutoff_us)
             throttle()
             if expired * 2 <= file.rows or not context.coordinator.try_acquire_lease():
                 return None

@@ -31,7 +31,6 @@ from lake.maintenance.file_replacement import MaintenanceContext, MaintenancePol
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.row_expiry import RetentionEnforcer
 from lake.maintenance.table_cache import CachedTable
-from lake.query.errors import QueryTooLargeError
 from lake.stores.storage import Storage
 from lake.transaction_log.coordinator import Coordinator
 
@@ -97,20 +96,11 @@ class Maintenance:
         view, files = self._choose_compaction()
         if view is None or not context.coordinator.try_acquire_lease():
             return None
-        source = MergeInput(view.name, view.columns, view.evolved, files)
+        source = MergeInput(view.name, view.columns, files)
         with context.suspend_on_failure(view):
             crash_point("lake.compact.before_write")
             staging = context.new_staging()
-            try:
-                file = context.write_replacement(staging, source, throttle)
-            except QueryTooLargeError:
-                row_limit = context.reduce_row_limit(view, source.rows)
-                if row_limit is None:
-                    raise
-                return (
-                    f"{view.name}: to merge {source.rows:,} rows takes more than the {context.policy.memory_bytes:,} "
-                    f"bytes of memory available; the next merge has at most {row_limit:,}"
-                )
+            file = context.write_replacement(staging, source, throttle)
             crash_point("lake.compact.after_write")
         number = context.commit_replacement(staging, view.name, files, file, data_change=False, note="compaction")
         if number is None:
@@ -132,7 +122,7 @@ class Maintenance:
                 file_bytes = context.policy.file_bytes
                 if view.name in derived:
                     file_bytes = min(file_bytes, DERIVED_FILE_BYTES_MAX)
-                files = choose_files_to_merge(view.files, MergeLimits(file_bytes, context.rows_max(view)))
+                files = choose_files_to_merge(view.files, MergeLimits(file_bytes, context.policy.file_rows))
                 if len(files) > len(best[1]):
                     best = view, files
         return best

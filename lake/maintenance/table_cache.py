@@ -42,7 +42,6 @@ class CachedTable:
 
     name: str
     columns: tuple[Column, ...]
-    evolved: bool
     version: int
     loaded_at_s: float
     files: tuple[FileStats, ...]
@@ -92,17 +91,13 @@ class TableCache:
         listed = read_file_list(self._storage, paths.table_folder(name), version)
         file_paths = listed["path"].to_pylist()
 
-        def read_state(log_state: LogState) -> tuple[tuple[Column, ...], bool, set[str]]:
+        def read_state(log_state: LogState) -> tuple[tuple[Column, ...], set[str]]:
             table = log_state.tables[name]
-            return (
-                table.schema,
-                table.schema_number > table.created,
-                {path for path in file_paths if path in table.files},
-            )
+            return table.schema, {path for path in file_paths if path in table.files}
 
-        columns, evolved, live = self._coordinator.read_state(read_state)
+        columns, live = self._coordinator.read_state(read_state)
         files = _build_file_stats(listed, columns, live)
-        return CachedTable(name, columns, evolved, version, now_s, files, has_skipping_columns(listed))
+        return CachedTable(name, columns, version, now_s, files, has_skipping_columns(listed))
 
 
 def _is_stale(view: CachedTable, version: int, now_s: float) -> bool:

@@ -22,7 +22,15 @@ from edgewater.system.clock import ManualClock
 from lake.api import Lake
 from lake.commits import Commits
 from lake.maintenance import file_merging
-from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileStats, MergeLimits, choose_files_to_merge
+from lake.maintenance.compaction_plan import (
+    FILES_MIN,
+    GROWTH,
+    LARGE_FILE_ROWS,
+    LARGE_INPUTS_MAX,
+    FileStats,
+    MergeLimits,
+    choose_files_to_merge,
+)
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.retention_policy import (
     find_expired_files,
@@ -33,7 +41,6 @@ from lake.maintenance.retention_policy import (
 from lake.maintenance.scheduler import MaintenancePolicy
 from lake.maintenance.throttle import SLEEP_S_MAX, MaintenanceThrottle
 from lake.maintenance.vacuum_plan import plan_vacuum
-from lake.query.errors import QueryTooLargeError
 from lake.query.spill import delete_leftovers
 from lake.stores.storage import DirectoryStorage, Storage
 from lake.tables.aggregate import partials_from
@@ -76,6 +83,11 @@ def test_merge_respects_byte_and_row_limits() -> None:
     assert len(choose_files_to_merge(facts(*[100] * 50), MergeLimits(10_000, 1_000_000))) == 10
     assert len(choose_files_to_merge(facts(*[100] * 50), MergeLimits(1_000_000, 900))) == 9
     assert choose_files_to_merge(facts(*[100] * 50), MergeLimits(2000, 1_000_000)) == ()
+
+
+def test_merge_takes_a_limited_number_of_large_files() -> None:
+    files = facts(*[LARGE_FILE_ROWS - 1] * 30, *[LARGE_FILE_ROWS] * 30)
+    assert len(choose_files_to_merge(files, MergeLimits(1 << 40, 1 << 40))) == 30 + LARGE_INPUTS_MAX
 
 
 # Retention
@@ -273,7 +285,7 @@ def test_partial_rows_with_null_first_or_last_values_are_not_merged(here: lake.L
 
 @pytest.mark.slow
 def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lake.maintenance.file_merging.MERGE_CHUNK_ROWS", 5)
+    monkeypatch.setattr("lake.maintenance.partial_folding.FOLD_ROWS", 5)
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings_1m": partials_from(readings(6, seq=seq, device=f"d{seq % 2}", step_us=60_000_000))})
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
@@ -294,35 +306,9 @@ def test_merge_with_missing_rows_fails_and_suspends_the_table(here: lake.Lake, m
         upkeep.step()
     assert here.snapshot().files("readings") == files
     assert len(list(Path(files[0]).parent.glob("*.parquet"))) == FILES_MIN
-    assert all("readings:" not in text for text in keep(upkeep))
-
-
-def test_merge_that_runs_out_of_memory_is_retried_with_fewer_rows(
-    here: lake.Lake, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("lake.maintenance.file_replacement._ROWS_MIN", 4 * FILES_MIN)
-    most = 16 * FILES_MIN
-    for seq in range(1, most // 4 + 1):
-        here.commit({"readings": readings(4, seq=seq)})
-    upkeep = here._commits.maintenance()
-    tried: list[int] = []
-
-    def refuse(storage: object, source: file_merging.MergeInput, *arguments: object, **more: object) -> File:
-        tried.append(source.rows)
-        raise QueryTooLargeError("the query needs more memory than allowed")
-
-    monkeypatch.setattr("lake.maintenance.file_replacement.write_merged_file", refuse)
-    assert upkeep.step() == (
-        f"readings: to merge {most} rows takes more than the 268,435,456 bytes of memory available; "
-        f"the next merge has at most {most // 2}"
-    )
-    assert upkeep.step() is not None
-    with pytest.raises(QueryTooLargeError):
+    with pytest.raises(RetryError, match=f"readings_1m: {2 * FILES_MIN} rows were read"):
         upkeep.step()
-    assert upkeep.step() is None
-    clock.advance(3600)
-    assert upkeep.step() is not None
-    assert tried == [most, most // 2, most // 4, most]
+    assert keep(upkeep) == []
 
 
 def test_unreadable_table_is_suspended_with_backoff(
@@ -346,7 +332,7 @@ def test_unreadable_table_is_suspended_with_backoff(
 
 def test_merge_of_long_strings_limits_parts_by_bytes(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_merging, "PART_BYTES", 1_000_000)
-    monkeypatch.setattr(file_merging, "_BATCH_ROWS", 100)
+    monkeypatch.setattr("lake.maintenance.sorted_runs.BATCH_BYTES", 250_000)
     written = file_merging.write_parts
     sizes: list[int] = []
 
@@ -369,12 +355,14 @@ def test_merge_is_discarded_if_an_input_file_was_removed(here: lake.Lake) -> Non
     upkeep = here._commits.maintenance()
 
     folder = Path(here.location) / "tables/readings"
+    removed: list[str] = []
 
     def meanwhile() -> None:
-        if len(list(folder.glob("*.parquet"))) == FILES_MIN:
-            return  # nothing is being merged yet
+        if len(list(folder.glob("*.parquet"))) == FILES_MIN or removed:
+            return  # nothing is being merged yet, or a file is gone already
         coordinator = here._commits._coordinator
         name, paths = coordinator.read_state(lambda log_state: ("readings", list(log_state.tables["readings"].files)))
+        removed.append(paths[0])
         size = os.path.getsize(folder / paths[0])
         removal = TableChange(removes=(RemovedFile(paths[0], size),))
         base = coordinator.read_state(lambda log_state: log_state.number)
