@@ -30,6 +30,7 @@ from tests.kit.wait import DEADLINE_S
         ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
         ("lake_speed.py", [], "each row that was landed is there once"),
         ("lake_soak.py", [], "each row committed is there once, and the aggregates agree"),
+        ("compaction.py", [], "both have the same rows"),
         ("queries.py", [], "both answer the same"),
         ("console.py", [], "every chart has the readings that were written"),
         ("lake_store.py", [], "each row is in both places once"),
