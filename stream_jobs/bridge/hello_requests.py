@@ -24,6 +24,10 @@ class HelloRequests:
         self._devices: deque[str] = deque()
         self._shard = -1
 
+    def __bool__(self) -> bool:
+        """Return True if requests remain to be sent."""
+        return bool(self._shards or self._devices)
+
     def add_shards(self, shards: Iterable[int]) -> None:
         """Queue these shards. A shard that is already queued is not added again."""
         self._shards.extend(sorted(set(shards).difference(self._shards)))

@@ -58,6 +58,8 @@ PAUSE_AFTER_S = 20.0
 _STATUS_INTERVAL_S = 0.5
 _DEVICES_INTERVAL_S = 2.0
 _TICK_INTERVAL_S = 0.1
+_REST_S = _STATUS_INTERVAL_S - _TICK_INTERVAL_S
+"""How much longer the loop sleeps when a tick would have nothing to do. Any I/O ends the sleep."""
 
 
 class BridgeService:
@@ -101,7 +103,7 @@ class BridgeService:
         self._mqtt = (mqtt or _create_broker_pool)(settings, [], self.receive)
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
-        self._stopping = self._ready = False
+        self._stopping = self._ready = self._has_io_since_tick = False
         self._flush_at_s = self._status_at_s = self._tick_at_s = self._devices_at_s = 0.0
         self._last_accepting_at_s = self._clock.monotonic_s()
 
@@ -133,6 +135,7 @@ class BridgeService:
         now_s = self._clock.monotonic_s()
         if now_s >= self._tick_at_s:
             self._tick_at_s = now_s + _TICK_INTERVAL_S
+            self._has_io_since_tick = False
             self._tick(now_s)
         accepting = self._bridge_log.ready and self._window.has_capacity
         if accepting:
@@ -198,13 +201,23 @@ class BridgeService:
     def _poll_sockets(self, accepting: bool, now_s: float) -> None:
         """Wait for I/O or for the next timer, then read from and write to the brokers."""
         due_s = min(self._tick_at_s, self._flush_at_s if self._acknowledgements.pending_count else self._tick_at_s)
+        if self._is_at_rest():
+            due_s += _REST_S
         poll = select.poll()
         poll.register(self._window.fileno(), select.POLLIN)
         self._mqtt.register(poll, reading=accepting)
         unread = accepting and self._mqtt.unread
         ready = dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
+        self._has_io_since_tick |= bool(unread or ready)
         if unread or ready.keys() - {self._window.fileno()}:
             self._mqtt.exchange(ready, MESSAGES_PER_ITERATION, lambda: accepting and self._window.has_capacity)
+
+    def _is_at_rest(self) -> bool:
+        """Return True if everything is connected, and no work is left that a tick would continue."""
+        if self._has_io_since_tick or not (self._ready and self.ready and self._mqtt.state == "connected"):
+            return False
+        queued = self._window.records or self._acknowledgements.pending_count or self._hellos or self._hello_requests
+        return not (queued or self._bridge_log.moving_shard_count)
 
     def _tick_mqtt(self, now_s: float) -> None:
         if not self._mqtt.connected and not (self._bridge_log.ready and self._assignment.is_assigned):

@@ -19,7 +19,7 @@ from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import Kind, parse_message_header
 from edgewater.system.crash_points import crash_point
-from stream_jobs.kafka_client import Producer
+from stream_jobs.kafka_client import LogChangedError, Producer
 
 from .log_connections import BridgeLogClient
 from .partition_state import AppendTicket
@@ -134,8 +134,9 @@ def describe_oversized_marker(marker: DueMarker) -> str:
 
 
 def _read_tables_end(client: BridgeLogClient) -> tuple[int, int]:
-    start, end = client.offsets(LOG_TABLES, 0)
-    last_crc = 0
-    for record in client.read(LOG_TABLES, 0, max(start, end - 1), end):
-        last_crc = record.crc32
-    return end, last_crc
+    end = client.end(LOG_TABLES, 0)
+    try:
+        last = list(client.read(LOG_TABLES, 0, max(0, end - 1), end))
+    except LogChangedError:
+        last = []  # The record is gone, so the result differs from that of the last reload.
+    return end, last[-1].crc32 if last else 0

@@ -38,6 +38,8 @@ class WatcherLogClient(Protocol):
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]: ...
 
+    def end(self, topic: str, partition: int) -> int: ...
+
     def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]: ...
 
     def close(self) -> None: ...
@@ -85,7 +87,7 @@ class PlacementWatcher:
         Raise RetryError if the log is unavailable or has changed.
         """
         try:
-            end = self._log.offsets(LOG_TABLES, 0)[1]
+            end = self._log.end(LOG_TABLES, 0)
             tables = self._log.all_tables() if end != tables_end or (awaited and not self._dedups) else []
             arrived = self._find_arrived(awaited, tables)
         except LogChangedError as error:

@@ -27,6 +27,9 @@ class _Client:
     def __init__(self, *tables: ShardTable) -> None:
         self.records = [LogRecord(n, 1000 + n, None, encode_table(table)) for n, table in enumerate(tables)]
 
+    def end(self, topic: str, partition: int) -> int:
+        return self.offsets(topic, partition)[1]
+
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
         return 0, len(self.records)
 

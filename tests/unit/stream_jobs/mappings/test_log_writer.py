@@ -66,6 +66,9 @@ class FakeLog:
     def topic_id(self, topic: str) -> str:
         return self.topic
 
+    def end(self, topic: str, partition: int) -> int:
+        return self.offsets(topic, partition)[1]
+
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
         if topic == LOG_TABLES:
             return 0, len(self.tables)

@@ -1,0 +1,60 @@
+"""A bridge sleeps longer while it has nothing to do, and only then."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from unittest import mock
+
+import pytest
+
+from edgewater.protocol.topics import hello_topic
+from tests.kit.bridge_world import BridgeWorld
+
+Sleep = Callable[..., float]
+
+
+@pytest.fixture
+def world() -> Iterator[BridgeWorld]:
+    world = BridgeWorld(1, bridges=1, devices=1)
+    world.turn(0)
+    yield world
+    world.close()
+
+
+@pytest.fixture
+def sleep(world: BridgeWorld, monkeypatch: pytest.MonkeyPatch) -> Sleep:
+    """Provide a function that runs one iteration of a ready bridge, and returns how long it asked to sleep."""
+    bridge, poll = world.bridges[0], mock.Mock()
+    monkeypatch.setattr("stream_jobs.bridge.service.select", mock.Mock(poll=lambda: poll))
+    monkeypatch.setattr(bridge._mqtt, "register", mock.Mock(), raising=False)
+
+    def run_once(*, is_woken: bool = False) -> float:
+        poll.poll.return_value = [(bridge._window.fileno(), 1)] if is_woken else []
+        bridge._run_once()
+        asked_s = poll.poll.call_args.args[0] / 1000
+        world.clock.advance(0.0 if is_woken else asked_s + 1e-6)
+        return round(asked_s, 3)
+
+    assert run_once() == 0.1
+    return run_once
+
+
+def test_idle_bridge_wakes_only_to_write_its_status(sleep: Sleep) -> None:
+    assert [sleep() for _ in range(3)] == [0.5] * 3
+
+
+def test_bridge_that_is_woken_right_after_a_tick_does_not_delay_the_next(sleep: Sleep) -> None:
+    assert [sleep(is_woken=True), sleep(), sleep()] == [0.5, 0.1, 0.5]
+
+
+def test_bridge_keeps_ticking_while_a_broker_is_disconnected(world: BridgeWorld, sleep: Sleep) -> None:
+    world.bridges[0]._mqtt.state = "1 of 2 brokers connected"
+    assert [sleep(), sleep()] == [0.1, 0.1]
+
+
+def test_bridge_keeps_ticking_until_a_hello_is_answered(world: BridgeWorld, sleep: Sleep) -> None:
+    device = world.devices[0]
+    world.bridges[0].receive(hello_topic(device.name), device.connect())
+    assert sleep() <= 0.1
+    assert world.to_devices
+    assert sleep() == 0.5
