@@ -19,19 +19,24 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import duckdb
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import MIB
+from lake.lazy_imports.lazy_module import LazyModule
 from lake.query.connection_cache import BorrowedDatabase, borrow_database, is_stateless_query, open_shared_cursor
 from lake.query.deadline import QueryDeadline
 from lake.query.macros import MACROS, uses_macros
 from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
 from lake.query.result import Result
 from lake.tables.sql_quoting import quote_identifier, quote_literal
+
+if TYPE_CHECKING:
+    import duckdb
+else:
+    duckdb = LazyModule("duckdb")  # It takes 15 MB, and a worker without jobs rarely runs a query.
 
 __all__ = [
     "BATCH_ROWS",
