@@ -84,7 +84,9 @@ class EngineLauncher:
                 if str(error) != self._error:
                     _log.warning("cannot check or start the engine process: %s", error)
                 self._error = str(error)
-            self._stopping.wait(_POLL_INTERVAL_S if self._process else 2 * _POLL_INTERVAL_S)
+            now_s = time.monotonic()
+            is_in_use = self._process is not None or now_s < self._needed_until_s
+            self._stopping.wait(_POLL_INTERVAL_S if is_in_use else self._check_at_s - now_s)
         self._stop_process()
 
     def _poll(self, now_s: float) -> None:
