@@ -23,7 +23,6 @@ from lake.maintenance.report import TableSize
 from lake.maintenance.retention_policy import RECEIVED_AT, find_time_column, has_unset_clock_column
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.delta import has_skipping_columns, read_file_list
 from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Column
@@ -88,6 +87,9 @@ class TableCache:
         }
 
     def _load_table(self, name: str, version: int, now_s: float) -> CachedTable:
+        # Imported here because deltalake takes 20 MB, and only the elected worker gets this far.
+        from lake.tables.delta import has_skipping_columns, read_file_list
+
         listed = read_file_list(self._storage, paths.table_folder(name), version)
         file_paths = listed["path"].to_pylist()
 
