@@ -252,6 +252,17 @@ def test_sorted_files_are_merged_without_temporary_files(tmp_path: Path, monkeyp
     assert pq.read_metadata(files.merge()).num_rows == 32_000
 
 
+def test_file_whose_row_groups_are_sorted_only_in_themselves_is_sorted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shrink_limits(monkeypatch, 64, 100)
+    monkeypatch.setattr("lake.tables.parquet_writer.ROW_GROUP_ROWS", 1000)
+    files = Files(tmp_path, READINGS)
+    files.add(readings(range(1000), "cba"))
+    files.add(readings(range(1000), "b"))
+    assert "".join(row["device"] for row in read_rows(files.merge())) == "a" * 1000 + "b" * 2000 + "c" * 1000
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("shape", ["sorted", "unsorted", "repeated text", "distinct text"])
 def test_memory_of_a_merge_is_bounded(shape: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
