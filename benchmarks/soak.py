@@ -232,9 +232,9 @@ def count_open_files(pid: int) -> int:
 @contextlib.contextmanager
 def run_stack(folder: Path, jobs: Sequence[str], group: MemoryGroup | None) -> Iterator[Stack]:
     """Start `edgewater up` on free ports, and stop it afterwards."""
-    data, port = folder / "data", find_free_ports("127.0.0.1", 2)
+    data, port = folder / "data", find_free_ports("127.0.0.1", 3)
     with contextlib.closing(DirectoryLock(data)) as lock:
-        lock.save_ports({"mqtt": port, "console": port + 1})
+        lock.save_ports({"mqtt": port, "console": port + 1, "gateway": port + 2})
     (folder / "edgewater.toml").write_text(CONFIG)
     for name in jobs:
         (folder / f"{name}.py").write_text(f'from edgewater import Job\n\njob = Job("soak_{name}")\n{JOBS[name]}')
