@@ -67,6 +67,8 @@ def query_per_file(
         result = run_internal_query(
             replace(relation, files=uncached_files, file_column=_FILE_COLUMN), sql, parameters, limits
         ).arrow()
+        live = set(live)
+        _drop_removed_files(relation.name, live)
         cached = {file: rows for file, rows in cached.items() if file in live} | _split_by_file(
             result.combine_chunks(), uncached_files
         )
@@ -85,8 +87,24 @@ def _split_by_file(result: pa.Table, files: Iterable[str]) -> dict[str, pa.Table
     return parts
 
 
+def _drop_removed_files(table: str, live: set[str]) -> None:
+    """Drop the results of removed files from every query on `table`, since most queries are never repeated."""
+    with _lock:
+        for key, (size, results) in [*_cache.items()]:
+            if key[0] != table or not (removed := results.keys() - live):
+                continue
+            if kept := {file: rows for file, rows in results.items() if file in live}:
+                _cache[key] = size - _estimate_size(results[file] for file in removed), kept
+            else:
+                del _cache[key]
+
+
+def _estimate_size(results: Iterable[pa.Table]) -> int:
+    return sum(rows.nbytes + _OVERHEAD_BYTES_PER_FILE for rows in results)
+
+
 def _add_to_cache(cache_key: tuple[object, ...], results: Mapping[str, pa.Table]) -> None:
-    size = sum(rows.nbytes + _OVERHEAD_BYTES_PER_FILE for rows in results.values())
+    size = _estimate_size(results.values())
     with _lock:
         _cache.pop(cache_key, None)
         if size * 2 < CACHE_BYTES_MAX:

@@ -66,6 +66,19 @@ def test_removed_files_are_dropped_from_the_cache(here: lake.Lake, read: list[in
     assert [{*known} for _, known in per_file_cache._cache.values()] == [{*files}]
 
 
+def test_removed_files_are_also_dropped_from_queries_that_are_not_repeated(here: lake.Lake) -> None:
+    before = {*here.snapshot().files("readings")}
+    counted(here.snapshot(), "pi4")
+    with here.transaction() as change:
+        change.delete("readings", where="device = 'pi5' AND value < 5")
+    after = {*here.snapshot().files("readings")}
+    assert counted(here.snapshot(), "pi5") == [5]
+    (size, earlier), _ = per_file_cache._cache.values()
+    assert {*earlier} == before & after != before
+    assert size == per_file_cache._estimate_size(earlier.values())
+    assert counted(here.snapshot(), "pi4") == [10, 10]
+
+
 def test_cache_evicts_the_oldest_query_and_skips_oversized_results(
     here: lake.Lake, read: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
