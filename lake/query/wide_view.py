@@ -23,8 +23,13 @@ __all__ = ["NAMES_MAX", "WIDE", "WideColumn", "wide_columns", "wide_sql"]
 WIDE = "wide"
 """The name of the view. A table of that name hides it."""
 NAMES_MAX = 1000
-_PLACE = f'(epoch::HUGEINT * {1 << 64} + seq::HUGEINT * {limits.BATCH_ROWS_MAX} + "row")'
-"""The order of a device's rows, by epoch, batch and row, as one number: DuckDB compares structs slowly."""
+_PLACE = (
+    f"(coalesce(epoch::HUGEINT, {1 << 63}) * {1 << 63} + coalesce(seq::HUGEINT, {1 << 46}) "
+    f'* {limits.BATCH_ROWS_MAX + 1} + coalesce("row", {limits.BATCH_ROWS_MAX}))'
+)
+"""The order of a device's rows, by epoch, batch and row, as one number: DuckDB compares structs slowly. A transaction
+may append rows without these. Null is then the highest value, as for `last` in `readings_1m`.
+"""
 
 
 class WideColumn(NamedTuple):
