@@ -24,12 +24,13 @@ import pyarrow as pa
 import lake
 from lake.tables.aggregate import partials_from
 
-__all__ = ["DEVICES", "NAMES", "READINGS_PER_DAY", "ReferenceLake"]
+__all__ = ["DEVICES", "NAMES", "READINGS_PER_DAY", "SERIES", "ReferenceLake"]
 
 DEVICES = tuple(f"d{number:02}" for number in range(50))
 NAMES = ("battery", "humidity", "power", "pressure", "temperature")
 _MINUTES_PER_DAY = 1440
-READINGS_PER_DAY = len(DEVICES) * len(NAMES) * _MINUTES_PER_DAY
+SERIES = len(DEVICES) * len(NAMES)
+READINGS_PER_DAY = SERIES * _MINUTES_PER_DAY
 
 _MINUTE_MS = 60_000
 _DAY_MS = _MINUTES_PER_DAY * _MINUTE_MS

@@ -1,13 +1,17 @@
-"""Measure a query for one device and hour among a billion readings, and the startup time of `edgewater up` on that
-lake.
+"""Measure what a lake's age costs: common queries on the reference lake, one device's hour among a billion readings,
+and the startup time of `edgewater up`.
 
-    python benchmarks/years.py [--readings 1000000000]
+    python benchmarks/years.py [--days 365] [--readings 1000000000]
+    python benchmarks/years.py --lake FOLDER
     python benchmarks/years.py --quick
 
-The lake comes from `fleet.py` and is deleted afterwards. Each query uses another device and hour and also runs on
-DuckDB. Startup is compared with an empty directory.
+Each common query is a new `edgewater query` process, on a lake from `reference_lake.py` after maintenance. `--lake`
+runs only these, on such a lake that exists already.
 
-The exit status is 1 if a result lacks the written readings. The run takes ten minutes and 5 GB of disk.
+The billion readings come from `fleet.py`. Each query there uses another device and hour and also runs on DuckDB.
+Startup is compared with an empty directory.
+
+The exit status is 1 if a result is wrong. The run takes about half an hour and 5 GB of disk, which is freed afterwards.
 """
 
 from __future__ import annotations
@@ -28,10 +32,52 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
 from benchmarks.measure import median, row
+from benchmarks.reference_lake import SERIES, ReferenceLake
 
 DEVICES = 100
 QUESTIONS = 15
 _AN_HOUR = 3600 // INTERVAL_S
+_RUNS = 3
+_COMMON_QUERIES = {
+    "SELECT 1": 1,
+    "FROM wide ORDER BY ts DESC LIMIT 2": 2,
+    "FROM wide WHERE device = 'd07' ORDER BY ts LIMIT 1000": 1000,
+    "FROM wide WHERE temperature > 25.1 ORDER BY ts DESC LIMIT 5": 5,
+    "FROM latest": SERIES,
+}
+"""The number of rows that each query must return. The first shows what starting the process costs."""
+_REPORT_USAGE = """
+import os, sys
+_, status, usage = os.wait4(os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ), 0)
+print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1024 / 1e6)
+sys.exit(os.waitstatus_to_exitcode(status))
+"""
+"""A process inherits its parent's peak memory, so the command is started by this small program."""
+
+
+def run_query_command(place: Path, sql: str) -> tuple[int, float, float]:
+    """Run `edgewater query`, and return its number of rows, its CPU seconds and its peak memory in MB."""
+    command = [sys.executable, "-m", "edgewater", "query", "--dir", str(place), "--format", "json", sql]
+    done = subprocess.run(
+        [sys.executable, "-c", _REPORT_USAGE, *command], stdout=subprocess.PIPE, text=True, check=True
+    )
+    *rows, usage = done.stdout.splitlines()
+    cpu_s, peak_mb = map(float, usage.split())
+    return len(rows), cpu_s, peak_mb
+
+
+def measure_common_queries(place: Path, runs: int) -> bool:
+    """Print the median cost of each query on a reference lake. Return whether all had the right number of rows."""
+    with lake.open(place) as here:
+        print(row(f"a new process on {here.snapshot().rows('readings'):,} readings", "CPU s", "peak MB"))
+    print(row(*["---"] * 3))
+    right = True
+    for sql, expected in _COMMON_QUERIES.items():
+        rows, cpu_s, peak_mb = zip(*(run_query_command(place, sql) for _ in range(runs)), strict=True)
+        print(row(f"`{sql}`", median(cpu_s), median(peak_mb)), flush=True)
+        right = right and {*rows} == {expected}
+    print("each query has its rows\n" if right else "WRONG: a query does not have its rows\n")
+    return right
 
 
 def hours(place: Path, fleet: Fleet) -> bool:
@@ -75,9 +121,19 @@ def start_s(directory: Path) -> float:
 def main() -> int:
     """Make the lake, and measure."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--days", type=int, default=365, help="the age of the reference lake")
+    parser.add_argument("--lake", type=Path, metavar="FOLDER", help="measure only the queries on this reference lake")
     parser.add_argument("--readings", type=int, default=1_000_000_000)
     parser.add_argument("--quick", action="store_true", help="a few seconds' worth")
     arguments = parser.parse_args()
+    runs = 1 if arguments.quick else _RUNS
+    if arguments.lake:
+        return 0 if measure_common_queries(arguments.lake, runs) else 1
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
+        ReferenceLake(1 if arguments.quick else arguments.days).write(Path(name))
+        with lake.open(name) as here:
+            here.maintain()
+        has_rows = measure_common_queries(Path(name), runs)
     fleet = Fleet(DEVICES, 2 * _AN_HOUR if arguments.quick else arguments.readings // DEVICES, 0)
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
         full = Path(name) / "full"
@@ -86,7 +142,7 @@ def main() -> int:
         empty_s = start_s(Path(name) / "empty")
         print(f"\nedgewater up: ready after {start_s(full):.1f} s; on an empty folder {empty_s:.1f} s")
     print("each hour has its readings" if right else "WRONG: an hour has not its readings")
-    return 0 if right else 1
+    return 0 if right and has_rows else 1
 
 
 if __name__ == "__main__":
