@@ -239,7 +239,7 @@ class Snapshot:
         """Run one SELECT statement on the snapshot's tables.
 
         A mergeable table is read with its partial rows merged; `<table>_partials` has them unmerged. The view `wide`
-        has the readings with one column per name.
+        has the readings with one column per name, and `latest` has the most recent value of each.
 
         Args:
             sql: The statement, in DuckDB's SQL.
@@ -251,10 +251,9 @@ class Snapshot:
             RejectError: The SQL is invalid, does anything other than read these tables, or exceeds a limit.
         """
         from lake.query.engine import QueryLimits, run_query
-        from lake.query.syntax_tree import name_macro_inputs
+        from lake.query.name_resolution import prepare_query
 
-        limits = QueryLimits(timeout_s, memory_bytes)
-        return run_query(self._resolve_names(sql), name_macro_inputs(sql), parameters, limits, keep=True)
+        return run_query(*prepare_query(self, sql, parameters, QueryLimits(timeout_s, memory_bytes)), keep=True)
 
     def stream(
         self,
@@ -271,12 +270,10 @@ class Snapshot:
         rows (by default a million). The other arguments and the errors are those of `query()`.
         """
         from lake.query.engine import BATCH_ROWS, QueryLimits, stream_query
-        from lake.query.syntax_tree import name_macro_inputs
+        from lake.query.name_resolution import prepare_query
 
-        relations, limits = self._resolve_names(sql), QueryLimits(timeout_s, memory_bytes)
-        return stream_query(
-            relations, name_macro_inputs(sql), parameters, limits, batch_rows=batch_rows or BATCH_ROWS, keep=True
-        )
+        prepared = prepare_query(self, sql, parameters, QueryLimits(timeout_s, memory_bytes))
+        return stream_query(*prepared, batch_rows=batch_rows or BATCH_ROWS, keep=True)
 
     def query_with(self, relations: Sequence[Relation], sql: str, reads: Iterable[str], limits: QueryLimits) -> Result:
         """Run a SELECT that Edgewater has built, on `relations` and on the tables and built-in views in `reads`.
@@ -284,13 +281,9 @@ class Snapshot:
         The SQL must name no file. A plan's SQL does not, because `derived/inlining.py` renames all its tables.
         """
         from lake.query.engine import run_query
-
-        return run_query([*relations, *self._resolve_names(" ".join(reads))], sql, None, limits, is_checked=True)
-
-    def _resolve_names(self, sql: str) -> list[Relation]:
         from lake.query.name_resolution import resolve_names
 
-        return resolve_names(self, sql)
+        return run_query([*relations, *resolve_names(self, " ".join(reads))], sql, None, limits, is_checked=True)
 
     @property
     def saved_queries(self) -> dict[str, SavedQuery]:
@@ -358,7 +351,15 @@ class Snapshot:
 
         held = self.uncommitted_rows(table)
         held_values = None if held is None else held[column]
-        return distinct_values(self.files(table), self._storage.filesystem(), held_values, column)
+        summaries = self.summaries(table) if column in ("device", "name") else {}
+        files = [summaries.get(file, file) for file in self.files(table)]
+        return distinct_values(files, self._storage.filesystem(), held_values, column)
+
+    def summaries(self, table: str) -> dict[str, str]:
+        """Return the location of each summary by that of its data file (see `query/file_summaries.py`)."""
+        folder = paths.summary_folder(table)
+        names = self._storage.list(folder) if self.files(table) else []
+        return {self._location(table, name): self._storage.location(f"{folder}/{name}") for name in names}
 
     def wide_columns(self) -> list[WideColumn]:
         """Return the columns that the view `wide` has for readings."""

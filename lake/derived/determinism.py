@@ -6,7 +6,7 @@ from edgewater.errors import RejectError
 from lake.query.saved_queries import parse_query
 from lake.query.syntax_tree import Node, walk_syntax_tree
 
-__all__ = ["CLOCK_FUNCTIONS", "VOLATILE_FUNCTIONS", "check_determinism"]
+__all__ = ["CLOCK_FUNCTIONS", "VOLATILE_FUNCTIONS", "check_determinism", "is_deterministic"]
 
 VOLATILE_FUNCTIONS = frozenset(
     {
@@ -55,6 +55,11 @@ def check_determinism(table: str, query: str) -> None:
     for node in walk_syntax_tree(parse_query(table, query)):
         if reason := _explain(node):
             raise RejectError(reason)
+
+
+def is_deterministic(tree: object) -> bool:
+    """Return False if a part of a syntax tree reads the clock, calls a volatile function or takes a sample."""
+    return not any(map(_explain, walk_syntax_tree(tree)))
 
 
 def _count_arguments(call: Node) -> int:

@@ -18,6 +18,7 @@ from lake.derived.plan import Plan, Scan, Shift, sum_shifts
 from lake.derived.sources import Source, describe_source
 from lake.derived.time_expressions import read_interval
 from lake.devices.registry_tables import DEVICE_READINGS, DEVICE_READINGS_SQL
+from lake.query.latest_view import LATEST, LATEST_SQL, has_latest_view
 from lake.query.syntax_tree import WINDOW_MACROS, Node, find_macro_argument, format_query, parse_template
 
 if TYPE_CHECKING:
@@ -33,6 +34,8 @@ _Views = tuple[tuple[str, str], ...]
 def list_views(snapshot: Snapshot) -> dict[str, str]:
     """Return the SELECT of each view that plans expand."""
     views = {name: view.query for name, view in snapshot.saved_queries.items()}
+    if has_latest_view(snapshot):
+        views[LATEST] = LATEST_SQL
     return views if DEVICE_READINGS in snapshot.tables else {DEVICE_READINGS: DEVICE_READINGS_SQL, **views}
 
 

@@ -17,6 +17,7 @@ from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.maintenance.vacuum_plan import VacuumPlan, plan_vacuum
+from lake.query.file_summaries import SUMMARIZED_TABLES
 from lake.query.spill import delete_leftovers
 from lake.stores import paths
 from lake.transaction_log.log_state import LogState
@@ -77,7 +78,7 @@ class Vacuum:
             crash_point("lake.vacuum.between")
         context.report.orphans_deleted += orphans
         context.report.files_deleted += len(file_paths) - orphans
-        temporary = context.storage.list_leftovers()[:DELETES_MAX]
+        temporary = [*context.storage.list_leftovers(), *self._list_unused_summaries()][:DELETES_MAX]
         for path in temporary:
             context.storage.delete(path)
         leftovers = len(temporary) + delete_leftovers()
@@ -88,6 +89,17 @@ class Vacuum:
             f"deleted {count_of(unneeded, 'file')} that nothing needs, {count_of(orphans, 'orphan')}, "
             f"{count_of(leftovers, 'temporary file')}"
         )
+
+    def _list_unused_summaries(self) -> list[str]:
+        """Return the summaries whose data files have been deleted. They have some of the same rows."""
+        storage = self._context.storage
+        unused: list[str] = []
+        for table in SUMMARIZED_TABLES:
+            # List the summaries first, because a data file exists before its summary.
+            folder = paths.summary_folder(table)
+            if names := {*storage.list(folder)}:
+                unused += [f"{folder}/{name}" for name in names.difference(storage.list(paths.table_folder(table)))]
+        return unused
 
     def _scan_files(self) -> VacuumPlan:
         context = self._context

@@ -30,6 +30,7 @@ from lake.maintenance.file_merging import MergeInput
 from lake.maintenance.file_replacement import MaintenanceContext, MaintenancePolicy
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.row_expiry import RetentionEnforcer
+from lake.maintenance.summary_writer import SummaryWriter
 from lake.maintenance.table_cache import CachedTable
 from lake.stores.storage import Storage
 from lake.transaction_log.coordinator import Coordinator
@@ -53,6 +54,7 @@ class Maintenance:
         self._context = MaintenanceContext(storage, coordinator, clock, policy, self.report)
         self._retention = RetentionEnforcer(self._context)
         self._vacuum = Vacuum(self._context)
+        self._summaries = SummaryWriter(self._context)
         self._upgraded: set[str] = set()
 
     def step(self, rest: Callable[[], None] = _no_throttle) -> str | None:
@@ -70,7 +72,7 @@ class Maintenance:
         self._context.tables.refresh(rest)
         self.report.tables = self._context.tables.sizes()
         description = self._vacuum.step() or self._retention.step(rest) or self._compact(rest)
-        return description or self._upgrade_table() or self._vacuum.advance_idle_clock()
+        return description or self._summaries.step() or self._upgrade_table() or self._vacuum.advance_idle_clock()
 
     def _upgrade_table(self) -> str | None:
         """Give a table of an earlier release its list of columns for `data_skipping`.

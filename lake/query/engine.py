@@ -16,6 +16,7 @@ and `stream_query()` holds one batch.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -65,7 +66,8 @@ MEMORY_BYTES_MIN = 64_000_000
 @dataclass(frozen=True, slots=True)
 class QueryLimits:
     """The resources that a query may use. None means no time limit, 80 % of the machine's memory, and one thread per
-    CPU. Error messages name `timeout_option` and `memory_option` as the way to raise a limit.
+    CPU. Error messages name `timeout_option` and `memory_option` as the way to raise a limit. Queries share
+    one time limit if `started_s` says when it began, on the monotonic clock.
     """
 
     timeout_s: float | None = None
@@ -73,6 +75,7 @@ class QueryLimits:
     threads: int | None = None
     timeout_option: str = "--timeout-s, timeout_s="
     memory_option: str = ""
+    started_s: float | None = None
 
     def __post_init__(self) -> None:
         if self.timeout_s is not None and not self.timeout_s > 0:
@@ -82,6 +85,13 @@ class QueryLimits:
                 f"a query's memory of {self.memory_bytes} bytes is below {MEMORY_BYTES_MIN}, "
                 "with which no query runs; give more, or none"
             )
+
+    @property
+    def remaining_s(self) -> float | None:
+        """The time that a query which starts now may take."""
+        if self.timeout_s is None or self.started_s is None:
+            return self.timeout_s
+        return max(0.0, self.started_s + self.timeout_s - time.monotonic())
 
     @property
     def result_bytes(self) -> int:
@@ -141,7 +151,7 @@ def stream_query(
         key = _build_cache_key(relations, limits, sql)
     with borrow_database(key, lambda: duckdb.connect(":memory:")) as instance:
         query = _Query(instance.connection, relations, sql, parameters, limits)
-        with QueryDeadline(instance.connection, limits.timeout_s) as query.deadline:
+        with QueryDeadline(instance.connection, limits.remaining_s) as query.deadline:
             try:
                 with query.translate_errors():
                     _register_arrow_sources(instance.connection, relations)
@@ -238,7 +248,7 @@ def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters
             parameters,
             limits,
         )
-        with QueryDeadline(connection, limits.timeout_s) as query.deadline:
+        with QueryDeadline(connection, limits.remaining_s) as query.deadline:
             with query.translate_errors():
                 _register_arrow_sources(connection, [relation])
                 reader = query.start()

@@ -77,6 +77,8 @@ def _explain_failure(
     reason: str, sql: str, relations: Mapping[str, Sequence[str]], names: Callable[[], Collection[str]]
 ) -> str:
     position = _extract_position(reason)
+    # A name with a space belongs to a part of a built-in view.
+    relations = {name: columns for name, columns in relations.items() if " " not in name}
     if match := _UNKNOWN_TABLE.search(reason):
         return (
             f"there is no table {match[1]}{_suggest_name(match[1], relations)}{position}\ntables: "

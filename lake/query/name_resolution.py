@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import re
+import time
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from lake.query.engine import QueryLimits, QueryParameters
+from lake.query.latest_view import LATEST, build_latest_relations, has_latest_view
 from lake.query.relations import Relation
 from lake.query.saved_queries import find_required_queries
 from lake.query.syntax_tree import name_macro_inputs
@@ -17,9 +20,23 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
 
-__all__ = ["resolve_names"]
+__all__ = ["prepare_query", "resolve_names"]
 
 _REGISTRY_VIEW_NAME = re.compile(r"\b(devices|device_readings)\b")
+
+
+def prepare_query(
+    snapshot: Snapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
+) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
+    """Return the arguments with which the engine runs a user's query."""
+    relations, sql = resolve_names(snapshot, sql), name_macro_inputs(sql)
+    reads_view = any(item.name == WIDE and item.select and not item.job for item in relations)
+    if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):
+        from lake.query.wide_range import restrict_wide
+
+        limits = replace(limits, started_s=time.monotonic())
+        relations, sql = restrict_wide(snapshot, relations, sql, parameters, limits)
+    return relations, sql, parameters, limits
 
 
 def resolve_names(snapshot: Snapshot, sql: str) -> list[Relation]:
@@ -47,6 +64,8 @@ def resolve_names(snapshot: Snapshot, sql: str) -> list[Relation]:
         from lake.devices.registry_tables import DEVICES, build_registry_relations
 
         views += build_registry_relations(tables, snapshot.stored_columns(DEVICES), snapshot.devices())
+    if re.search(rf"\b{LATEST}\b", text) and has_latest_view(snapshot):
+        views += build_latest_relations(snapshot)
     for merged_table in merged:
         views += merged_table.build_relations(relations.pop(merged_table.entry.name, None))
     views += [Relation(query.name, (), None, select=name_macro_inputs(query.query), job=query.job) for query in saved]

@@ -15,6 +15,7 @@ __all__ = [
     "Node",
     "find_macro_argument",
     "format_query",
+    "list_parameters",
     "name_macro_inputs",
     "parse_template",
     "walk_syntax_tree",
@@ -46,6 +47,12 @@ def parse_template(sql: str) -> Node:
 
 
 _parse_constant = cache(parse_sql_to_json)
+
+
+def list_parameters(sql: str) -> set[str]:
+    """Return the lower-case names or the numbers of the parameters in a SELECT."""
+    nodes = walk_syntax_tree(json.loads(parse_sql_to_json(sql)))
+    return {node["identifier"].lower() for node in nodes if node.get("class") == "PARAMETER"}
 
 
 def find_macro_argument(table_function: Node, parameter: str) -> Node | None:

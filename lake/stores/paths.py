@@ -8,6 +8,7 @@
     held/<holder>-<n>.rows                      a worker's uncommitted rows (see `uncommitted_rows.py`)
     tables/<table>/<staging id>-<n>.parquet     data
     tables/<table>/_delta_log/                  the table's own Delta log
+    summaries/<table>/<staging id>-<n>.parquet  a data file's summary (see `query/file_summaries.py`)
 
 A staging id is `<base, 16 hex>-<random, 32 hex>`. The base is the last record number that its writer had seen, so a
 file's name shows how long ago it was staged.
@@ -31,6 +32,7 @@ __all__ = [
     "IDENTITY",
     "STAGING",
     "STATES",
+    "SUMMARIES",
     "TABLES",
     "TRANSACTIONS",
     "check_table_name",
@@ -42,6 +44,7 @@ __all__ = [
     "parse_staging_id",
     "staging_base",
     "state_path",
+    "summary_folder",
     "table_folder",
     "transaction_path",
 ]
@@ -53,6 +56,7 @@ STAGING = "transactions/staging"
 STATES = "states"
 HELD = "held"
 TABLES = "tables"
+SUMMARIES = "summaries"
 
 _NUMBERED = re.compile(r"(\d{20})\.json")
 _TABLE = re.compile(r"[a-z][a-z0-9_]{0,62}")
@@ -98,6 +102,11 @@ def parse_record_numbers(names: list[str]) -> list[int]:
 def table_folder(table: str) -> str:
     """Return the folder that holds a table's data files and Delta log."""
     return f"{TABLES}/{table}"
+
+
+def summary_folder(table: str) -> str:
+    """Return the folder that holds the summaries of a table's data files, under the names of those files."""
+    return f"{SUMMARIES}/{table}"
 
 
 def data_path(table: str, staging: str, index: int) -> str:

@@ -201,7 +201,7 @@ class DirectoryStorage:
             self._write_synced(staged, content)
             crash_point(f"{point}.before_link")
             try:
-                os.link(staged, target)
+                self._link(staged, target)
             except FileExistsError:
                 # A network file system may report this for a link that it has just created. Both names are then the
                 # same file.
@@ -216,6 +216,16 @@ class DirectoryStorage:
             # A file that cannot be deleted now is only a leftover, and does not affect the outcome.
             with suppress(OSError):
                 os.unlink(staged)
+
+    def _link(self, source: str, target: str) -> None:
+        try:
+            os.link(source, target)
+        except FileNotFoundError:
+            if not target.startswith(f"{self._prefix}{paths.SUMMARIES}/"):
+                raise
+            # A lake gets these folders with its first summary.
+            self._make_folder(Path(target).parent)
+            os.link(source, target)
 
     @staticmethod
     def _write_synced(path: str, content: bytes) -> None:

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from lake.maintenance import summary_writer
+from lake.query import wide_range
 from tests.kit.moto_server import Moto
 from tests.kit.oracle import checks
 from tests.kit.oracle.answers import Answer, to_answer
@@ -18,25 +20,42 @@ from tests.kit.oracle.rows import RowGenerator
 from tests.kit.oracle.states import STATES
 
 
+@pytest.fixture(autouse=True)
+def _treat_lakes_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Take the shortcuts for large lakes, in steps so small that a search needs several."""
+    for name, value in {
+        "LAKE_ROWS_MIN": 0,
+        "PERIOD_READINGS_MAX": 60,
+        "_SAMPLE_READINGS": 6,
+        "_FIRST_FILES": 1,
+    }.items():
+        monkeypatch.setattr(wide_range, name, value)
+    monkeypatch.setattr(wide_range, "_LISTED_TIMES_MAX", 3)
+    monkeypatch.setattr(summary_writer, "ROWS_MIN", 10)
+    monkeypatch.setattr(summary_writer, "SHRINKAGE_MIN", 1)
+
+
 def _find_wrong_answers(location: str, state: str, seed: str, *, is_quick: bool) -> list[str]:
     rng = random.Random(f"{state} {seed}")
     wrong = []
     with MirroredLake(location) as mirror:
         for stage in STATES[state](mirror, RowGenerator(rng), rng):
-            prepared = _prepare_checks(mirror, rng, queries_per_table=3 if is_quick else 12)
+            prepared = _prepare_checks(mirror, stage.at, rng, queries_per_table=3 if is_quick else 12)
             for name in stage.focus.split() if is_quick else prepared:
                 wrong += [f"{stage.name}: {message}" for message in prepared[name]]
     return wrong
 
 
-def _prepare_checks(mirror: MirroredLake, rng: random.Random, queries_per_table: int) -> dict[str, Iterator[str]]:
+def _prepare_checks(
+    mirror: MirroredLake, at: int | None, rng: random.Random, queries_per_table: int
+) -> dict[str, Iterator[str]]:
     """Return the checks by name. Each runs when it is iterated."""
     is_folder = "://" not in mirror.location
     if is_folder:
         # DuckDB does not trust its cached metadata of a file that is only seconds old.
         for path in Path(mirror.location).glob("tables/*/*.parquet"):
             os.utime(path, (1e9, 1e9))
-    reference, snapshot = mirror.reference, mirror.lake.snapshot()
+    reference, snapshot = mirror.reference, mirror.lake.snapshot(at)
     reference.refresh_views()
     queries = QueryGenerator(reference, rng)
 
@@ -44,10 +63,11 @@ def _prepare_checks(mirror: MirroredLake, rng: random.Random, queries_per_table:
         return to_answer(snapshot.query(sql).arrow())
 
     prepared = {table: checks.check_sql(run_sql, reference, queries, table, queries_per_table) for table in TABLES}
+    prepared["first_rows"] = checks.check_first_rows(run_sql, reference, queries, queries_per_table)
     prepared["scan"] = checks.check_scans(snapshot, reference, queries, rng)
     prepared["summaries"] = checks.check_summaries(snapshot, reference)
     prepared["console"] = checks.check_console(snapshot, reference, queries, rng)
-    if is_folder and not snapshot.has_uncommitted_rows:  # Delta readers do not see held rows
+    if is_folder and at is None and not snapshot.has_uncommitted_rows:  # Delta readers do not see held rows
         prepared["deltalake"] = checks.check_delta_readers(mirror.location, reference, queries, queries_per_table // 3)
     return prepared
 
@@ -69,7 +89,7 @@ def test_random_queries_match_plain_duckdb_with_more_seeds(tmp_path: Path, seed:
 @pytest.mark.long
 @pytest.mark.parametrize(
     "state",
-    ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes", "minutes_as_a_view"],
+    ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes", "minutes_as_a_view", "summarized_files"],
 )
 def test_random_queries_on_an_object_store_match_plain_duckdb(
     moto: Moto, monkeypatch: pytest.MonkeyPatch, seed: int, state: str

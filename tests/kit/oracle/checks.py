@@ -26,13 +26,13 @@ from .queries import Comparison, QueryGenerator
 from .reference import Reference, quote
 from .rows import START_US
 
-__all__ = ["check_console", "check_delta_readers", "check_scans", "check_sql", "check_summaries"]
+__all__ = ["check_console", "check_delta_readers", "check_first_rows", "check_scans", "check_sql", "check_summaries"]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _OPERATORS = {
     "=": operator.eq, "<>": operator.ne, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
 }  # fmt: skip
-_LATEST_FIRST = 'ORDER BY ts DESC, epoch DESC, seq DESC, "row" DESC'
+_LATEST_FIRST = 'ORDER BY ts DESC, epoch DESC NULLS FIRST, seq DESC NULLS FIRST, "row" DESC NULLS FIRST'
 _AGGREGATED = "(FROM aggregated WHERE value IS NOT NULL AND unset_clock IS NULL)"
 
 
@@ -46,6 +46,15 @@ def check_sql(
             yield f"{query.sql:.400}: {difference}"
         if actual.columns != expected.columns:
             return  # further queries would only fail on the missing columns
+
+
+def check_first_rows(
+    run_sql: Callable[[str], Answer], reference: Reference, queries: QueryGenerator, count: int
+) -> Iterator[str]:
+    """Check `count` queries for the first or last rows of `wide`."""
+    for query in (queries.first_rows_of_wide() for _ in range(count)):
+        if difference := describe_difference(run_sql(query.sql), reference.query(query.sql), is_ordered=True):
+            yield f"{query.sql:.400}: {difference}"
 
 
 def check_scans(snapshot: Snapshot, reference: Reference, queries: QueryGenerator, rng: random.Random) -> Iterator[str]:
@@ -135,14 +144,15 @@ def _check_last_values(snapshot: Snapshot, reference: Reference, device: str) ->
 
 
 def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
-    devices = [name for (name,) in reference.query("SELECT DISTINCT device FROM readings_1m").rows]
+    devices = [name for (name,) in reference.query("SELECT device FROM devices").rows]
 
     def read() -> list[Row]:
         return [
             (name, *item) for name, values in query_latest_values(snapshot, devices).items() for item in values.items()
         ]
 
-    sql = f"SELECT device, name, first(value {_LATEST_FIRST}) AS v FROM {_AGGREGATED} GROUP BY ALL HAVING isfinite(v)"
+    rows = "readings WHERE value IS NOT NULL AND unset_clock IS NULL AND ts IS NOT NULL"
+    sql = f"SELECT device, name, first(value {_LATEST_FIRST}) AS v FROM {rows} GROUP BY ALL HAVING isfinite(v)"
     yield from _compare("latest_values", read(), reference, sql)
     # Of a large lake only the newest files are read. Values may then be missing, but none may be outdated.
     with mock.patch("edgewater_server.console.latest_values.ROWS_READ_MAX", 1):

@@ -16,7 +16,7 @@ from .reference import Reference, quote
 
 __all__ = ["TABLES", "Comparison", "Query", "QueryGenerator"]
 
-TABLES = ("readings", "plant", "readings_1m", "wide", "readings_text", "devices")
+TABLES = ("readings", "plant", "readings_1m", "wide", "readings_text", "devices", "latest")
 _OPERATORS = ("=", "=", "<>", "<", "<=", ">", ">=")
 _ROUNDED = ("mean", "m2")
 """Rounding makes these columns differ in their last digits, so they are not compared, grouped or sorted by."""
@@ -64,6 +64,16 @@ class QueryGenerator:
             yield Query(f'SELECT count(*) FROM {table} WHERE "{self._rng.choice(floats)}" > 1e9')
         for _ in range(count):
             yield self._rng.choice((self._aggregate, self._aggregate, self._group, self._top, self._filter))(table)
+
+    def first_rows_of_wide(self) -> Query:
+        """Return a query for which `wide` is read only in part. Ties in time are ordered by device."""
+        rng = self._rng
+        selected = rng.choice(("*", "*", f'ts, device, "{rng.choice(self.columns("wide"))}" IS NULL AS missing'))
+        conditions = [self.comparison("wide", column).sql for column in ("device", "ts", None) if rng.random() < 0.4]
+        where = f" WHERE {rng.choice((' AND ', ' AND ', ' OR ')).join(conditions)}" if conditions else ""
+        order = f"ts {rng.choice(('ASC', 'DESC'))} {rng.choice(('', '', 'NULLS FIRST'))}, device"
+        limit = f"LIMIT {rng.choice((1, 2, 5, 20))} OFFSET {rng.choice((0, 0, 3))}"
+        return Query(f"SELECT {selected} FROM wide{where} ORDER BY {order} {limit}", True)
 
     def comparison(self, table: str, column: str | None = None) -> Comparison:
         rng = self._rng

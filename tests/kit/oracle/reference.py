@@ -16,7 +16,7 @@ _END = """
     first(seq ORDER BY {order}) AS {end}_seq, first("row" ORDER BY {order}) AS {end}_row,
     first(value ORDER BY {order}) AS "{end}"
 """
-_LATEST_FIRST = 'ts DESC, epoch DESC, seq DESC, "row" DESC'
+_LATEST_FIRST = 'ts DESC, epoch DESC NULLS FIRST, seq DESC NULLS FIRST, "row" DESC NULLS FIRST'
 _MINUTES = f"""
     SELECT minute, device, name, count(number) AS count, count(*) - count(number) AS nan_count, sum(number) AS sum,
         min(number) AS min, max(number) AS max, sum(number) / count(number) AS mean,
@@ -27,6 +27,22 @@ _MINUTES = f"""
             avg(number) OVER (PARTITION BY minute, device, name) AS average
         FROM aggregated WHERE value IS NOT NULL AND unset_clock IS NULL
     ) GROUP BY minute, device, name
+"""
+_LATEST = f"""
+    WITH ranked AS (
+        SELECT *, row_number() OVER (
+            PARTITION BY device, name, text IS NULL ORDER BY unset_clock IS NOT NULL, {_LATEST_FIRST}) AS place
+        FROM (FROM readings UNION ALL BY NAME SELECT * EXCLUDE (value), value AS text FROM readings_text)
+        WHERE value IS NOT NULL OR text IS NOT NULL
+    ), newest AS (
+        SELECT DISTINCT ON (device, name) device, name, ts, unset_clock FROM ranked
+        ORDER BY unset_clock IS NOT NULL, ts DESC
+    )
+    SELECT n.device, n.name, n.ts, any_value(value) AS value, any_value(text) AS text,
+        max(received_at) AS received_at, n.unset_clock
+    FROM newest n JOIN ranked r ON place = 1
+        AND (n.device, n.name, n.ts, n.unset_clock) IS NOT DISTINCT FROM (r.device, r.name, r.ts, r.unset_clock)
+    GROUP BY ALL
 """
 _DEVICES = """
     SELECT DISTINCT device, device AS name, NULL::VARCHAR AS site, NULL::VARCHAR AS owner, NULL::VARCHAR AS position,
@@ -74,8 +90,9 @@ class Reference:
         self._connection.execute(f"DELETE FROM {table} WHERE {where}")
 
     def refresh_views(self) -> None:
-        """Compute `readings_1m`, `devices` and `wide` from the rows."""
-        for name, sql in (("readings_1m", _MINUTES), ("devices", _DEVICES), ("wide", self._wide_sql())):
+        """Compute `readings_1m`, `devices`, `wide` and `latest` from the rows."""
+        views = {"readings_1m": _MINUTES, "devices": _DEVICES, "wide": self._wide_sql(), "latest": _LATEST}
+        for name, sql in views.items():
             self._connection.execute(f"CREATE OR REPLACE TABLE {name} AS {sql}")
 
     def _wide_sql(self) -> str:

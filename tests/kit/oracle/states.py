@@ -27,10 +27,13 @@ __all__ = ["STATES", "Stage", "State"]
 
 
 class Stage(NamedTuple):
-    """A point at which to check the answers. A quick run makes only the checks that `focus` names."""
+    """A point at which to check the answers. A quick run makes only the checks that `focus` names.
+
+    `at` is the transaction whose snapshot has the reference's rows, if that is not the last one."""
 
     name: str
     focus: str
+    at: int | None = None
 
 
 State = Callable[[MirroredLake, RowGenerator, random.Random], Iterator[Stage]]
@@ -52,7 +55,7 @@ def held_rows(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> I
     mirror.commit_held()
     mirror.hold(rows.batch(), encode=_encode_as_dictionaries)
     mirror.hold(rows.batch(_MIXED, device="newcomer", names=["fresh"]), encode=_encode_as_dictionaries)
-    yield Stage("held rows beside a file", "readings readings_1m wide devices summaries console")
+    yield Stage("held rows beside a file", "readings readings_1m wide first_rows devices summaries console")
 
 
 def small_then_compacted_files(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
@@ -136,7 +139,27 @@ def retention(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> I
     mirror.lake.maintain(dict.fromkeys(("readings", "plant"), age_s))
     for table in ("readings", "plant"):
         mirror.reference.delete(table, f"epoch_us(ts) < {new}")
-    yield Stage("after retention", "readings summaries")
+    yield Stage("after retention", "readings latest summaries")
+
+
+def summarized_files(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
+    """Maintenance summarizes the first files. Later ones have late rows, and delete what the summaries say."""
+    mirror.commit(rows.batch(_MIXED, device="gone", names=["lost", "temp"], start_us=START_US - 30_000 * HOUR_US))
+    for _ in range(2):
+        mirror.commit(rows.batch(_MIXED, device="hub"), rows.batch(start_us=START_US), rows.batch(_MIXED))
+    mirror.lake.maintain()
+    mirror.commit(rows.batch(device="hub", start_us=START_US))
+    mirror.hold(rows.batch(_MIXED, device="hub", start_us=START_US + HOUR_US))
+    yield Stage("summaries beside a new file and held rows", "latest first_rows")
+    mirror.commit_held()
+    mirror.delete(
+        ("readings", "device = 'hub' AND ts >= (TIMESTAMPTZ '2026-01-01 01:01:00+00')"), ("readings_1m", "false")
+    )
+    before = mirror.lake.snapshot().transaction
+    with mirror.lake.transaction() as transaction:
+        transaction.delete("readings", "device = 'gone' OR \"row\" % 2 = 0")
+    mirror.lake.maintain()
+    yield Stage("an earlier snapshot, after a delete", "latest first_rows", before)
 
 
 def minutes_as_a_view(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
@@ -214,6 +237,7 @@ STATES: dict[str, State] = {
         nulls_and_extreme_values,
         deletes,
         retention,
+        summarized_files,
         minutes_as_a_view,
         added_and_widened_columns,
         written_by_releases,

@@ -243,3 +243,12 @@ def test_query_that_exceeds_a_limit_stops_only_its_own_table(world, expression, 
     world.write((FIRST, 1))
     assert world.totals() == [1]
     assert re.fullmatch(rf"the query {why} \[worker\]\)", world.status("a_runaway").problem)
+
+
+@pytest.mark.slow
+def test_table_over_the_view_latest_follows_new_and_late_rows(world):
+    world.write((FIRST - 2 * HOUR, 1.0))
+    world.start("SELECT ts AS start, value AS total FROM latest")
+    assert world.totals() == [1.0]
+    world.write((FIRST - HOUR, 2.0), (FIRST - 3 * HOUR, 3.0))
+    assert world.totals() == [2.0]

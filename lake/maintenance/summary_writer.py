@@ -1,0 +1,85 @@
+"""Write the summaries of large data files (see `query/file_summaries.py`), including the files of earlier releases.
+
+Guarantees: a summary appears completely or not at all.
+
+Limits: one step reads one file. A file gets no summary if it has fewer than `ROWS_MIN` rows, or if the summary would
+not be `SHRINKAGE_MIN` times smaller. A file that could not be summarized is tried again after `SUSPENSION_S_MAX`.
+"""
+
+from __future__ import annotations
+
+import math
+
+import pyarrow as pa
+
+from edgewater.errors import RejectError
+from edgewater.text.plurals import count_of
+from lake.maintenance.compaction_plan import FileStats
+from lake.maintenance.file_replacement import SUSPENSION_S_MAX, MaintenanceContext
+from lake.maintenance.table_cache import CachedTable
+from lake.query.file_summaries import SUMMARIZED_TABLES, encode_summary, read_time_ranges
+from lake.query.latest_view import build_summary_sql
+from lake.query.relations import Relation
+from lake.stores import paths
+from lake.tables.schema import add_builtin_columns
+
+__all__ = ["ROWS_MIN", "SHRINKAGE_MIN", "SummaryWriter"]
+
+ROWS_MIN = 100_000
+SHRINKAGE_MIN = 4
+
+
+class SummaryWriter:
+    """Summarizes one file at a time, newest first. It is not thread-safe."""
+
+    def __init__(self, context: MaintenanceContext) -> None:
+        self._context = context
+        self._due_s: dict[str, dict[str, float]] = {}
+        """By table and file, the time before which the file needs no attention."""
+
+    def step(self) -> str | None:
+        """Summarize a file. Return a description, or None if no file needs a summary.
+
+        Raise RetryError if the summary cannot be stored.
+        """
+        context = self._context
+        for table in filter(None, map(context.tables.get_table, SUMMARIZED_TABLES)):
+            file = self._choose_file(table)
+            if file is None or not context.coordinator.try_acquire_lease():
+                continue
+            self._due_s[table.name][file.path] = context.clock.monotonic_s() + SUSPENSION_S_MAX
+            try:
+                description = self._summarize(table, file)
+            except (RejectError, OSError, pa.ArrowException) as error:
+                # Queries do not depend on the summary, so this must not stop other maintenance.
+                return f"{table.name}: cannot summarize {file.path}: {error}"
+            self._due_s[table.name][file.path] = math.inf
+            return f"{table.name}: {description}"
+        return None
+
+    def _choose_file(self, table: CachedTable) -> FileStats | None:
+        large = {file.path: file for file in table.files if file.rows >= ROWS_MIN}
+        known, now_s = self._due_s.get(table.name, {}), self._context.clock.monotonic_s()
+        due_s = self._due_s[table.name] = {name: known.get(name, now_s) for name in large}
+        if min(due_s.values(), default=math.inf) > now_s:
+            return None
+        due_s |= dict.fromkeys(self._context.storage.list(paths.summary_folder(table.name)), math.inf)
+        return next((large[name] for name in paths.sort_data_files(large) if due_s[name] <= now_s), None)
+
+    def _summarize(self, table: CachedTable, file: FileStats) -> str:
+        from lake.query.engine import QueryLimits, run_query
+
+        storage = self._context.storage
+        files = [storage.location(f"{paths.table_folder(table.name)}/{file.path}")]
+        columns = add_builtin_columns(table.columns, table.name)
+        relation = Relation(table.name, columns, files, evolved=True, filesystem=storage.filesystem())
+        rows_max = file.rows // SHRINKAGE_MIN
+        sql = f"{build_summary_sql(table.name)} LIMIT {rows_max + 1}"
+        rows = run_query([relation], sql, None, QueryLimits(None, self._context.policy.memory_bytes, 1)).arrow()
+        self._context.report.bytes_read += file.size
+        if rows.num_rows > rows_max:
+            return f"a file of {file.rows:,} rows has too many different readings for a summary"
+        content = encode_summary(rows, *read_time_ranges(files, storage.filesystem()))
+        storage.create(f"{paths.summary_folder(table.name)}/{file.path}", content, "lake.summary")
+        self._context.report.bytes_written += len(content)
+        return f"summarized the {count_of(rows.num_rows, 'reading')} in a file of {file.rows:,} rows"
