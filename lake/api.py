@@ -37,6 +37,7 @@ from edgewater.system.clock import Clock
 from lake.commits import Commits, open_commits
 from lake.query.result import Result
 from lake.snapshot import Snapshot, Table
+from lake.transaction_log.coordinator import AbortedError
 
 if TYPE_CHECKING:
     from lake.user_transactions.transaction import Transaction
@@ -186,7 +187,12 @@ class Lake:
             from lake.user_transactions.commit import TableEdits, check_view_edits
 
             check_view_edits({table: TableEdits([], [rows]) for table, rows in appends.items()})
-        return self._commits.write(appends)
+        try:
+            return self._commits.write(appends)
+        except AbortedError as error:
+            if error.reason != "minutes":
+                raise
+        return self.commit(appends)  # `readings_1m` was switched between a table and a view in the meantime.
 
     def check(self, table: str, rows: pa.Table) -> pa.Table:
         """Return `rows` as `table` would store them, without writing anything.

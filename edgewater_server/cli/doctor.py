@@ -65,7 +65,7 @@ def _report_health(arguments: argparse.Namespace) -> int:
         problems, warnings = document["problems"], document["warnings"]
     except StopError as error:
         problems, warnings = [str(error)], []
-    advice = [] if problems else _list_lake_advice(arguments.dir)
+    advice = _list_lake_advice(arguments.dir)
     if arguments.json:
         print(json.dumps({"ok": not problems, "problems": problems, "warnings": warnings, "advice": advice}, indent=2))
         return 1 if problems else 0

@@ -19,7 +19,8 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from edgewater.errors import FencedError
+from edgewater.errors import FencedError, RejectError
+from edgewater.protocol.streams import READINGS
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 from lake.derived.horizons import limit_cutoff
@@ -27,8 +28,9 @@ from lake.derived.progress import Retention
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.file_merging import MergeInput, count_expired_rows
 from lake.maintenance.file_replacement import MaintenanceContext
-from lake.maintenance.retention_policy import find_expired_files, find_time_column
+from lake.maintenance.retention_policy import check_view_retention, find_expired_files, find_time_column
 from lake.maintenance.table_cache import CachedTable
+from lake.tables.minute_view import is_view
 from lake.tables.staging import stage
 from lake.transaction_log.invalidations import RETENTION_NOTE
 from lake.transaction_log.records import File
@@ -59,6 +61,7 @@ class RetentionEnforcer:
                 self._record_age(view.name, age_s)
             if age_s is None or now_s < self._due_s.get(view.name, now_s) or find_time_column(view.columns) is None:
                 continue
+            self._check_minute_view(view.name, now_s)
             cutoff_us = limit_cutoff(context.read_progress(), view.name, age_s, now_us)
             expired = find_expired_files(view.files, cutoff_us)
             if expired.whole:
@@ -70,6 +73,17 @@ class RetentionEnforcer:
             if description:
                 return description
         return None
+
+    def _check_minute_view(self, table: str, now_s: float) -> None:
+        """Raise RejectError, at most once a minute, if `readings_1m` has become a view that would lose minutes."""
+        context = self._context
+        if table != READINGS or not context.coordinator.read_state(lambda log_state: is_view(log_state.chains)):
+            return
+        try:
+            check_view_retention(context.policy.retention_s)
+        except RejectError:
+            self._due_s[table] = now_s + _INTERVAL_S
+            raise
 
     def _record_age(self, table: str, age_s: int | None) -> None:
         """Record the table's age if it has changed. This is done once, in case workers have different settings."""
@@ -90,6 +104,7 @@ class RetentionEnforcer:
         self, staging: str, table: str, files: tuple[FileStats, ...], rest: File | None, cutoff_us: int
     ) -> int | None:
         context = self._context
+        self._check_minute_view(table, context.clock.monotonic_s())
         store = context.read_progress()
         retention = Retention(context.policy.retention_s[table], max(cutoff_us, store.read_retention(table).cutoff))
         link = store.update_retention(table, retention)

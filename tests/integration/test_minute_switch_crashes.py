@@ -5,13 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import lake
-from edgewater.errors import FencedError
 from lake.commits import open_commits
 from tests.kit.lake_kills import Counts, Forks, forks, killed
 from tests.kit.lake_rows import readings
@@ -60,9 +58,8 @@ def test_switches_beside_a_busy_writer_and_compaction_count_each_reading_once(tm
     def write() -> None:
         with lake.open(tmp_path) as writer:
             while not stopping.wait(0.1):
-                with suppress(FencedError):  # A worker then reads the records again.
-                    ingest(writer, readings(50, seq=len(written)))
-                    written.append(50)
+                ingest(writer, readings(50, seq=len(written)))
+                written.append(50)
                 writer.maintain()
 
     with open_commits(tmp_path, create=True) as commits, ThreadPoolExecutor(1) as executor:

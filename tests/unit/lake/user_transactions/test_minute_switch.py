@@ -14,14 +14,14 @@ from deltalake import DeltaTable
 import lake
 from edgewater import Job
 from edgewater.cli.main import main
-from edgewater.errors import FencedError, RejectError
+from edgewater.errors import RejectError
 from edgewater.system.clock import ManualClock
-from edgewater.system.status_file import StatusFile
 from lake.commits import open_commits
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.doctor.minute_advice import advise_on_minutes
 from lake.tables.aggregate import partials_from
 from lake.tables.row_regions import to_datetime
+from lake.tables.staging import PreparedTransaction
 from lake.user_transactions.minute_rebuild import MinuteRebuild
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
@@ -135,6 +135,17 @@ class TestRefusals:
         with pytest.raises(RejectError, match="edgewater lake minutes table"):
             here.maintain(ages_s)
 
+    def test_running_maintenance_does_not_expire_the_readings_of_a_new_view(
+        self, here: lake.Lake, clock: ManualClock
+    ) -> None:
+        maintenance = here._commits.maintenance({"readings": 3600})
+        switch(here, "view")
+        clock.advance(7200)
+        with pytest.raises(RejectError, match="same age"):
+            list(iter(maintenance.step, None))
+        list(iter(maintenance.step, None))
+        assert len(list_minutes(here)) == 10
+
     def test_minutes_of_expired_readings_exclude_the_view_until_they_expire_too(self, tmp_path: Path) -> None:
         with open_lake_with_expired_readings(tmp_path) as here:
             here.maintain()
@@ -173,13 +184,20 @@ class TestRefusals:
 
 
 class TestOtherWriters:
-    def test_commit_that_left_out_the_minutes_is_rejected_after_the_rebuild(self, here: lake.Lake) -> None:
+    def test_commit_that_left_out_the_minutes_is_prepared_again_after_the_rebuild(
+        self, here: lake.Lake, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        def switch_and_commit(prepared: PreparedTransaction) -> int:
+            switch(here, "table")
+            return commit(prepared)
+
         switch(here, "view")
-        rows = readings(2, seq=2)
-        prepared = here._commits.prepare({"readings": rows, "readings_1m": partials_from(rows)})
-        switch(here, "table")
-        with pytest.raises(FencedError, match="prepare it again"):
-            here._commits.commit(prepared)
+        with lake.open(here.location) as writer:
+            commit = writer._commits.commit
+            monkeypatch.setattr(writer._commits, "commit", switch_and_commit)
+            ingest(writer, readings(1, device="other"))
+        here._commits.publish()
+        assert count_plain_rows(here) == 11
 
     @pytest.mark.parametrize(("before", "after"), [("view", "table"), ("table", "view")])
     def test_transaction_that_spans_a_switch_is_planned_again(self, here: lake.Lake, before: str, after: str) -> None:
@@ -280,10 +298,10 @@ class TestAdvice:
         self, tmp_path: Path, capsys: pytest.CaptureFixture[str]
     ) -> None:
         def run(*arguments: str) -> str:
-            assert main([*arguments, "--dir", str(tmp_path)]) == 0
+            assert main([*arguments, "--dir", str(tmp_path)]) == (arguments == ("doctor",))  # No service runs.
             return capsys.readouterr().out
 
-        StatusFile(tmp_path / "run", "worker").write(state="running")
+        (tmp_path / "run").mkdir()
         with open_commits(tmp_path / "lake", create=True) as commits:
             ingest(lake.Lake(commits), at_times(round(datetime.now(UTC).timestamp() * 1e6)))
         size = run("lake", "minutes").strip().removeprefix("readings_1m is a table of ")
