@@ -18,6 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from edgewater.errors import RejectError
 from lake.tables.parquet_writer import EXACT_DICTIONARIES
 
 if TYPE_CHECKING:
@@ -44,12 +45,20 @@ def distinct_values(
 ) -> list[str]:
     """Return the sorted values of `column` in `files` and in `held`, without null.
 
-    Without `keep` nothing is added to the cache, for a long-running caller that reads each file once.
+    Without `keep` nothing is added to the cache, for a long-running caller that reads each file once. Raise
+    RejectError if a file is damaged.
     """
     cached = {file: _cache.get((file, column)) for file in files}
     new = [file for file, values in cached.items() if values is None]
+
+    def read_file(file: str) -> tuple[str, ...]:
+        try:
+            return _read_values(file, filesystem, column)
+        except pa.ArrowInvalid as error:
+            raise RejectError(f"the file {file} is damaged: {error}") from error
+
     with ThreadPoolExecutor(min(_THREADS, (os.cpu_count() or 1) * 2)) as pool:
-        read = dict(zip(new, pool.map(lambda file: _read_values(file, filesystem, column), new), strict=True))
+        read = dict(zip(new, pool.map(read_file, new), strict=True))
     if keep:
         _forget_other_files(cached, column)
         if len(_cache) + len(read) > FILES_CACHED:

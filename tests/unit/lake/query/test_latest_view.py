@@ -12,6 +12,7 @@ import pyarrow as pa
 import pytest
 
 import lake
+from edgewater.errors import RejectError
 from lake.derived.planner import plan_in_snapshot
 from lake.maintenance import summary_writer
 from lake.query import wide_range
@@ -41,8 +42,8 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[lake.Lake]
 
 def test_latest_prefers_values_then_set_clocks_then_time_then_provenance(here: lake.Lake) -> None:
     numbers = [
-        reading(1, 1, name="null"), reading(2, None, name="null"), reading(2, None, name="only null"),
-        reading(1, 2, name="clock"), reading(9, -1, name="clock", unset_clock="boot"),
+        reading(3, 1, name="null"), reading(5, None, name="null"), reading(2, None, name="only null"),
+        reading(4, 2, name="clock"), reading(9, -1, name="clock", unset_clock="boot"),
         reading(9, 3, name="only unset", unset_clock="boot"),
         reading(1, 4, name="no time"), reading(None, 9, name="no time"), reading(None, 5, name="only no time"),
         reading(1, 6, name="tie", epoch=2), reading(1, 9, name="tie", seq=7),
@@ -84,9 +85,14 @@ def test_old_file_with_a_summary_is_not_read(here: lake.Lake, monkeypatch: pytes
     assert here.snapshot().devices() == ["running", "stopped"]
 
 
-def test_deleted_summaries_are_written_again(here: lake.Lake, tmp_path: Path) -> None:
+def test_damaged_summary_is_named_and_can_be_deleted(here: lake.Lake, tmp_path: Path) -> None:
     here.commit(series("a", range(20)))
     here.maintain()
+    (summary,) = tmp_path.glob("summaries/readings/*")
+    summary.write_bytes(b"damaged")
+    for view in ("wide", "latest"):
+        with pytest.raises(RejectError, match=f"summaries/readings/{summary.name}"):
+            here.query(f"FROM {view}")
     shutil.rmtree(tmp_path / "summaries")
     assert here.query(VALUES).dicts() == [{"device": "a", "value": 19}]
     here.maintain()
