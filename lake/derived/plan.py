@@ -11,6 +11,7 @@ import hashlib
 from dataclasses import dataclass, replace
 
 from lake.derived.sources import Source
+from lake.query.wide_view import WideColumn
 
 __all__ = ["DAY_US", "HOUR_US", "Neighbors", "Plan", "Reach", "Scan", "Shift", "sum_shifts"]
 
@@ -122,6 +123,14 @@ class Plan:
         return [name for name, source in self.sources.items() if source.is_missing]
 
     @property
+    def readings(self) -> tuple[WideColumn, ...]:
+        """The columns of `wide` that the query may use, and those of the same reading, which affect their names."""
+        columns = [column for source in self.sources.values() for column in source.readings]
+        text = self._list_names()
+        used = {column.reading.lower() for column in columns if column.name.lower() in text}
+        return tuple(column for column in columns if column.reading.lower() in used)
+
+    @property
     def window(self) -> int:
         """The length of the longest window over a stream."""
         streams = [scan for scan in self.scans if scan.source.is_stream]
@@ -138,7 +147,7 @@ class Plan:
     def fingerprint(self) -> str:
         """A value that changes whenever stored results of this plan can differ from those of an earlier one."""
         inputs = [(source.name, source.time, source.device, source.version) for source in self.sources.values()]
-        text = " ".join((self.sql, *self.columns)).lower()
+        text = self._list_names()
         types = [
             (name, kind)
             for source in self.sources.values()
@@ -161,6 +170,10 @@ class Plan:
         """Return a plan that recomputes the whole table after every change."""
         scans = tuple(replace(scan, reach=None, by_device=False) for scan in self.scans)
         return replace(self, scans=scans, time=None, device=None, full_refresh_reason=reason)
+
+    def _list_names(self) -> str:
+        """Return a lower-case text that contains the name of every input column that the query uses."""
+        return " ".join((self.sql, *self.columns)).lower()
 
 
 def _digest(value: object) -> str:

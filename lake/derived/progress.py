@@ -21,6 +21,7 @@ from typing import TypeVar
 import msgspec
 import pyarrow as pa
 
+from lake.query.wide_view import WideColumn
 from lake.stores.storage import Storage
 from lake.tables.staging import PositionUpdate, read_blob
 from lake.transaction_log.log_state import PositionState
@@ -45,6 +46,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         definition: The fingerprint of the plan that produced the rows. With another plan, all rows are invalid.
         shape: The fingerprint of that plan's windows. It cannot change once results are frozen.
         columns: The columns of the result. The table may have more, from earlier definitions.
+        readings: The columns of `wide` that the definition uses. It keeps them when their last rows are deleted.
         processed: The last transaction whose changes are either applied or included in `invalid` or `failed`.
         refreshed_us: When the table was last up to date.
         invalid: Results that still have to be recomputed.
@@ -62,6 +64,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     definition: str = ""
     shape: str = ""
     columns: tuple[str, ...] = ()
+    readings: tuple[WideColumn, ...] = ()
     processed: int = 0
     refreshed_us: int = 0
     invalid: Region = ()

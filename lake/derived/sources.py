@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import PARTIALS_SUFFIX, READINGS, READINGS_TEXT, UNSET_CLOCK
 from lake.derived.catalog import find_owners
+from lake.derived.progress import REFRESH, Progress
 from lake.devices.registry_tables import DEVICE_FIELDS, DEVICES, LIMITS, get_labels, limits_schema
 from lake.query.engine import QueryLimits
-from lake.query.wide_view import WIDE, WideColumn, wide_sql
+from lake.query.wide_view import WIDE, WideColumn, wide_columns, wide_sql
 from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import BUILTIN_TABLES, DROPPED
 from lake.tables.sql_quoting import quote_identifier
@@ -42,6 +43,7 @@ class Source:
         version: Changes when its rows change for a reason other than a change to `tables`.
         types: The types of the columns, if they can change.
         step_us: A change to `tables` changes its rows from the last multiple of this many microseconds on.
+        readings: For `wide`, the reading that each column shows.
     """
 
     name: str
@@ -56,6 +58,7 @@ class Source:
     version: str = ""
     types: tuple[str, ...] = ()
     step_us: int = 1
+    readings: tuple[WideColumn, ...] = ()
 
     @property
     def input_name(self) -> str:
@@ -67,8 +70,8 @@ def get_input_name(source: str) -> str:
     return f"{source} input"
 
 
-def describe_source(snapshot: Snapshot, name: str) -> Source:
-    """Return the source `name` as it is in `snapshot`."""
+def describe_source(snapshot: Snapshot, name: str, reader: str | None = None) -> Source:
+    """Return the source `name` as it is in `snapshot`, for the derived table or step `reader`."""
     table = name.removesuffix(PARTIALS_SUFFIX)
     if table in snapshot.tables or table in BUILTIN_TABLES:
         owner = find_owners(snapshot.catalog).get(table)
@@ -81,7 +84,7 @@ def describe_source(snapshot: Snapshot, name: str) -> Source:
             return replace(source, select=f"FROM {quote_identifier(name)}", is_stream=False)
         return source
     if name == WIDE:
-        return describe_wide(snapshot.wide_columns())
+        return describe_wide(_list_wide_columns(snapshot, reader))
     if name == "devices":
         labels = ("label",) if get_labels(snapshot.stored_columns(DEVICES)) else ()
         # The view also has a row for each device that has readings but no entry in the registry.
@@ -91,6 +94,17 @@ def describe_source(snapshot: Snapshot, name: str) -> Source:
     if name == LIMITS:
         return Source(name, tuple(limits_schema().names), f"FROM {LIMITS}", (LIMITS,), device="device")
     return describe_missing(name)
+
+
+def _list_wide_columns(snapshot: Snapshot, reader: str | None) -> list[WideColumn]:
+    """Return the columns of `wide`, including those that `reader` uses and whose rows have all been deleted."""
+    store, columns = snapshot.progress, {*snapshot.wide_columns()}
+    if reader is not None:
+        for slot in store.list_slots(reader + REFRESH):
+            columns.update((store.read_progress(reader, slot) or Progress()).readings)
+    numbers = {column.reading for column in columns if not column.is_text}
+    texts = {column.reading for column in columns if column.is_text}
+    return wide_columns(sorted(numbers), sorted(texts))
 
 
 def _replaces_dropped_stream(snapshot: Snapshot, table: str) -> bool:
@@ -122,7 +136,9 @@ def describe_wide(columns: Sequence[WideColumn]) -> Source:
     tables = READINGS, READINGS_TEXT
     with_times = ", ".join(f"{table} AS NOT MATERIALIZED (FROM main.{table} WHERE {_HAS_TIME})" for table in tables)
     names = ("device", "ts", *(column.name for column in columns))
-    return Source(WIDE, names, f"WITH {with_times} {wide_sql(columns)}", tables, "ts", "device", is_stream=True)
+    types = ("string", "timestamp", *("string" if column.is_text else "double" for column in columns))
+    select = f"WITH {with_times} {wide_sql(columns)}"
+    return Source(WIDE, names, select, tables, "ts", "device", is_stream=True, types=types, readings=tuple(columns))
 
 
 def describe_missing(name: str) -> Source:

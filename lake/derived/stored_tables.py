@@ -130,6 +130,7 @@ class _Refresh:
         if self.progress.definition != plan.fingerprint:
             self._start_definition(plan, retentions)
             cuts.clear()
+        self.progress = replace(self.progress, readings=plan.readings)
         provisional = self._collect_changes(plan)
         if (lost := find_lost_horizon(plan, retentions)) > self.progress.horizon:
             self._skip_expired(plan, retentions, lost)

@@ -45,7 +45,10 @@ _QUERIES_SEE = "closed windows"
 
 def plan_final_table(snapshot: Snapshot, entry: CatalogEntry) -> FinalPlan:
     """Return the plan of a final table over the tables and views of `snapshot`. Raise RejectError if it has none."""
-    return plan_final_query(entry.name, entry.query, list_views(snapshot), lambda name: describe_source(snapshot, name))
+    table = entry.name
+    return plan_final_query(
+        table, entry.query, list_views(snapshot), lambda name: describe_source(snapshot, name, table)
+    )
 
 
 def find_final_refusal(

@@ -124,7 +124,7 @@ class FinalSlicer:
             f"{table} AS NOT MATERIALIZED (FROM main.{table} WHERE {_HAS_TIME} AND {condition})"
             for table in source.tables
         )
-        return replace(source, select=f"WITH {tables} {wide_sql(self._snapshot.wide_columns())}")
+        return replace(source, select=f"WITH {tables} {wide_sql(source.readings)}")
 
     def _select_counted(self, start: int, end: int) -> str:
         """Return SQL that is true for the rows of the driving stream that count for a range."""

@@ -103,6 +103,7 @@ class FinalTable:
             definition=final.plan.fingerprint,
             shape=final.shape,
             columns=tuple(rows.column_names),
+            readings=final.plan.readings,
             horizon=horizon,
             invalid=(Span(horizon, end),) if horizon < end else (),
             error="",

@@ -105,7 +105,7 @@ class StepShare:
         if horizons:
             self._move_horizon(horizons[0])
         keep_from = find_keep_from(source.plan, self._progress.horizon, retentions)
-        self._progress = replace(self._progress, keep_from=keep_from, error="")
+        self._progress = replace(self._progress, keep_from=keep_from, readings=source.plan.readings, error="")
         is_urgent = _extract_facts(before) != _extract_facts(self._progress)
         if is_urgent or self._is_checkpoint_due(has_results=bool(changes)):
             report.part.warning = self.save(source, changes) or report.part.warning

@@ -251,6 +251,20 @@ def test_query_is_final_however_it_names_its_stream_and_window(world, sql, expec
     assert world.query("SELECT value FROM sums_late") == [(4.0,)]
 
 
+def test_query_over_wide_goes_on_when_the_last_row_of_a_reading_is_deleted(world) -> None:
+    world.define("SELECT coalesce(t, old) AS value FROM wide")
+    world.receive(name="old", value=1.0)
+    world.wait(SECOND)
+    world.receive(value=2.0)
+    world.wait(HOUR)
+    world.run()
+    transact(world.lake, lambda change: change.delete("readings", "name = 'old'"), 60)
+    world.receive(value=3.0)
+    world.wait(HOUR)
+    world.run()
+    assert (world.query("FROM sums"), world.status().problem) == ([(1.0,), (2.0,), (3.0,)], "")
+
+
 def test_changed_grace_applies_from_the_first_open_window(world, seed) -> None:
     chance, rows, periods = random.Random(seed), [], []
     for grace in (GRACE, 3 * HOUR, MINUTE, HOUR):

@@ -112,6 +112,16 @@ def test_changed_key_replaces_all_results(world: StepWorld) -> None:
     assert world.query("SELECT name, total FROM totals ORDER BY ALL") == [("t", 1), ("t", 2), ("t", 3)]
 
 
+def test_step_over_wide_still_gets_a_reading_whose_last_row_is_deleted(world: StepWorld) -> None:
+    totals = Totals(stream="wide")
+    world.send(0, name="old")
+    catch_up(world.start(totals.job))
+    world.send(1, name="value", value=2.0)
+    world.delete("name = 'old'")
+    catch_up(world.start(totals.job))
+    assert (totals.calls[-1]["old"], totals.calls[-1]["value"]) == (None, 2.0)
+
+
 def test_step_reads_wide_and_tables_without_provenance(world: StepWorld) -> None:
     world.send(0, 1, name="value", value=2.0)
     catch_up(engine := world.start(Totals(stream="wide").job))
