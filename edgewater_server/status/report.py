@@ -29,11 +29,15 @@ from .warnings import collect_warnings, list_table_warnings
 
 __all__ = ["build_status_report"]
 
-ALARMS_MAX = 50
+ALERTS_MAX = 50
 
 
 def build_status_report(now: StackObservation, before: StackObservation | None) -> StatusReport:
-    """Return the report for the observation `now`. Rates are computed against `before`."""
+    """Return the report for the observation `now`. Rates are computed against `before`.
+
+    Each process writes a status file under its own name. The file "up" belongs to `edgewater up`, and lists the
+    services that it supervises.
+    """
     stack = now.files.get("up")
     running = stack is not None and now.alive.get("up", False) and stack.get("state") != "stopped"
     services = as_mappings(stack.get("services")) if stack is not None and running else []
@@ -49,6 +53,11 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
             processes = [entry | {"state": "stopped"} if entry["state"] == "down" else entry for entry in processes]
     problems = find_process_problems(now, processes, stack, expected, running=running)
     tables = _collect_tables(ordered, now)
+
+    def list_reporting(field: str) -> list[str]:
+        """Users choose the names of services, so each kind is recognized by a field that only its file has."""
+        return [name for name in ordered if field in now.files.get(name, {})]
+
     document: StatusReport = {
         "directory": now.directory,
         "at": now.at_s,
@@ -57,13 +66,9 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "warnings": [*collect_warnings(now), *list_table_warnings(tables)],
         "stack": _describe_stack(stack, running=running),
         "processes": processes,
-        "brokers": [get_broker_stats(name, now) for name in ordered if "last_drop" in now.files.get(name, {})],
-        "bridges": [
-            get_bridge_stats(name, now, before) for name in ordered if "durable_rows" in now.files.get(name, {})
-        ],
-        "workers": [
-            get_worker_stats(name, now, before) for name in ordered if "rows_landed" in now.files.get(name, {})
-        ],
+        "brokers": [get_broker_stats(name, now) for name in list_reporting("last_drop")],
+        "bridges": [get_bridge_stats(name, now, before) for name in list_reporting("durable_rows")],
+        "workers": [get_worker_stats(name, now, before) for name in list_reporting("rows_landed")],
         "tables": tables,
         "functions": [
             entry
@@ -72,6 +77,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
             for entry in get_function_stats(name, now.files.get(name, {}))
         ],
         "lake": now.lake.copy(),
+        # "alarms" has the services' own alerts, such as a full disk. "alarms_open" counts alarms of the user's rules.
         "alarms": _collect_alerts(names, now),
         "alarms_open": as_int(now.files.get("alarms", {}).get("alarms_open")),
         "devices": collect_device_stats(now),
@@ -141,4 +147,4 @@ def _collect_alerts(names: Iterable[str], observation: StackObservation) -> list
         for alert in parse_alerts(name, file):
             order = alert.at_s if alert.at_s is not None else as_number(file.get("started_at")) or 0.0
             alerts.append((order, {"part": alert.part, "at": alert.at_s, "text": alert.text}))
-    return [alert for _, alert in sorted(alerts, key=lambda entry: entry[0])[-ALARMS_MAX:]]
+    return [alert for _, alert in sorted(alerts, key=lambda entry: entry[0])[-ALERTS_MAX:]]

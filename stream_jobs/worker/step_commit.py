@@ -1,5 +1,9 @@
 """Commit a micro-batch to the lake, and retry while the lake is unavailable.
 
+The transaction also advances a *position* for each partition of the log: the next offset to read, and the state of
+deduplication. The parameters `link` and `links` refer to these position updates, because each one names the transaction
+that it continues from.
+
 Guarantees: repeating the prepare phase after an error only leaves an orphan file, and the lake recognizes a repeated
 commit. A worker that commits from a stale position gets FencedError.
 
@@ -85,7 +89,7 @@ def retry_until_aborted(
 
 
 def build_position_updates(partitions: Iterable[AssignedPartition], job: str, link: Callable[..., Any]) -> list[Any]:
-    """Return an update for each partition that advances its position in the lake to its deduplication state."""
+    """Return an update for each partition that stores its offset and its deduplication state in the lake."""
     links = []
     for partition in partitions:
         state, is_change = _encode_dedup_state(partition)
@@ -117,7 +121,7 @@ def commit_micro_batch(
     """Commit `appends` and the partitions' new positions in one transaction, and return its number.
 
     `link` builds a position update from keyword arguments. Each partition is updated to continue from the new
-    transaction.
+    transaction. The timed phase "decide" writes the commit record, which decides the two-phase commit.
     """
     advanced = list(partitions)
     with phases.measure("state"):
@@ -135,7 +139,7 @@ def commit_micro_batch(
         elif len(update.state) > INLINE_CHANGE_BYTES_MAX:
             partition.delta_sizes += (len(update.state),)
         else:
-            continue  # The next delta includes this one again.
+            continue  # A small delta stays in the commit record, and the next one replaces it, so it must include it.
         partition.dedup.mark_saved()
     return transaction
 
