@@ -12,7 +12,7 @@ import pytest
 from edgewater.text.units import format_duration, format_size
 from edgewater_server.status.problems import NAMED_MAX
 from edgewater_server.status.raw_values import StackObservation
-from edgewater_server.status.report import ALARMS_MAX, build_status_report
+from edgewater_server.status.report import ALERTS_MAX, build_status_report
 from edgewater_server.status.report_text import DEVICE_ROWS_MAX, StatusRenderer
 
 NOW_S = 1_700_000_000.0
@@ -225,7 +225,7 @@ def test_report_keeps_the_latest_alerts_in_time_order() -> None:
     files = _files()
     files["bridge"] = {**files["bridge"], "alarms": [{"at": NOW_S - n, "text": f"{n}"} for n in range(60, 0, -1)]}
     alarms = _document(files)["alarms"]
-    assert len(alarms) == ALARMS_MAX
+    assert len(alarms) == ALERTS_MAX
     assert [alarm["text"] for alarm in alarms[-2:]] == ["2", "1"]
 
 
