@@ -175,7 +175,8 @@ def _remove_carried_rows(snapshot: Snapshot, table: str, device: str) -> list[Po
     if all(len(remaining[source]) == len(rows) for source, rows in carry.items()):
         return []
     links = [store.update_carry(table, remaining)]
-    if progress is not None:
+    owner = find_owners(snapshot.catalog).get(table)
+    if progress is not None and (owner is None or owner.kind != "final"):
         # Results of other devices may depend on the carried rows, and the journal does not have expired rows.
         invalid = clip_region(EVERYTHING, progress.horizon)
         links.append(store.update_progress(table, replace(progress, invalid=invalid)))

@@ -58,3 +58,11 @@ def test_a_total_stays_paused_when_retention_is_turned_off_after_it_has_deleted_
         ]
     )
     assert outcomes["paused"] == 5
+
+
+def test_a_final_table_is_not_behind_after_its_carried_rows_are_erased() -> None:
+    sql = """SELECT r.device, time_bucket(INTERVAL '3600 s', r.ts) AS start, sum(d.value) AS total
+        FROM readings r ASOF LEFT JOIN doors d USING (device, ts) GROUP BY ALL"""
+    final = op.Definition("t1", sql, "final", lookback_us=HOUR_US, final_s=60, window_s=HOUR_S)
+    start = [send("doors", -7.5), send("readings", -2), op.SetRetention(8 * HOUR_S), op.Deploy("first", (final,))]
+    assert run_scenario([*start, op.Settle(), op.Erase("a"), op.Settle()])["equal"] >= 2
