@@ -117,7 +117,6 @@ def loop_over(rows: list[dict[str, Any]], key: tuple[str, ...], watermark: datet
 
 
 @pytest.mark.slow
-@pytest.mark.seeds(924433787)
 @pytest.mark.parametrize("case", range(6))
 def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances(
     tmp_path: Path, seed: int, case: int, monkeypatch: pytest.MonkeyPatch

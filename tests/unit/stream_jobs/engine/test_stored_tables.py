@@ -171,6 +171,21 @@ def test_late_row_does_not_overwrite_a_window_whose_rows_have_expired(world):
     assert ["frozen by retention" in warning for warning in list_warnings(world.status().progress)] == [True]
 
 
+@pytest.mark.slow
+def test_retention_that_overtakes_lag_also_marks_the_later_results_whose_neighbors_it_deleted(world):
+    world.retention_s["readings"] = 86_400
+    world.start(USAGE)
+    world.write((FIRST, 1))
+    world.expire()
+    world.refresh()
+    world.write((FIRST + HOUR, 2))
+    world.write((FIRST + 50 * HOUR, 4), (FIRST + 55 * HOUR, 8))
+    world.clock.advance(60 * 3600)
+    world.expire()
+    assert world.totals() == [None, None, 4]
+    assert " to 2026-01-03 02:00:00Z may be incomplete" in list_warnings(world.status().progress)[0]
+
+
 def test_retention_that_overtakes_a_stopped_engine_marks_the_results_incomplete(world):
     world.start()
     world.retention_s = {"readings": 8 * 3600}
