@@ -64,7 +64,7 @@ def run_scenario(operations: Sequence[op.Operation]) -> Counter[str]:
         stack.enter_context(patch("lake.maintenance.file_deletion.delete_leftovers", lambda: 0))
         stack.enter_context(patch("lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN", 8))
         # An operation during a refresh moves the clock, and a refresh that seems slow would pause its table.
-        stack.enter_context(patch("stream_jobs.engine.stored_tables._PACE", 0))
+        stack.enter_context(patch("lake.derived.stored_tables._PACE", 0))
         model = Model(World(Path(folder)))
         stack.enter_context(closing(model.world.worker))
         for number, operation in enumerate(operations):
