@@ -44,6 +44,9 @@ _COMMON_QUERIES = {
     "FROM wide WHERE device = 'd07' ORDER BY ts LIMIT 1000": 1000,
     "FROM wide WHERE temperature > 25.1 ORDER BY ts DESC LIMIT 5": 5,
     "FROM latest": SERIES,
+    # The daily means of every series. The highest of each is returned, so that the rows do not depend on the days.
+    "SELECT device, name, max(mean) FROM (SELECT time_bucket(INTERVAL 24 HOUR, hour) AS day, device, name, "
+    "sum(sum) / sum(count) AS mean FROM readings_1h GROUP BY ALL) GROUP BY ALL": SERIES,
 }
 """The number of rows that each query must return. The first shows what starting the process costs."""
 _REPORT_USAGE = """

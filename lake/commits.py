@@ -490,7 +490,7 @@ class Commits:
 
         self.check_retention(retention_s or {})
         return Maintenance(
-            self._storage, self._coordinator, self._clock, MaintenancePolicy(retention_s=retention_s or {})
+            self, self._storage, self._coordinator, self._clock, MaintenancePolicy(retention_s=retention_s or {})
         )
 
     def check_retention(self, retention_s: Mapping[str, int]) -> None:

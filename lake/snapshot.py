@@ -275,7 +275,14 @@ class Snapshot:
         prepared = prepare_query(self, sql, parameters, QueryLimits(timeout_s, memory_bytes))
         return stream_query(*prepared, batch_rows=batch_rows or BATCH_ROWS, keep=True)
 
-    def query_with(self, relations: Sequence[Relation], sql: str, reads: Iterable[str], limits: QueryLimits) -> Result:
+    def query_with(
+        self,
+        relations: Sequence[Relation],
+        sql: str,
+        reads: Iterable[str],
+        limits: QueryLimits,
+        parameters: Sequence[object] | None = None,
+    ) -> Result:
         """Run a SELECT that Edgewater has built, on `relations` and on the tables and built-in views in `reads`.
 
         The SQL must name no file. A plan's SQL does not, because `derived/inlining.py` renames all its tables.
@@ -283,7 +290,8 @@ class Snapshot:
         from lake.query.engine import run_query
         from lake.query.name_resolution import resolve_names
 
-        return run_query([*relations, *resolve_names(self, " ".join(reads))], sql, None, limits, is_checked=True)
+        relations = [*relations, *resolve_names(self, " ".join(reads))]
+        return run_query(relations, sql, parameters, limits, is_checked=True)
 
     @property
     def saved_queries(self) -> dict[str, SavedQuery]:

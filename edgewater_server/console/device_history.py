@@ -2,7 +2,7 @@
 
 Each bucket is merged from partial aggregates (count, sum, min, max) and never from means, so totals are the same at
 every zoom level. Buckets shorter than a minute come from the raw rows, if the lake still has all of them. Buckets of an
-hour or more come from hourly aggregates that are cached per file.
+hour or more come from `readings_1h`.
 
 Limits: POINTS_MAX buckets, READINGS_MAX readings, TIMEOUT_S per query, and MEMORY_BYTES for all queries together.
 """
@@ -18,10 +18,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
+from lake.derived.hours import HOURS_INPUTS, select_hours
 from lake.query.engine import QueryLimits, run_internal_query
 from lake.query.per_file_cache import query_per_file
 from lake.query.raw_rows import raw_rows_source
 from lake.snapshot import Snapshot
+from lake.tables.schema import HOURS, STORED_HOURS
 
 __all__ = ["POINTS_MAX", "READINGS_MAX", "choose_step", "query_last_values", "query_series"]
 
@@ -37,6 +39,7 @@ _LIMITS = QueryLimits(TIMEOUT_S, MEMORY_BYTES)
 _MINUTES, _ROWS = "readings_1m", "readings"
 _AGGREGATE_SQL = {
     _MINUTES: ("minute", 'sum("count")::BIGINT', 'sum("sum")', 'min("min")', 'max("max")', '"count" > 0'),
+    HOURS: ("hour", 'sum("count")::BIGINT', 'sum("sum")', 'min("min")', 'max("max")', '"count" > 0'),
     _ROWS: ("ts", "count(*)", "sum(value)", "min(value)", "max(value)", "NOT isnan(value) AND unset_clock IS NULL"),
 }
 """For each table: its time column, the SQL for a bucket's count, sum, min and max, and the filter for valid rows."""
@@ -93,13 +96,17 @@ def _query_buckets(
 ) -> pa.Table:
     device, start, end = device_range[0], *(datetime.fromtimestamp(at, UTC) for at in device_range[1:])
     time, row_filter = _AGGREGATE_SQL[table][0], _AGGREGATE_SQL[table][-1]
-    relation = snapshot.relation(table, [("device", "=", device), (time, ">=", start), (time, "<", end)])
     name_filter = f"AND name IN ({', '.join('?' * len(names))})" if names else ""
-    sql = (
-        f"SELECT {_build_bucket_columns(table, step)} FROM {raw_rows_source(relation)} "  # noqa: S608 - constants
-        f"WHERE device = ? AND {time} >= ? AND {time} < ? AND {row_filter} {name_filter} GROUP BY ALL ORDER BY ALL"
-    )
-    return run_internal_query(relation, sql, [device, start, end, *names], _LIMITS).arrow()
+    select = f"SELECT {_build_bucket_columns(table, step)}"
+    rest = f"WHERE device = ? AND {time} >= ? AND {time} < ? AND {row_filter} {name_filter} GROUP BY ALL ORDER BY ALL"
+    parameters = [device, start, end, *names]
+    if table == HOURS:
+        hours = select_hours(snapshot)  # A user's table may have taken the name of the view.
+        return snapshot.query_with([], f"{select} FROM ({hours}) {rest}", HOURS_INPUTS, _LIMITS, parameters).arrow()
+    relation = snapshot.relation(table, [("device", "=", device), (time, ">=", start), (time, "<", end)])
+    return run_internal_query(
+        relation, f"{select} FROM {raw_rows_source(relation)} {rest}", parameters, _LIMITS
+    ).arrow()
 
 
 def _build_bucket_columns(table: str, step: int) -> str:
@@ -113,35 +120,17 @@ def _query_long_buckets(
 ) -> pa.Table:
     """Return buckets of an hour or more. They are merged from full hours, and from minutes at the range's edges."""
     device, start, end = device_range
-    first = min(math.ceil(start / _HOUR_S) * _HOUR_S, end)
+    # Hours may have been given a shorter life than their minutes.
+    kept_from = max(start, snapshot.progress.read_retention(STORED_HOURS).cutoff / 1e6)
+    first = min(math.ceil(kept_from / _HOUR_S) * _HOUR_S, end)
     last = max(math.floor(end / _HOUR_S) * _HOUR_S, first)
-    ranges = ((start, first, _MINUTE_S), (first, last, _HOUR_S), (last, end, _MINUTE_S))
+    ranges = ((_MINUTES, start, first), (HOURS, first, last), (_MINUTES, last, end))
     rows = pa.concat_tables(
-        [_query_cached_buckets(snapshot, device, *time_range) for time_range in ranges if time_range[0] < time_range[1]]
+        _query_buckets(snapshot, table, (device, low, high), step, names) for table, low, high in ranges if low < high
     )
-    if names:
-        rows = rows.filter(pc.is_in(rows["name"], pa.array(names, pa.string())))
-    rows = rows.set_column(1, "at", pc.multiply(pc.divide(rows["at"], step), step))
     aggregates = [("count", "sum"), ("sum", "sum"), ("min", "min"), ("max", "max")]
     merged = rows.group_by(["name", "at"], use_threads=False).aggregate(aggregates)
     return merged.rename_columns(rows.column_names).sort_by("at")
-
-
-def _query_cached_buckets(snapshot: Snapshot, device: str, start: int, end: int, step: int) -> pa.Table:
-    """Aggregate the minute table through the per-file cache, which holds all hours, or the minutes of one hour."""
-    hour = start // _HOUR_S * _HOUR_S
-    between = [datetime.fromtimestamp(at, UTC) for at in (hour, end if step == _HOUR_S else hour + _HOUR_S)]
-    within = [("minute", ">=", between[0]), ("minute", "<", between[1])]
-    relation = snapshot.relation(_MINUTES, [("device", "=", device), *within])
-    where = f"device = ? AND {_AGGREGATE_SQL[_MINUTES][-1]}"
-    parameters: list[object] = [device]
-    if step < _HOUR_S:
-        where += " AND minute >= ? AND minute < ?"
-        parameters += between
-    steps = query_per_file(
-        relation, snapshot.files(_MINUTES), _build_bucket_columns(_MINUTES, step), where, parameters, _LIMITS
-    )
-    return steps.filter(pc.and_(pc.greater_equal(steps["at"], start), pc.less(steps["at"], end)))
 
 
 def query_last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:

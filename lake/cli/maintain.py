@@ -28,6 +28,7 @@ _IDLE_S = 1.0
 _DESCRIPTION = """\
 Workers do this automatically. If a running worker holds the leader lease, this command leaves the work to it.
 Compaction merges small files into larger ones, sorted by device and time, and merges partial rows with the same key.
+The hours of readings_1h are stored.
 Rows older than --retention are deleted. So are files that no snapshot of the last hour needs, and files of
 transactions that never committed."""
 

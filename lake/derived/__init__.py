@@ -9,4 +9,6 @@ docs/internals/derived-tables.md.
     slicing, neighbors       which results a change affects, and the SQL that recomputes them
     horizons                 which results are frozen, because retention deletes their input
     merging                  current rows for readers: stored rows, plus what has changed since
+    stored_tables            one refresh of a stored table, in parts (evaluation), writing what differs (replacement)
+    hours, hours_definition  the built-in hourly rollup
 """

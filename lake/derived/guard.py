@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError
 from lake.derived.catalog import KIND_NAMES, CatalogEntry, find_owners
+from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.merging import plan_stored_table
 from lake.derived.progress import SLOTS
 from lake.tables.row_regions import format_time, span_condition
-from lake.tables.schema import JOB_CATALOG
+from lake.tables.schema import HOURS, JOB_CATALOG, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL, Span
 
@@ -52,22 +53,28 @@ class AppendGuard:
 
 def check_user_append(snapshot: Snapshot, table: str) -> None:
     """Raise RejectError if users may not add rows to `table`."""
+    if table == STORED_HOURS:
+        raise RejectError(f"table {table} is Edgewater's own; change readings instead, and {HOURS} follows")
     if (owner := _find_owner(snapshot, table)) is not None:
         raise RejectError(f"{_describe(owner)}, which alone writes it; change the rows that it reads instead")
 
 
 def check_user_deletion(snapshot: Snapshot, predicate: RowPredicate) -> None:
     """Raise RejectError if `predicate` matches a row that the engine would compute again."""
-    owner = _find_owner(snapshot, predicate.table)
-    if owner is None or owner.kind == "final":
+    table, owner = predicate.table, _find_owner(snapshot, predicate.table)
+    time: str | None
+    if table == STORED_HOURS:
+        description, time, horizon = f"table {table} is Edgewater's own", "hour", find_expired_hours_end(snapshot)
+    elif owner is None or owner.kind == "final":
         return
-    time, horizon = _find_horizon(snapshot, owner)
+    else:
+        description, (time, horizon) = _describe(owner), _find_horizon(snapshot, owner)
     is_frozen = span_condition(Span(BEFORE_ALL, horizon), time, None) if time and horizon > BEFORE_ALL else "false"
-    sql = f"FROM {quote_identifier(owner.name)} WHERE (\n{predicate.sql}\n) AND ({is_frozen}) IS NOT TRUE LIMIT 1"
+    sql = f"FROM {quote_identifier(table)} WHERE (\n{predicate.sql}\n) AND ({is_frozen}) IS NOT TRUE LIMIT 1"
     if snapshot.query(sql, predicate.parameters).arrow().num_rows:
         frozen = f"those with {time} before {format_time(horizon)}" if horizon > BEFORE_ALL else "it has none"
         raise RejectError(
-            f"{_describe(owner)}, so only results that retention has frozen can be deleted ({frozen}); delete the rows "
+            f"{description}, so only results that retention has frozen can be deleted ({frozen}); delete the rows "
             "that it reads instead"
         )
 

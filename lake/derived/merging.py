@@ -134,7 +134,7 @@ class Merger:
         if plan.missing or not plan.is_merged_on_read:
             return self._show_stored(entry, progress)
         slicer = Slicer(snapshot, entry.name, plan, progress)
-        changed = self._find_changed(entry.name, slicer, progress) if is_current and exists else EVERYTHING
+        changed = self.find_changed(entry.name, slicer, progress) if is_current and exists else EVERYTHING
         changed = clip_region(changed, max(progress.horizon, find_lost_horizon(plan, retentions)))
         if not changed:
             return self._show_stored(entry, progress)
@@ -148,7 +148,8 @@ class Merger:
             select += f" WHERE ({is_changed}) IS NOT TRUE"
         return MergedTable(entry, select, tuple(slicer.carried.values()), tuple(plan.reads), changed)
 
-    def _find_changed(self, table: str, slicer: Slicer, progress: Progress) -> Region:
+    def find_changed(self, table: str, slicer: Slicer, progress: Progress) -> Region:
+        """Return the results that can differ from the stored rows of `table`, whose definition has not changed."""
         snapshot = self._snapshot
 
         def find_changes(source: str) -> Region:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
+from lake.derived.hours_definition import HOURS_SQL, is_hours_name_taken, select_with_mean
 from lake.derived.inlining import inline_query, list_scans
 from lake.derived.joins import apply_filter, plan_join
 from lake.derived.lineage import Column, Lineage, Scope, Trace
@@ -20,6 +21,7 @@ from lake.derived.time_expressions import read_interval
 from lake.devices.registry_tables import DEVICE_READINGS, DEVICE_READINGS_SQL
 from lake.query.latest_view import LATEST, LATEST_SQL, has_latest_view
 from lake.query.syntax_tree import WINDOW_MACROS, Node, find_macro_argument, format_query, parse_template
+from lake.tables.schema import HOURS
 
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
@@ -36,6 +38,8 @@ def list_views(snapshot: Snapshot) -> dict[str, str]:
     views = {name: view.query for name, view in snapshot.saved_queries.items()}
     if has_latest_view(snapshot):
         views[LATEST] = LATEST_SQL
+    if not is_hours_name_taken(snapshot):  # Its stored rows can be an hour old, so plans read what it reads.
+        views[HOURS] = select_with_mean(HOURS_SQL)
     return views if DEVICE_READINGS in snapshot.tables else {DEVICE_READINGS: DEVICE_READINGS_SQL, **views}
 
 

@@ -39,7 +39,7 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Regi
 from . import evaluation
 from .replacement import Replacement, commit_replacements, plan_replacement
 
-__all__ = ["ERROR_CHARACTERS_MAX", "INTERVAL_S", "EngineContext", "StoredTable"]
+__all__ = ["ERROR_CHARACTERS_MAX", "INTERVAL_S", "EngineContext", "StoredTable", "refresh_without_holding"]
 
 INTERVAL_S = 60.0
 ERROR_CHARACTERS_MAX = 1000
@@ -84,6 +84,25 @@ class StoredTable:
             is_costly = refresh.progress.error or not refresh.is_merged_on_read
             self._due_s = started_s + max(INTERVAL_S, _PACE * (clock.monotonic_s() - started_s) * bool(is_costly))
         return is_committed
+
+
+def refresh_without_holding(
+    context: EngineContext,
+    snapshot: Snapshot,
+    entry: CatalogEntry,
+    plan: Plan,
+    retentions: Mapping[str, Retention],
+    cuts: list[int],
+) -> Progress:
+    """Refresh the next part of a table for which retention does not wait, and return its progress.
+
+    Results are frozen up to the cutoffs in `retentions`. Raise RejectError if the query cannot run at all.
+    """
+    refresh = _Refresh(context, snapshot, entry)
+    refresh._compute_with_plan(plan, retentions, cuts)  # noqa: SLF001 - of this module
+    refresh.progress = replace(refresh.progress, keep_from={})
+    refresh.commit()
+    return refresh.progress
 
 
 class _Refresh:

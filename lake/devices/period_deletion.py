@@ -2,6 +2,7 @@
 
 The minutes of `readings_1m` within the period are deleted too, even those whose readings have expired. A minute that
 the period covers in part is rebuilt from its other readings, unless it starts before their retention cutoff.
+The hours of `readings_1h` follow their minutes. One whose minutes have expired is deleted if the period covers it.
 
 Guarantees: this is one transaction. Rows that arrive later are kept, and no tombstone is recorded.
 """
@@ -14,9 +15,12 @@ from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import CLOCK_CORRECTIONS, READINGS
 from lake.derived.catalog import find_owners
+from lake.derived.hours_definition import find_expired_hours_end
 from lake.maintenance.retention_policy import find_time_column
 from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTES
+from lake.tables.row_regions import to_datetime, to_microseconds
+from lake.tables.schema import STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.user_transactions.minute_rollup import read_readings_cutoff
 from lake.user_transactions.transaction import Transaction, transact
@@ -30,6 +34,7 @@ __all__ = ["DevicePeriod", "count_period_rows", "delete_period"]
 TIMEOUT_S = 120.0
 
 _MINUTE = timedelta(minutes=1)
+_HOUR_US = 3_600_000_000
 _STREAM_COLUMNS = {"device", "epoch", "seq", "row", "function", "received_at"}
 """The columns by which a table is recognized as storing a stream."""
 
@@ -54,6 +59,8 @@ def count_period_rows(snapshot: Snapshot, period: DevicePeriod) -> dict[str, int
     """
     selections = {table: (where, period) for table, where in _match_streams(snapshot).items()}
     selections[MINUTES] = _match_period("minute"), _find_minutes(snapshot, period)
+    if (hours := _find_expired_hours(snapshot, period)) is not None:
+        selections[STORED_HOURS] = _match_period("hour"), hours
     counts = {}
     for table, (where, selected) in sorted(selections.items()):
         sql = f"SELECT count(*) AS n FROM {quote_identifier(table)} WHERE {where}"  # noqa: S608 - quoted
@@ -69,6 +76,8 @@ def delete_period(lake: Commits, period: DevicePeriod) -> int | None:
         for table, where in streams.items():
             transaction.delete(table, where, period.parameters)
         snapshot = lake.snapshot()
+        if (hours := _find_expired_hours(snapshot, period)) is not None:
+            transaction.delete(STORED_HOURS, _match_period("hour"), hours.parameters)
         if snapshot.minutes_are_view:
             return
         minutes = _find_minutes(snapshot, period)
@@ -98,6 +107,14 @@ def _match_streams(snapshot: Snapshot) -> dict[str, str]:
         if is_stream and (time_column := find_time_column(columns)):
             matches[table] = _match_period(time_column)
     return matches
+
+
+def _find_expired_hours(snapshot: Snapshot, period: DevicePeriod) -> DevicePeriod | None:
+    """Return the starts of the stored hours within `period` that no longer follow their minutes, or None."""
+    end_us = min(to_microseconds(period.end) // _HOUR_US * _HOUR_US, find_expired_hours_end(snapshot))
+    if STORED_HOURS not in snapshot.tables or end_us <= to_microseconds(period.start):
+        return None
+    return DevicePeriod(period.device, period.start, to_datetime(end_us))
 
 
 def _find_minutes(snapshot: Snapshot, period: DevicePeriod) -> DevicePeriod:

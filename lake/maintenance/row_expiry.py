@@ -28,6 +28,7 @@ from lake.derived.progress import Retention
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.file_merging import MergeInput, count_expired_rows
 from lake.maintenance.file_replacement import MaintenanceContext
+from lake.maintenance.hourly_rollup import HourlyRollup
 from lake.maintenance.retention_policy import check_view_retention, find_expired_files, find_time_column
 from lake.maintenance.table_cache import CachedTable
 from lake.tables.minute_view import is_view
@@ -45,8 +46,9 @@ _INTERVAL_S = 60.0
 class RetentionEnforcer:
     """Deletes expired rows in small steps. It is not thread-safe."""
 
-    def __init__(self, context: MaintenanceContext) -> None:
+    def __init__(self, context: MaintenanceContext, hours: HourlyRollup) -> None:
         self._context = context
+        self._hours = hours
         self._due_s: dict[str, float] = {}
         self._recorded: set[str] = set()
         self._straddling_files: deque[tuple[str, FileStats, int]] = deque()
@@ -56,13 +58,17 @@ class RetentionEnforcer:
         context = self._context
         now_s, now_us = context.clock.monotonic_s(), context.clock.time_us()
         for view in context.tables.list_tables():
-            age_s = context.policy.retention_s.get(view.name)
+            age_s = self._hours.find_age(view.name)
             if view.name not in self._recorded:
                 self._record_age(view.name, age_s)
             if age_s is None or now_s < self._due_s.get(view.name, now_s) or find_time_column(view.columns) is None:
                 continue
             self._check_minute_view(view.name, now_s)
-            cutoff_us = limit_cutoff(context.read_progress(), view.name, age_s, now_us)
+            cutoff_us = self._hours.limit_cutoff(
+                view.name, limit_cutoff(context.read_progress(), view.name, age_s, now_us)
+            )
+            if cutoff_us is None:
+                continue
             expired = find_expired_files(view.files, cutoff_us)
             if expired.whole:
                 return self._remove_expired_files(view, expired.whole[:REMOVES_MAX], cutoff_us)
@@ -106,8 +112,9 @@ class RetentionEnforcer:
         context = self._context
         self._check_minute_view(table, context.clock.monotonic_s())
         store = context.read_progress()
-        retention = Retention(context.policy.retention_s[table], max(cutoff_us, store.read_retention(table).cutoff))
+        retention = Retention(self._hours.find_age(table), max(cutoff_us, store.read_retention(table).cutoff))
         link = store.update_retention(table, retention)
+        self._hours.notice_expiry(table)
         return context.commit_replacement(
             staging, table, files, rest, data_change=True, note=RETENTION_NOTE, links=[link]
         )

@@ -1,4 +1,4 @@
-"""Run maintenance one step at a time: compact small files, delete expired rows, and vacuum unused files.
+"""Run maintenance one step at a time: compact files, store hours, delete expired rows, and vacuum unused files.
 
 Only the holder of the leader lease does maintenance. The lease is acquired when it is free and there is work to do. A
 compaction or deletion has these steps:
@@ -19,6 +19,7 @@ Limits: a step is one merge of up to `MaintenancePolicy.file_bytes`, one removal
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from edgewater.limits import MIB
 from edgewater.system.clock import Clock
@@ -28,12 +29,16 @@ from lake.maintenance.compaction_plan import FileStats, MergeLimits, choose_file
 from lake.maintenance.file_deletion import Vacuum
 from lake.maintenance.file_merging import MergeInput
 from lake.maintenance.file_replacement import MaintenanceContext, MaintenancePolicy
+from lake.maintenance.hourly_rollup import HourlyRollup
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.row_expiry import RetentionEnforcer
 from lake.maintenance.summary_writer import SummaryWriter
 from lake.maintenance.table_cache import CachedTable
 from lake.stores.storage import Storage
 from lake.transaction_log.coordinator import Coordinator
+
+if TYPE_CHECKING:
+    from lake.commits import Commits
 
 __all__ = ["DERIVED_FILE_BYTES_MAX", "Maintenance", "MaintenancePolicy"]
 
@@ -48,11 +53,15 @@ def _no_throttle() -> None:
 class Maintenance:
     """Schedules one process's maintenance of one lake. It is not thread-safe."""
 
-    def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock, policy: MaintenancePolicy) -> None:
+    def __init__(
+        self, lake: Commits, storage: Storage, coordinator: Coordinator, clock: Clock, policy: MaintenancePolicy
+    ) -> None:
         self.report = MaintenanceReport()
         self._coordinator = coordinator
         self._context = MaintenanceContext(storage, coordinator, clock, policy, self.report)
-        self._retention = RetentionEnforcer(self._context)
+        self._hours = HourlyRollup(self._context, lake)
+        self._is_turn_of_hours = False
+        self._retention = RetentionEnforcer(self._context, self._hours)
         self._vacuum = Vacuum(self._context)
         self._summaries = SummaryWriter(self._context)
         self._upgraded: set[str] = set()
@@ -71,8 +80,15 @@ class Maintenance:
             return None
         self._context.tables.refresh(rest)
         self.report.tables = self._context.tables.sizes()
-        description = self._vacuum.step() or self._retention.step(rest) or self._compact(rest)
+        description = self._vacuum.step() or self._retention.step(rest) or self._take_turns(rest)
         return description or self._summaries.step() or self._upgrade_table() or self._vacuum.advance_idle_clock()
+
+    def _take_turns(self, rest: Callable[[], None]) -> str | None:
+        """Compact files or store hours. Either can have work for a long time, and must not starve the other."""
+        self._is_turn_of_hours = not self._is_turn_of_hours
+        if self._is_turn_of_hours:
+            return self._hours.step() or self._compact(rest)
+        return self._compact(rest) or self._hours.step()
 
     def _upgrade_table(self) -> str | None:
         """Give a table of an earlier release its list of columns for `data_skipping`.

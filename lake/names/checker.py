@@ -17,7 +17,7 @@ from edgewater.text.tables import truncate_to_width
 from lake.maintenance.retention_policy import find_time_column
 from lake.query.wide_view import wide_columns
 from lake.snapshot import Snapshot
-from lake.tables.schema import BUILTIN_TABLES
+from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 
 from .readings import ReadingNames
 from .references import Kind, Reference, list_queryable_tables
@@ -162,14 +162,14 @@ class _Catalog:
             case Kind.TABLE:
                 return list_queryable_tables(snapshot)
             case Kind.EXPIRING_TABLE:
-                return [
-                    table for table in {*snapshot.tables, *BUILTIN_TABLES} if find_time_column(snapshot.columns(table))
-                ]
+                tables = {*snapshot.tables, *BUILTIN_TABLES}
+                rollup = {HOURS, STORED_HOURS} - tables
+                return [*rollup, *(table for table in tables if find_time_column(snapshot.columns(table)))]
             case Kind.STREAM_TABLE:
                 return {READINGS, READINGS_TEXT, *_list_stream_tables(snapshot)}
             case Kind.STREAM:
-                tables = self._get_names(Kind.STREAM_TABLE)
-                return (tables - {stream.lower() for stream in self._streams}) | self._streams
+                streams = self._get_names(Kind.STREAM_TABLE)
+                return (streams - {stream.lower() for stream in self._streams}) | self._streams
             case Kind.READING:
                 return self._numbers.names
             case Kind.TEXT_READING:

@@ -12,7 +12,7 @@ from lake.query.latest_view import LATEST
 from lake.query.saved_queries import find_referenced_tables, find_required_queries, parse_query
 from lake.query.syntax_tree import walk_syntax_tree
 from lake.snapshot import WIDE, Snapshot
-from lake.tables.schema import BUILTIN_TABLES
+from lake.tables.schema import BUILTIN_TABLES, HOURS
 
 __all__ = [
     "Kind",
@@ -48,7 +48,7 @@ class Reference(NamedTuple):
     job: str = ""
 
 
-_VIEWS = (WIDE, LATEST, "devices", "device_readings")
+_VIEWS = (WIDE, LATEST, HOURS, "devices", "device_readings")
 _KIND_BY_TABLE = {
     "readings": Kind.READING,
     "readings_1m": Kind.READING,

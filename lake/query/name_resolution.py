@@ -14,7 +14,7 @@ from lake.query.relations import Relation
 from lake.query.saved_queries import find_required_queries
 from lake.query.syntax_tree import name_macro_inputs
 from lake.query.wide_view import WIDE, wide_sql
-from lake.tables.schema import BUILTIN_TABLES
+from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["prepare_query", "resolve_names"]
 
+_HOURS_NAME = re.compile(rf"\b{HOURS}\b")
 _REGISTRY_VIEW_NAME = re.compile(r"\b(devices|device_readings)\b")
 
 
@@ -43,6 +44,8 @@ def resolve_names(snapshot: Snapshot, sql: str) -> list[Relation]:
     """Return the tables and views that `sql` may read, each after those that it reads."""
     saved = find_required_queries(sql, snapshot.saved_queries)
     text = "\n".join([sql, *(query.query for query in saved)]).lower().replace("mean_of", "mean_of readings_1m")
+    hours = _build_hours_relations(snapshot) if _HOURS_NAME.search(text) else []
+    text += f" {STORED_HOURS} readings_1m" if hours else ""
     merged = snapshot.find_merged_tables(text)
     text = "\n".join([text, *(name for table in merged for name in table.reads)])
     tables = snapshot.tables
@@ -59,7 +62,7 @@ def resolve_names(snapshot: Snapshot, sql: str) -> list[Relation]:
         relations[WIDE] = _build_wide_relation(snapshot)
     elif WIDE not in tables and (relations[READINGS].files or relations[READINGS].rows is not None):
         relations[READINGS] = replace(relations[READINGS], names=lambda: snapshot.distinct_values(READINGS))
-    views = []
+    views = [*hours]
     if uses_registry:
         from lake.devices.registry_tables import DEVICES, build_registry_relations
 
@@ -70,6 +73,13 @@ def resolve_names(snapshot: Snapshot, sql: str) -> list[Relation]:
         views += merged_table.build_relations(relations.pop(merged_table.entry.name, None))
     views += [Relation(query.name, (), None, select=name_macro_inputs(query.query), job=query.job) for query in saved]
     return [*relations.values(), *views]
+
+
+def _build_hours_relations(snapshot: Snapshot) -> list[Relation]:
+    from lake.derived.hours import select_hours
+    from lake.derived.hours_definition import is_hours_name_taken
+
+    return [] if is_hours_name_taken(snapshot) else [Relation(HOURS, (), None, select=select_hours(snapshot))]
 
 
 def _build_wide_relation(snapshot: Snapshot) -> Relation:

@@ -40,6 +40,16 @@ _DESCRIPTIONS_BY_TABLE = {
         "first": "the first value of the minute",
         "last": "the last value of the minute",
     },
+    "edgewater_readings_1h": {
+        "hour": "beginning of the hour in UTC, by the device's clock",
+        "device": "the device that measured",
+        "name": "what was measured",
+        "count": "number of values that are neither null nor NaN",
+        "nan_count": "number of values that are NaN",
+        "sum": "sum of the values",
+        "min": "the lowest value",
+        "max": "the highest value",
+    },
     "dead_letters": {
         "payload": "the rejected message, as it arrived",
         "reason": "why it was rejected",

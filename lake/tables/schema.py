@@ -30,6 +30,7 @@ __all__ = [
     "COLUMNS_MAX",
     "DEAD_LETTERS",
     "DROPPED",
+    "HOURS",
     "JOB_CATALOG",
     "JOB_MEMORY",
     "JOB_TABLES",
@@ -38,6 +39,7 @@ __all__ = [
     "READINGS_1M",
     "READINGS_TEXT",
     "SKIPPED",
+    "STORED_HOURS",
     "add_builtin_columns",
     "arrow_schema",
     "columns_from_schema",
@@ -171,6 +173,10 @@ JOB_CATALOG = "job_catalog"
 """The name of the table that lists the tables of all jobs, with their owners and definitions."""
 JOB_MEMORY = "job_memory"
 """The name of the table in which jobs store the state of their stateful steps."""
+HOURS = "readings_1h"
+"""The name of the view of the hourly rollup (see `derived/hours.py`)."""
+STORED_HOURS = "edgewater_readings_1h"
+"""The name of the table that stores the rows of that view."""
 DROPPED = "/dropped"
 """The suffix of the consumer position that marks a table as dropped (see `derived/progress.py`)."""
 

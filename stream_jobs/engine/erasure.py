@@ -32,7 +32,7 @@ from edgewater.system.clock import Clock
 from lake.derived.catalog import find_owners
 from lake.derived.progress import CARRY, REFRESH
 from lake.devices.tombstones import build_tombstone_update
-from lake.tables.schema import JOB_CATALOG, JOB_TABLES
+from lake.tables.schema import JOB_CATALOG, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.log_state import PositionState
@@ -146,7 +146,7 @@ class _Erasure:
         snapshot = lake.snapshot(held=False)
         links = [build_tombstone_update(lake, self.device, self.clock.time_us())] if inputs else []
         stored = [table for table in snapshot.tables if snapshot.get_source(table) == table]
-        tables = stored if inputs else find_owners(snapshot.catalog)
+        tables = stored if inputs else (*find_owners(snapshot.catalog), STORED_HOURS)
         conditions = {table: [match] for table, match in _match_device(snapshot, self.device, tables).items()}
         if state:
             links += self._fence_engines(snapshot)

@@ -35,7 +35,7 @@ from lake.derived.release import (
 from lake.query.saved_queries import find_referenced_tables
 from lake.query.syntax_tree import format_query
 from lake.snapshot import WIDE
-from lake.tables.schema import DROPPED, JOB_CATALOG, JOB_MEMORY, JOB_TABLES
+from lake.tables.schema import DROPPED, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.commit import commit_pending_rows
@@ -51,7 +51,7 @@ __all__ = ["plan_registration", "register_job"]
 
 _log = logging.getLogger("edgewater.worker")
 
-_RESERVED_NAMES = (JOB_CATALOG, JOB_MEMORY, JOB_TABLES, WIDE)
+_RESERVED_NAMES = (JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS, WIDE)
 
 
 def register_job(

@@ -33,7 +33,7 @@ from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.editor_encodings import decode_edited_file
 from lake.snapshot import WIDE
 from lake.stores.paths import check_table_name
-from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES
+from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 
 from .append_buffer import AppendBuffer, Rows, SchemaCheck
 from .arrow_columns import PROVENANCE, StreamColumns, check_stream_columns
@@ -66,7 +66,7 @@ KNOWN_STREAMS: Mapping[str, StreamColumns] = {
 RESERVED_STREAM_NAME = "skipped"
 """The worker writes gap records to a table of this name, so no stream may use it."""
 
-_INTERNAL_TABLES = (JOB_TABLES, JOB_CATALOG, JOB_MEMORY, WIDE)
+_INTERNAL_TABLES = (JOB_TABLES, JOB_CATALOG, JOB_MEMORY, STORED_HOURS, WIDE)
 """Names of built-in tables that no built-in stream writes to."""
 _PASSTHROUGH_STEP = "land"
 """The name of the default job's step for a stream that none of its other steps reads."""

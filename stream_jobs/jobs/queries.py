@@ -23,7 +23,7 @@ from lake.query.saved_queries import check_query, find_referenced_tables
 from lake.query.syntax_tree import name_macro_inputs
 from lake.snapshot import Snapshot
 from lake.stores.storage import DirectoryStorage
-from lake.tables.schema import BUILTIN_TABLES, MERGE_RULE_KEY, READINGS, arrow_schema, columns_from_schema
+from lake.tables.schema import BUILTIN_TABLES, HOURS, MERGE_RULE_KEY, READINGS, arrow_schema, columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from stream_jobs.engine.final_definitions import final_options, late_view
@@ -85,6 +85,7 @@ class QueryChecker:
         self._snapshot = snapshot
         self._declared = {name: rows.schema for name, rows in _build_empty_stream_tables(job).items()}
         replaced = {name for name, view in snapshot.saved_queries.items() if view.job == job.name} | {*job.tables}
+        replaced |= {*self._declared} & {HOURS}
         self._views = {name: text for name, text in list_views(snapshot).items() if name not in replaced}
         self._fixed = {*BUILTIN_TABLES, *self._declared}
         """The inputs whose columns are all known. Others, such as `wide`, get columns when devices send them."""

@@ -4,11 +4,12 @@ const EXAMPLES = [
   ["Newest", "SELECT ts, device, name, value\nFROM readings\nORDER BY ts DESC\nLIMIT 100"],
   ["Side by side", "FROM wide\nORDER BY ts DESC\nLIMIT 100"],
   ["Summary", "SELECT device, name, sum(count) AS rows, min(min) AS lowest, sum(sum) / sum(count) AS mean, max(max) AS highest\nFROM readings_1m\nWHERE minute > now() - INTERVAL 1 DAY\nGROUP BY ALL\nORDER BY ALL"],
+  ["Daily means", "SELECT time_bucket(INTERVAL 24 HOUR, hour) AS day, device, name, sum(sum) / sum(count) AS mean\nFROM readings_1h\nWHERE hour >= current_date - 30\nGROUP BY ALL\nORDER BY ALL"],
   ["Dead letters", "SELECT received_at, device, reason\nFROM dead_letters\nORDER BY received_at DESC\nLIMIT 100"],
 ];
 const form = $("#ask"), box = form.sql, linkedSql = new URLSearchParams(location.search).get("sql");
 let wantsChart = new URLSearchParams(location.search).has("chart"); // Show a chart, if the result has a time column and numbers.
-let names = ["readings", "readings_1m", "readings_text", "wide"], tables = names, completions = [], latestRequest = 0;
+let names = ["readings", "readings_1h", "readings_1m", "readings_text", "wide"], tables = names, completions = [], latestRequest = 0;
 
 function tabs() {
   fill("#saved", EXAMPLES.map(([name, sql]) => h("button", { type: "button", "aria-pressed": String(box.value === sql), onclick: () => { box.value = sql; run(); } }, name)));
@@ -75,7 +76,7 @@ box.addEventListener("keydown", (event) => {
   if (event.key === "Escape") completions = [];
 });
 form.addEventListener("submit", (event) => { event.preventDefault(); run(); });
-data("tables").then((result) => { tables = [...Object.keys(result), "wide"]; names = [...new Set([...tables, ...Object.values(result).flat()])]; showCompletions(); }, () => {});
+data("tables").then((result) => { tables = [...new Set([...Object.keys(result), "readings_1h", "wide"])]; names = [...new Set([...tables, ...Object.values(result).flat()])]; showCompletions(); }, () => {});
 box.value = linkedSql || EXAMPLES[0][1];
 tabs(); showCompletions();
 if (linkedSql) fill("#answer", h("p.soft", {}, "This query came from a link. Review it before you run it.")); else run();

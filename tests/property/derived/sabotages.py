@@ -54,7 +54,7 @@ SABOTAGES = {
         364, "lake.tables.staging:_find_invalidated", "(*added, *removal.deleted)", "added"
     ),
     "held-rows-invalidate-nothing": _replace(
-        60, "lake.derived.merging:Merger._find_changed", "*find_uncommitted_region(snapshot, source), ", ""
+        60, "lake.derived.merging:Merger.find_changed", "*find_uncommitted_region(snapshot, source), ", ""
     ),
     "lost-held-rows-stay": _replace(484, f"{_REFRESH}_collect_changes", "return provisional", "return ()"),
     "checkpoints-forget-changes": _replace(

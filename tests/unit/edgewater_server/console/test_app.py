@@ -239,7 +239,7 @@ def buckets_match_rows(page: TestClient, here: lake.Lake) -> bool:
 
 
 @pytest.mark.slow
-def test_cached_buckets_match_the_rows_after_late_rows_maintenance_and_deletion(
+def test_long_buckets_match_the_rows_after_late_rows_maintenance_and_deletion(
     directory: Path, page: TestClient
 ) -> None:
     with lake.open(directory / "lake") as here:

@@ -1,0 +1,40 @@
+"""The SQL that defines the hourly rollup, and the names by which it is known (see `hours.py`)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from lake.derived.progress import Progress
+from lake.tables.minute_view import MINUTES
+from lake.tables.row_regions import time_literal
+from lake.tables.schema import HOURS, STORED_HOURS
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
+
+if TYPE_CHECKING:
+    from lake.snapshot import Snapshot
+
+__all__ = ["HOURS_SQL", "find_expired_hours_end", "is_hours_name_taken", "select_with_mean"]
+
+# Minutes often outlive their readings, and are never more rows.
+# time_bucket() fails near the ends of 64 bits, and one such row must not stop the rollup.
+HOURS_SQL = f"""SELECT time_bucket(INTERVAL 1 HOUR, minute) AS hour, device, name, sum(count)::BIGINT AS count,
+    sum(nan_count)::BIGINT AS nan_count, sum(sum) AS sum, min(min) AS min, max(max) AS max
+FROM readings_1m_partials WHERE minute >= {time_literal(BEFORE_ALL)} AND minute < {time_literal(AFTER_ALL)}
+GROUP BY ALL"""  # noqa: S608 - constants
+
+
+def select_with_mean(select: str) -> str:
+    """Add the column `mean` to a SELECT of the stored columns. Storing it would take half as much space again."""
+    return f"SELECT *, sum / count AS mean FROM ({select})"  # noqa: S608 - Edgewater's own SQL
+
+
+def is_hours_name_taken(snapshot: Snapshot) -> bool:
+    """Return True if a user's table, or a table or view of a job, hides the view `readings_1h`."""
+    return HOURS in {*snapshot.tables, *snapshot.saved_queries, *(entry.name for entry in snapshot.catalog)}
+
+
+def find_expired_hours_end(snapshot: Snapshot) -> int:
+    """Return the time before which an hour may have lost minutes to retention, so that it does not follow them."""
+    store = snapshot.progress
+    cutoffs = [store.read_retention(table).cutoff for table in (MINUTES, snapshot.get_source(MINUTES))]
+    return max(*cutoffs, (store.read_progress(STORED_HOURS) or Progress()).horizon)

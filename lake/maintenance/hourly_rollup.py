@@ -1,0 +1,159 @@
+"""Store the hours of `readings_1h` (see `lake.derived.hours`), and decide how long they are kept.
+
+The table is refreshed like a job's stored table, but rarely, because readers compute the hours that have changed. Hours
+expire with their minutes and never delay retention, unless they were given a longer age. In that case they are frozen
+when their minutes expire, and the minutes wait until their hours are stored.
+
+Limits: a step reads about `evaluation.ROWS_MAX` rows with one thread. A source of fewer than `SOURCE_ROWS_MIN` rows is
+not worth a table. If refreshes fail, retention waits for a quarter of the age, as it does for any derived table.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from edgewater.errors import EdgewaterError, FencedError, RejectError
+from edgewater.protocol.streams import READINGS
+from lake.derived.hours_definition import find_expired_hours_end
+from lake.derived.progress import REFRESH, Progress, Retention
+from lake.maintenance.file_replacement import MaintenanceContext
+from lake.tables.minute_view import MINUTES, is_view
+from lake.tables.row_regions import format_time
+from lake.tables.schema import HOURS, STORED_HOURS
+from lake.transaction_log.regions import BEFORE_ALL, EVERYTHING, Region, clip_region, merge_spans
+
+if TYPE_CHECKING:
+    from lake.commits import Commits
+    from lake.snapshot import Snapshot
+
+__all__ = ["CHECK_INTERVAL_S", "REFRESH_INTERVAL_S", "SOURCE_ROWS_MIN", "HourlyRollup"]
+
+SOURCE_ROWS_MIN = 100_000
+REFRESH_INTERVAL_S = 3600.0
+CHECK_INTERVAL_S = 300.0
+
+_HOUR_US = 3_600_000_000
+_PENDING_US_MAX = 6 * _HOUR_US
+"""Changes to more time than this, as by an import, are stored at the next check, because they slow down readers."""
+
+
+class HourlyRollup:
+    """Schedules the refreshes of the stored hours. It is not thread-safe."""
+
+    def __init__(self, context: MaintenanceContext, lake: Commits) -> None:
+        self._context = context
+        self._lake = lake
+        self._check_s = float("-inf")
+        self._refreshed_s: float | None = None
+        self._source = ""
+        self._cuts: list[int] = []
+        self._has_failed = False
+
+    def find_age(self, table: str) -> int | None:
+        """Return the maximum age of the rows of any table in seconds, or None if they are kept."""
+        context = self._context
+        ages = context.policy.retention_s
+        if table != STORED_HOURS or table in ages:
+            return ages.get(table)
+        if HOURS in ages:
+            # The age is meant for a user's table of that name, unless it has already made hours outlive their minutes.
+            is_taken = context.tables.get_table(HOURS) is not None
+            if not is_taken or (context.read_progress().read_progress(table) or Progress()).horizon > BEFORE_ALL:
+                return ages[HOURS]
+        return ages.get(MINUTES)
+
+    def limit_cutoff(self, table: str, cutoff_us: int) -> int | None:
+        """Return the time before which retention may delete rows of `table`, or None if it must ask again later."""
+        if not self._outlives(table):
+            return cutoff_us
+        pending = _find_pending(self._lake.snapshot(held=False))
+        if not pending or pending[0].start // _HOUR_US * _HOUR_US >= cutoff_us:
+            return cutoff_us
+        if self._has_failed:
+            age_us = (self.find_age(table) or 0) * 1_000_000
+            return min(cutoff_us, self._context.clock.time_us() - age_us - age_us // 4)
+        self._check_s, self._refreshed_s = float("-inf"), None
+        return None
+
+    def notice_expiry(self, table: str) -> None:
+        """Freeze the hours at once if retention has deleted their input, so that no refresh can compute them again."""
+        if self._outlives(table) and not self._has_failed:
+            self._check_s, self._refreshed_s = float("-inf"), None
+
+    def step(self) -> str | None:
+        """Refresh a part of the table if that is due, and describe it. Raise RejectError or RetryError on failure."""
+        now_s = self._context.clock.monotonic_s()
+        if now_s < self._check_s:
+            return None
+        snapshot = self._lake.snapshot(held=False)
+        if snapshot.progress.get_transaction(STORED_HOURS + REFRESH) > snapshot.transaction:
+            self._lake.publish()  # The process that committed last may have died.
+            return None
+        self._check_s = now_s + CHECK_INTERVAL_S
+        if not self._is_due(snapshot, now_s) or not self._context.coordinator.try_acquire_lease():
+            return None
+        try:
+            progress = self._refresh(snapshot)
+        except FencedError:
+            self._check_s = now_s
+            return f"{HOURS}: the refresh starts again, because another transaction changed its table"
+        except EdgewaterError:
+            self._has_failed = True
+            raise
+        self._has_failed = False
+        if progress.invalid:
+            self._check_s, self._refreshed_s = now_s, None
+            return f"{HOURS}: stored the hours from {format_time(progress.invalid[-1].end)} on; earlier ones follow"
+        self._refreshed_s, self._source = now_s, snapshot.get_source(MINUTES)
+        return None if progress == snapshot.progress.read_progress(STORED_HOURS) else f"{HOURS}: refreshed"
+
+    def _outlives(self, table: str) -> bool:
+        """Return True if hours are computed from the files of `table`, and are kept longer than its rows."""
+        age_s, hours_age_s = self.find_age(table), self.find_age(STORED_HOURS)
+        if age_s is None or hours_age_s is None or hours_age_s <= age_s:
+            return False
+        return table == (READINGS if is_view(self._lake.list_positions()) else MINUTES)
+
+    def _is_due(self, snapshot: Snapshot, now_s: float) -> bool:
+        source = snapshot.get_source(MINUTES)
+        if STORED_HOURS not in snapshot.tables:
+            return snapshot.rows(source) >= (1 if self._outlives(source) else SOURCE_ROWS_MIN)
+        # Only a refresh notices that an upgrade or another source has changed the plan.
+        if self._refreshed_s is None or source != self._source:
+            return True
+        pending_us = sum(span.end - span.start for span in _find_pending(snapshot))
+        return pending_us > (0 if now_s >= self._refreshed_s + REFRESH_INTERVAL_S else _PENDING_US_MAX)
+
+    def _refresh(self, snapshot: Snapshot) -> Progress:
+        # These load DuckDB, which a small lake does not need.
+        from lake.derived.catalog import CatalogEntry
+        from lake.derived.hours import plan_hours
+        from lake.derived.stored_tables import EngineContext, refresh_without_holding
+        from lake.query.connection_cache import close_cached_databases
+        from lake.query.engine import QueryLimits
+
+        retentions = {}
+        if self._outlives(source := snapshot.get_source(MINUTES)):
+            retentions[source] = Retention(cutoff=find_expired_hours_end(snapshot))
+        limits = QueryLimits(memory_bytes=self._context.policy.memory_bytes, threads=1)
+        context = EngineContext(self._lake, self._context.clock, {}, limits)
+        entry = CatalogEntry(name=STORED_HOURS, job="", job_name="", kind="stored")
+        try:
+            progress = refresh_without_holding(context, snapshot, entry, plan_hours(snapshot), retentions, self._cuts)
+            if progress.error:
+                raise RejectError(progress.error)
+        except RejectError as error:
+            raise RejectError(f"{HOURS} cannot be refreshed, so its queries are slower: {error}") from None
+        finally:
+            close_cached_databases()  # They would keep their memory for an hour.
+        return progress
+
+
+def _find_pending(snapshot: Snapshot) -> Region:
+    """Return the times whose stored hours may be out of date."""
+    progress = snapshot.progress.read_progress(STORED_HOURS)
+    if progress is None:
+        return EVERYTHING
+    sources = {MINUTES, snapshot.get_source(MINUTES)}
+    changes = [span for table in sources for span in snapshot.journal.find_changes(table, progress.processed)]
+    return clip_region(merge_spans((*progress.invalid, *progress.failed, *changes)), progress.horizon)
