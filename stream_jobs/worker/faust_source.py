@@ -397,6 +397,7 @@ def _create_app(settings: WorkerSettings, group: str, poll_interval_max_s: float
         topic_allow_declare=False,
         topic_disable_leader=True,
         web_enabled=False,
+        HttpClient=object,  # It is never used, and the default would import aiohttp.
         key_serializer="raw",
         value_serializer="raw",
     )

@@ -6,9 +6,14 @@ import sys
 import pytest
 
 _PROGRAM = """
-import sys
+import asyncio, sys
 import lake.derived.guard, lake.maintenance.scheduler
-from stream_jobs.worker import faust_source, job_names, lake_writer, service
+from stream_jobs.worker import faust_source, job_names, lake_writer, service, settings
+
+async def create_source():
+    faust_source.FaustSource(settings.WorkerSettings(), "job")
+
+asyncio.run(create_source())
 print(sorted({"aiohttp", "aiohttp.client", "deltalake", "duckdb"} & {*sys.modules}))
 from aiohttp import ClientSession
 print(ClientSession.__module__)
