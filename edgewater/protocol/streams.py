@@ -25,6 +25,7 @@ __all__ = [
     "DEAD_LETTER_COLUMNS",
     "DEVICE",
     "IMPORTED",
+    "MINUTES",
     "PARTIALS_SUFFIX",
     "READINGS",
     "READINGS_COLUMNS",
@@ -63,7 +64,8 @@ CLOCK_CORRECTION_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "clock": "stri
 IMPORTED, REPLAYED = "import", "replay"
 """The function names that batches from imported and replayed files carry."""
 
-RESERVED_TABLES = frozenset({"readings_1m", READINGS_TEXT, "skipped", DEAD_LETTERS, CLOCK_CORRECTIONS})
+MINUTES = "readings_1m"
+RESERVED_TABLES = frozenset({MINUTES, READINGS_TEXT, "skipped", DEAD_LETTERS, CLOCK_CORRECTIONS})
 """The tables that only Edgewater itself writes."""
 TABLE_CHARACTERS_MAX = 63
 PARTIALS_SUFFIX = "_partials"

@@ -16,10 +16,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from edgewater.errors import RejectError, SettingsError, quote_value
-from edgewater.protocol.streams import READINGS, UNSET_CLOCK
+from edgewater.protocol.streams import MINUTES, READINGS, UNSET_CLOCK
 from edgewater.text.durations import match_duration
 from lake.maintenance.compaction_plan import FileStats
-from lake.tables.minute_view import MINUTES
 from lake.transaction_log.records import Column
 
 __all__ = [

@@ -20,6 +20,7 @@ import pyarrow as pa
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.streams import MINUTES
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
@@ -41,7 +42,6 @@ __all__ = [
     "is_view",
 ]
 
-MINUTES = "readings_1m"
 MINUTE_US = 60_000_000
 VIEW_POSITION = "readings_1m/view", 0
 MINUTE_COLUMN = Column("edgewater minute", "timestamp")

@@ -115,5 +115,9 @@ def test_device_modules_load_no_server_library(module: str) -> None:
     assert not loaded_by(f"import {module}") & {*SERVER_LIBRARIES, *others}
 
 
+def test_up_itself_loads_no_server_library() -> None:
+    assert not loaded_by("import edgewater_server.stack.up") & {*SERVER_LIBRARIES, "starlette", "uvicorn"}
+
+
 def test_lake_loads_no_mqtt_or_kafka_client() -> None:
     assert not loaded_by("import lake") & {"amqtt", "aiokafka", "faust", "kafka", "paho"}
