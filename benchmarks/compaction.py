@@ -3,9 +3,9 @@
     python benchmarks/compaction.py [--days 37] [--arrival-order]
     python benchmarks/compaction.py --quick
 
-`edgewater lake maintain --once` merges `readings` and `readings_1m`, and commits. DuckDB sorts the same files by device
-and time into one file per table, with one thread and 256 MiB. It neither merges partial rows nor commits. Each runs in
-its own process. The exit status is 1 if the tables' rows differ afterwards.
+`edgewater lake maintain --once` merges `readings` and `readings_1m`, commits, and also builds `readings_1h`. DuckDB
+only sorts the same files by device and time into one file per table, with one thread and 256 MiB. Each runs in its own
+process. The exit status is 1 if the tables' rows differ afterwards.
 """
 
 from __future__ import annotations
