@@ -36,8 +36,8 @@ from .sites import SiteDirectory
 __all__ = ["run_gateway"]
 
 _SHUTDOWN_TIMEOUT_S = 10
-_CONNECT_TIMEOUT_S = 3.0
-"""How long the call that has started this gateway waits for the connections to the brokers."""
+_CONNECT_TIMEOUT_S = 10.0
+"""How long the call that has started this gateway waits for a broker that neither answers nor refuses."""
 _STATUS_ITEMS_MAX = 50
 
 log = logging.getLogger("edgewater.gateway")
@@ -78,7 +78,7 @@ async def _serve(
     async def serve_when_connected() -> None:
         deadline_s = time.monotonic() + connect_timeout_s
         while time.monotonic() < deadline_s and not server.should_exit:
-            if all(broker.connected for broker in devices.brokers):
+            if all(broker.connected or broker.state == "unreachable" for broker in devices.brokers):
                 break
             await asyncio.sleep(0.02)
         await server.serve([listener])
