@@ -175,7 +175,7 @@ def use_stack(directory: Path) -> Iterator[None]:
             sent += 1
 
     def get(path: str) -> http.client.HTTPResponse:
-        connection = http.client.HTTPConnection("127.0.0.1", files["console"]["port"], timeout=60)
+        connection = http.client.HTTPConnection("127.0.0.1", files["console"]["port"], timeout=300)
         connection.request("GET", path, headers={"Connection": "close"})
         response = connection.getresponse()
         assert response.status == 200, response.read()
