@@ -156,7 +156,9 @@ class Oracle:
             # The state of other keys, such as a reading's name, keeps what the device has contributed.
             table.withheld_by_key.update({device: (table.withheld_by_key.get(device, (NEVER,))[0], ())})
             for stream, (start, rows) in table.withheld.items():
-                table.withheld[stream] = start, tuple(row for row in rows if row["device"] != device)
+                # lag() over all devices cannot fall back on earlier rows, because retention may have deleted them.
+                kept = _keep_last_of_each_name(rows) if "PARTITION BY name" in table.definition.sql else rows
+                table.withheld[stream] = start, tuple(row for row in kept if row["device"] != device)
 
     def list_reads(self, name: str) -> list[str]:
         """Return the inputs and derived tables that a table reads, directly or through views."""
@@ -235,6 +237,12 @@ def _connect() -> duckdb.DuckDBPyConnection:
     connection = duckdb.connect(config={"threads": 1})
     connection.execute(_SETUP)
     return connection
+
+
+def _keep_last_of_each_name(rows: Iterable[Row]) -> list[Row]:
+    timed = sorted((row for row in rows if not row["unset_clock"]), key=get_time)
+    last = {row["name"]: row["ts"] for row in timed}
+    return [row for row in timed if row["ts"] == last[row["name"]]]
 
 
 def _pivot(readings: list[Row]) -> pa.Table:
