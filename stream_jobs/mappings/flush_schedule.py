@@ -8,15 +8,19 @@ MQTT does not tell a subscriber the size of that window, and a short silence pro
 has many. So the size is learned from a long silence. From then on, a short one at that size causes a flush. The size is
 forgotten when the broker sends far more, and after WINDOW_TRUSTED_S, because the silence may have been a coincidence.
 
+While the session waits, the broker queues messages, and Mosquitto by default drops those beyond 1,000. So the faster
+the last messages came, the shorter the long silence is.
+
 Guarantees: rows never wait longer than `flush_interval_s`.
 
 Limits: a window of fewer than WINDOW_MESSAGES_MIN is not recognized. Learning a small window again and again takes
-under 1 % of the time.
+under 1 % of the time. That many messages at once look like a full window, so each such burst is flushed.
 """
 
 from __future__ import annotations
 
 import math
+from collections import deque
 
 __all__ = ["FlushSchedule"]
 
@@ -25,6 +29,8 @@ LARGE_FLUSH_MESSAGES = 500
 """This many messages are worth a flush, so a larger window does not have to be learned."""
 SHORT_SILENCE_S = 0.01
 LONG_SILENCE_S = 0.25
+QUEUED_MESSAGES = 200
+"""A long silence ends once this many messages would have arrived at the pace of the last ones."""
 WINDOW_TRUSTED_S = 30.0
 
 
@@ -34,10 +40,11 @@ class FlushSchedule:
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
         # The silence must fit into an interval, or the regular flush would always end it.
-        self._long_silence_s = min(LONG_SILENCE_S, interval_s / 2)
+        self._silence_max_s = min(LONG_SILENCE_S, interval_s / 2)
         self._deadline_s = math.inf
         self._silent_since_s = math.inf
         """The time of the last message that took a place in the window, if one has arrived since the last flush."""
+        self._arrivals_s: deque[float] = deque(maxlen=WINDOW_MESSAGES_MIN)
         self._window = 0
         self._trusted_until_s = -math.inf
 
@@ -47,6 +54,7 @@ class FlushSchedule:
             self._deadline_s = now_s + self._interval_s
         if qos:
             self._silent_since_s = now_s
+            self._arrivals_s.append(now_s)
             # Less than twice the size proves nothing, because some brokers limit bytes instead of messages.
             if unacknowledged >= 2 * self._window:
                 self._trusted_until_s = -math.inf
@@ -61,7 +69,16 @@ class FlushSchedule:
 
     def on_flush(self, now_s: float, unacknowledged: int) -> None:
         """Record that all rows were flushed, which another session may have caused."""
-        if unacknowledged >= WINDOW_MESSAGES_MIN and now_s >= self._silent_since_s + self._long_silence_s:
+        silence_s = self._long_silence_s
+        is_long = silence_s > SHORT_SILENCE_S and now_s >= self._silent_since_s + silence_s
+        if is_long and unacknowledged >= WINDOW_MESSAGES_MIN:
             self._window = unacknowledged
             self._trusted_until_s = now_s + WINDOW_TRUSTED_S
         self._deadline_s = self._silent_since_s = math.inf
+
+    @property
+    def _long_silence_s(self) -> float:
+        if len(self._arrivals_s) < WINDOW_MESSAGES_MIN:
+            return self._silence_max_s
+        gap_s = (self._arrivals_s[-1] - self._arrivals_s[0]) / (WINDOW_MESSAGES_MIN - 1)
+        return min(self._silence_max_s, max(SHORT_SILENCE_S, QUEUED_MESSAGES * gap_s))

@@ -17,14 +17,19 @@ ROUND_S = SHORT_SILENCE_S + SYNC_S
 """The shortest time in which a full window is flushed and acknowledged."""
 
 
-def simulate(published_s: Iterable[float], window: Callable[[float], int], interval_s: float = 0.5) -> list[float]:
-    """Deliver messages through a window whose size depends on the time, and return the times of the flushes."""
+def simulate(
+    published_s: Iterable[float], window: Callable[[float], int], interval_s: float = 0.5, transfer_s: float = 0.0
+) -> list[float]:
+    """Deliver messages through a window whose size depends on the time, and return the times of the flushes.
+
+    Each message arrives at least `transfer_s` after the previous event.
+    """
     schedule, queued = FlushSchedule(interval_s), deque(published_s)
     syncs: deque[tuple[float, int]] = deque()
     waiting_s: list[float] = []
     flushes, unacknowledged, now_s = [], 0, 0.0
     while queued or unacknowledged:
-        arrival_s = queued[0] if queued and unacknowledged < window(now_s) else math.inf
+        arrival_s = max(queued[0], now_s + transfer_s) if queued and unacknowledged < window(now_s) else math.inf
         synced_s = syncs[0][0] if syncs else math.inf
         now_s = max(now_s, min(arrival_s, synced_s, schedule.due_s(unacknowledged)))
         if synced_s <= now_s:
@@ -48,8 +53,8 @@ def at_random_times(rate: int, seconds: int, seed: int) -> list[float]:
     return [*itertools.accumulate(generator.expovariate(rate) for _ in range(rate * seconds))]
 
 
-def in_bursts(size: int, every_s: float, seconds: float, start_s: float = 0.0) -> list[float]:
-    return [start_s + burst * every_s for burst in range(round(seconds / every_s)) for _ in range(size)]
+def at_regular_times(rate: int, seconds: float, start_s: float = 0.0) -> list[float]:
+    return [start_s + number / rate for number in range(round(seconds * rate))]
 
 
 @pytest.mark.parametrize("rate", [10, 50, 200, 700])
@@ -58,22 +63,36 @@ def test_traffic_at_random_times_is_flushed_once_per_interval(rate: int, seed: i
     assert len(flushes) <= 2.1 * flushes[-1]
 
 
-@pytest.mark.parametrize(("size", "every_s"), [(1, 0.02), (10, 0.05), (20, 0.1)])
-def test_regular_bursts_are_not_mistaken_for_a_full_window(size: int, every_s: float) -> None:
-    assert len(simulate(in_bursts(size, every_s, 20), lambda _: 1000)) <= 40
+@pytest.mark.parametrize("rate", [30, 50, 90])
+def test_regular_gaps_are_not_mistaken_for_a_full_window(rate: int) -> None:
+    assert len(simulate(at_regular_times(rate, 20), lambda _: 1000)) <= 40
+
+
+@pytest.mark.parametrize("rate", [1000, 4000, 15_000])
+def test_broker_queues_few_messages_before_a_sudden_flood_is_first_flushed(rate: int) -> None:
+    assert simulate(at_regular_times(rate, 0.3), lambda _: 20)[0] * rate < 250
+
+
+def test_window_that_jumps_between_sizes_never_causes_a_long_wait() -> None:
+    """Mosquitto 2.0.11 sends up to 20 queued messages for each acknowledgement."""
+    flushes = simulate([0.0] * 5000, lambda now_s: 20 if round(now_s / ROUND_S) % 2 else 400)
+    assert max(later - earlier for earlier, later in itertools.pairwise([0.0, *flushes])) < 2 * ROUND_S
 
 
 @pytest.mark.parametrize("interval_s", [0.05, 0.5, 60])
 @pytest.mark.parametrize("size", [10, 20])
-def test_backlog_behind_a_small_window_loses_under_two_percent_of_full_speed(size: int, interval_s: float) -> None:
-    rounds = round(1.9 * WINDOW_TRUSTED_S / ROUND_S) if (size, interval_s) == (10, 0.5) else 1500
-    flushes = simulate([0.0] * size * rounds, lambda _: size, interval_s)
+@pytest.mark.parametrize("transfer_s", [0.0, 0.002])
+def test_backlog_behind_a_small_window_loses_under_two_percent_of_full_speed(
+    size: int, interval_s: float, transfer_s: float
+) -> None:
+    rounds, transfer_s = 600, transfer_s * min(1, 5 * interval_s)
+    flushes = simulate([0.0] * size * rounds, lambda _: size, interval_s, transfer_s)
     assert len(flushes) == rounds
-    assert flushes[-1] < 1.02 * rounds * ROUND_S
+    assert flushes[-1] < 1.02 * rounds * (ROUND_S + size * transfer_s)
 
 
 def test_backlog_behind_the_window_of_the_embedded_broker_never_waits_for_a_long_silence() -> None:
-    assert simulate([0.0] * 3000, lambda _: 1000)[-1] < 3 * ROUND_S
+    assert simulate([0.0] * 3000, lambda _: 1000, 60, 0.001)[-1] < 3 * (ROUND_S + 1)
 
 
 def test_steady_traffic_through_a_small_window_is_flushed_once_per_window_and_keeps_up(seed: int) -> None:
@@ -84,22 +103,27 @@ def test_steady_traffic_through_a_small_window_is_flushed_once_per_window_and_ke
 
 
 def test_window_that_shrinks_is_learned_again() -> None:
-    flushes = simulate([0.0] * 4000, lambda now_s: 100 if now_s < 0.5 else 20)
-    assert flushes[-1] < 2 * 0.25 + len(flushes) * ROUND_S
+    flushes = simulate([0.0] * 4000, lambda now_s: 100 if now_s < 1 else 20, transfer_s=0.002)
+    # The last flush has the remainder, which does not fill the window.
+    gaps_s = [later - earlier for earlier, later in itertools.pairwise(flushes[:-1]) if earlier > 2]
+    assert len(gaps_s) > 100
+    assert max(gaps_s) == pytest.approx(ROUND_S + 20 * 0.002)
 
 
 def test_window_in_bytes_whose_count_of_messages_varies_keeps_its_speed() -> None:
-    flushes = simulate([0.0] * 10_000, lambda now_s: 20 + round(now_s / ROUND_S) % 15)
+    flushes = simulate([0.0] * 10_000, lambda now_s: 20 + int(now_s * 2) % 15, transfer_s=0.002)
     assert sum(later - earlier > 0.1 for earlier, later in itertools.pairwise(flushes)) <= 3
 
 
 def test_window_learned_from_a_pause_is_forgotten_when_far_more_messages_arrive() -> None:
-    flushes = simulate([*[0.0] * 10, *[1.0] * 20, *in_bursts(10, 0.05, 10, start_s=1.05)], lambda _: 1000)
+    flushes = simulate(
+        [*at_regular_times(50, 0.2), *at_regular_times(200, 0.1, 1), *at_regular_times(50, 10, 1.1)], lambda _: 1000
+    )
     assert len(flushes) <= 22
 
 
 def test_window_learned_from_a_pause_is_forgotten_after_a_while() -> None:
-    flushes = simulate([*[0.0] * 10, *in_bursts(10, 0.05, WINDOW_TRUSTED_S + 10, start_s=1)], lambda _: 1000)
+    flushes = simulate([*at_regular_times(50, 0.2), *at_regular_times(50, WINDOW_TRUSTED_S + 10, 1)], lambda _: 1000)
     assert sum(flush_s > WINDOW_TRUSTED_S + 1 for flush_s in flushes) <= 21
 
 

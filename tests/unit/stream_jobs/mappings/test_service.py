@@ -131,6 +131,7 @@ def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(servi
     def fill_window() -> None:
         session.acknowledgements.on_connect(session_present=False)
         for number in range(1, 21):
+            clock.advance(0.005)
             service._on_message(session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False))
 
     fill_window()
