@@ -38,6 +38,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from paho.mqtt.client import Client
@@ -177,9 +178,11 @@ def use_stack(directory: Path) -> Iterator[None]:
     def get(path: str) -> http.client.HTTPResponse:
         connection = http.client.HTTPConnection("127.0.0.1", files["console"]["port"], timeout=300)
         connection.request("GET", path, headers={"Connection": "close"})
-        response = connection.getresponse()
-        assert response.status == 200, response.read()
-        return response
+        return connection.getresponse()
+
+    def is_answered(path: str) -> bool:
+        with get(path) as response:
+            return response.status == 200  # On a busy machine, the first query may exceed the console's time limit.
 
     sender = threading.Thread(target=send, daemon=True)
     sender.start()
@@ -187,7 +190,7 @@ def use_stack(directory: Path) -> Iterator[None]:
         until(lambda: has_results(opened.snapshot()), 120, "results of all jobs")
     chart = f"series?device=room-0&from={time.time() - 3600}&to={time.time()}"
     for path in ("devices", "values", chart, "jobs", "alarms"):
-        get(f"/api/{path}").read()
+        until(partial(is_answered, f"/api/{path}"), 300, f"an answer to /api/{path}")
     with get("/api/live"):  # The socket's buffer holds the events of several minutes.
         yield
     stopping.set()
