@@ -99,7 +99,7 @@ def refresh_without_holding(
     Results are frozen up to the cutoffs in `retentions`. Raise RejectError if the query cannot run at all.
     """
     refresh = _Refresh(context, snapshot, entry)
-    refresh._compute_with_plan(plan, retentions, cuts)  # noqa: SLF001 - of this module
+    refresh.compute_with_plan(plan, retentions, cuts)
     refresh.progress = replace(refresh.progress, keep_from={})
     refresh.commit()
     return refresh.progress
@@ -127,7 +127,7 @@ class _Refresh:
             if refusal := find_refusal(plan, self._stored, retentions):
                 self.progress = replace(self.progress, error=f"paused: {refusal}")
             elif not plan.missing:
-                self._compute_with_plan(plan, retentions, cuts)
+                self.compute_with_plan(plan, retentions, cuts)
         except RejectError as error:
             self._replacement = Replacement()
             self.has_queried = self.has_failed = True
@@ -145,7 +145,7 @@ class _Refresh:
         commit_replacements(self._context.lake, {table: self._replacement}, links)
         return True
 
-    def _compute_with_plan(self, plan: Plan, retentions: Mapping[str, Retention], cuts: list[int]) -> None:
+    def compute_with_plan(self, plan: Plan, retentions: Mapping[str, Retention], cuts: list[int]) -> None:
         if self.progress.definition != plan.fingerprint:
             self._start_definition(plan, retentions)
             cuts.clear()

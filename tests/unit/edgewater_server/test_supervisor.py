@@ -68,11 +68,11 @@ def test_slow_start_is_reported_with_what_the_child_waits_for(world: World, monk
     # Each is ready once the wait has been reported.
     world.supervisor.start(world.service("slow"))
     world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: world.told)
-    assert world.told == ["waiting for slow to be ready"]
+    assert {*world.told} == {"waiting for slow to be ready"}  # It is repeated if the child starts slowly.
     (world.run_dir / "slow.json").write_text(
         json.dumps({"pid": world.supervisor.services["slow"].process.pid, "waiting_for": "the lake"})  # type: ignore[union-attr]
     )
-    world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: len(world.told) > 1)
+    world.supervisor.wait_ready("slow", DEADLINE_S, lambda _status: "the lake" in world.told[-1])
     assert world.told[-1] == "waiting for slow, which is waiting for the lake"
     with pytest.raises(StopError, match="slow was not ready"):
         world.supervisor.wait_ready("slow", 0.1, lambda _status: False)
