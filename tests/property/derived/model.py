@@ -190,7 +190,9 @@ class Model:
         """Return True if the manual allows refusing or pausing a definition with this reason."""
         known = self.oracle.tables.get(definition.name)
         if "a stored column keeps its type" in reason:  # A dropped table is only emptied, so it keeps its columns.
-            return any(("::DATE" in sql) != ("::DATE" in definition.sql) for sql in self._dropped[definition.name])
+            return any(
+                _list_odd_types(sql) != _list_odd_types(definition.sql) for sql in self._dropped[definition.name]
+            )
         if "results with other windows" in reason:
             has_changed = known is not None and _list_windows(known.definition) != _list_windows(definition)
             return known is not None and known.horizon > NEVER and (has_changed or definition.name in self._reshaped)
@@ -459,6 +461,11 @@ def _identify(row: Row) -> tuple[object, ...]:
 
 def _reads_neighbors(definition: op.Definition) -> bool:
     return bool(re.search(r"lag\(|ROWS|ASOF", definition.sql))
+
+
+def _list_odd_types(sql: str) -> list[str]:
+    """Return the expressions that give a column another type than it has in other templates."""
+    return [expression for expression in ("::DATE", "lag(device)") if expression in sql]
 
 
 def _list_windows(definition: op.Definition) -> list[str]:

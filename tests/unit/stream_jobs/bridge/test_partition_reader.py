@@ -47,7 +47,7 @@ def answer_with_faults(world: BridgeWorld) -> None:
             world.log.starts += 1
         elif chance < 0.065:
             producer.lose(rng)
-        elif chance < 0.09:
+        elif chance < 0.09 and producer.waiting[0].done is not None:  # An abandoned append has no callback.
             request = producer.waiting[0]
             request.done = without_time(request.done, with_offset=rng.random() < 0.5)
         else:

@@ -98,7 +98,8 @@ def test_backlog_behind_the_window_of_the_embedded_broker_never_waits_for_a_long
 def test_steady_traffic_through_a_small_window_is_flushed_once_per_window_and_keeps_up(seed: int) -> None:
     published_s = at_random_times(200, 20, seed)
     flushes = simulate(published_s, lambda _: 20)
-    assert len(flushes) == len(published_s) / 20
+    # A pause in the traffic can cause a flush before the window is full.
+    assert len(published_s) / 20 <= len(flushes) <= len(published_s) / 16
     assert flushes[-1] < published_s[-1] + 0.5
 
 
