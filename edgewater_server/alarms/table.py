@@ -15,6 +15,7 @@ from edgewater.errors import RejectError
 from lake.commits import Commits
 from lake.snapshot import Snapshot
 from lake.tables.schema import MERGE_RULE_KEY
+from lake.user_transactions.commit import publish_all
 
 __all__ = ["ALARMS", "MESSAGES", "SCHEMA", "TIME", "acknowledge_alarm", "list_alarms", "merged_column", "mute_alarm"]
 
@@ -82,6 +83,7 @@ def mute_alarm(lake: Commits, number: int, seconds: float) -> None:
 
 
 def _update_alarm(lake: Commits, number: int, **values: Any) -> None:
+    publish_all(lake)  # A notification is sent as soon as its alarm is committed, which can be before it is visible.
     snapshot = lake.snapshot()
     if ALARMS not in snapshot.tables or not len(snapshot.query(f"FROM {ALARMS} WHERE alarm = ?", [number])):
         raise RejectError(f"there is no alarm {number}; `edgewater alarms list` shows the numbers")
