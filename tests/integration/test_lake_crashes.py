@@ -11,6 +11,7 @@ import pytest
 
 import lake
 from edgewater.errors import StopError
+from tests.integration.test_lake_summary_crashes import SUMMARY_POINTS
 from tests.integration.test_lake_transfers import KILLED_AT
 from tests.integration.test_lake_upkeep_crashes import KILLS
 from tests.kit.lake_kills import Counts, Forks, crash_points, forks, killed
@@ -157,6 +158,6 @@ def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Pat
 
 
 def test_every_crash_point_in_the_lake_source_is_covered_by_a_kill_test() -> None:
-    known = {point.partition(":")[0] for points in (POINTS, KILLED_AT, *KILLS) for point in points}
+    known = {point.partition(":")[0] for points in (POINTS, KILLED_AT, SUMMARY_POINTS, *KILLS) for point in points}
     assert known == crash_points()
     print(f"figure: lake: {len(known)} crash points in its source, each killed at")

@@ -7,6 +7,7 @@ const EXAMPLES = [
   ["Daily means", "SELECT time_bucket(INTERVAL 24 HOUR, hour) AS day, device, name, sum(sum) / sum(count) AS mean\nFROM readings_1h\nWHERE hour >= current_date - 30\nGROUP BY ALL\nORDER BY ALL"],
   ["Dead letters", "SELECT received_at, device, reason\nFROM dead_letters\nORDER BY received_at DESC\nLIMIT 100"],
 ];
+const VIEWS = ["latest", "readings_1h", "wide"];
 const form = $("#ask"), box = form.sql, linkedSql = new URLSearchParams(location.search).get("sql");
 let wantsChart = new URLSearchParams(location.search).has("chart"); // Show a chart, if the result has a time column and numbers.
 let names = ["readings", "readings_1h", "readings_1m", "readings_text", "wide"], tables = names, completions = [], latestRequest = 0;
@@ -30,7 +31,7 @@ function show(result) {
   const { columns, rows, chart } = result, rowCount = result.more ? `More than ${num(result.count)} rows` : count(result.count, "row"), asChart = wantsChart && chart.plots.length;
   const viewSwitch = chart.plots.length ? h("span.choice.end", { role: "group", "aria-label": "Show as" }, [["Table", false], ["Chart", true]].map(([name, isChart]) => h("button", { type: "button", "aria-pressed": String(isChart === Boolean(asChart)), onclick: () => { wantsChart = isChart; address(); show(result); } }, name))) : "";
   fill("#answer", h("div.bar", {}, h("h2", {}, rowCount), h("span.soft", {}, `in ${num(result.seconds, 2)} s, as of transaction ${num(result.transaction)}`), viewSwitch, h("button" + (viewSwitch ? "" : ".end"), { type: "button", onclick: download }, "CSV")),
-    asChart ? lines(chart, result.count) : h("div.wide", { tabindex: "0", role: "region", "aria-label": "Result" }, table("Result", columns.map(({ name, number }, i) => ({ head: safeText(name), num: number, cell: (row) => (name === "device" && row[i] ? deviceLink(row[i]) : safeText(row[i])) })), rows, tables.length > 1 ? "No rows match." : ["No device has sent anything yet. ", h("a", { href: "./" }, "Show the first steps")], false)),
+    asChart ? lines(chart, result.count) : h("div.wide", { tabindex: "0", role: "region", "aria-label": "Result" }, table("Result", columns.map(({ name, number }, i) => ({ head: safeText(name), num: number, cell: (row) => (name === "device" && row[i] ? deviceLink(row[i]) : safeText(row[i])) })), rows, tables.some((name) => !VIEWS.includes(name)) ? "No rows match." : ["No device has sent anything yet. ", h("a", { href: "./" }, "Show the first steps")], false)),
     !asChart && result.count > rows.length ? h("p.soft", {}, `Showing the first ${num(rows.length)}. The CSV download has all rows.`) : "");
 }
 /** Draw one plot per numeric column, with a line for each combination of string values. The plots share their time axis. */
@@ -76,7 +77,7 @@ box.addEventListener("keydown", (event) => {
   if (event.key === "Escape") completions = [];
 });
 form.addEventListener("submit", (event) => { event.preventDefault(); run(); });
-data("tables").then((result) => { tables = [...new Set([...Object.keys(result), "readings_1h", "wide"])]; names = [...new Set([...tables, ...Object.values(result).flat()])]; showCompletions(); }, () => {});
+data("tables").then((result) => { tables = [...new Set([...Object.keys(result), ...VIEWS])]; names = [...new Set([...tables, ...Object.values(result).flat()])]; showCompletions(); }, () => {});
 box.value = linkedSql || EXAMPLES[0][1];
 tabs(); showCompletions();
 if (linkedSql) fill("#answer", h("p.soft", {}, "This query came from a link. Review it before you run it.")); else run();

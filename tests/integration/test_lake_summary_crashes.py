@@ -1,0 +1,37 @@
+"""Kill maintenance while it writes the summary of a data file."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+import lake
+from lake.maintenance.summary_writer import ROWS_MIN
+from lake.stores import paths
+from tests.kit.processes import edgewater
+from tests.kit.wait import DEADLINE_S
+
+pytestmark = pytest.mark.long
+
+SUMMARY_POINTS = ["lake.summary.before_link", "lake.summary.after_link", "lake.summary.after_sync"]
+
+
+@pytest.mark.parametrize("point", SUMMARY_POINTS)
+def test_latest_is_right_after_a_kill_and_the_next_run_leaves_one_summary(tmp_path: Path, point: str) -> None:
+    directory = tmp_path / "lake"
+    rows = {"ts": pa.array(range(ROWS_MIN), pa.timestamp("us", tz="UTC")), "value": [*map(float, range(ROWS_MIN))]}
+    with lake.open(directory, create=True) as here:
+        here.commit({"readings": pa.table(rows | {"device": ["a", "b"] * (ROWS_MIN // 2), "name": ["t"] * ROWS_MIN})})
+    command = edgewater("lake", "maintain", "--once", "--dir", directory)
+    for crash_point, status in (({"EDGEWATER_CRASH_POINT": point}, -signal.SIGKILL), ({}, 0)):
+        finished = subprocess.run(command, env=os.environ | crash_point, timeout=DEADLINE_S, check=False)
+        assert finished.returncode == status
+        with lake.open(directory) as here:
+            values = here.query("SELECT value FROM latest ORDER BY device").arrow()["value"].to_pylist()
+        assert values == [ROWS_MIN - 2, ROWS_MIN - 1]
+    assert len([*(directory / paths.summary_folder("readings")).glob("*.parquet")]) == 1
