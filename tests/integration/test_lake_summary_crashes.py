@@ -13,12 +13,17 @@ import pytest
 import lake
 from lake.maintenance.summary_writer import ROWS_MIN
 from lake.stores import paths
+from tests.kit.lake_keeper import ClockAhead, keep
 from tests.kit.processes import edgewater
 from tests.kit.wait import DEADLINE_S
 
 pytestmark = pytest.mark.long
 
 SUMMARY_POINTS = ["lake.summary.before_link", "lake.summary.after_link", "lake.summary.after_sync"]
+
+
+def _read_latest(here: lake.Lake) -> list[float]:
+    return here.query("SELECT value FROM latest ORDER BY device").arrow()["value"].to_pylist()
 
 
 @pytest.mark.parametrize("point", SUMMARY_POINTS)
@@ -28,10 +33,10 @@ def test_latest_is_right_after_a_kill_and_the_next_run_leaves_one_summary(tmp_pa
     with lake.open(directory, create=True) as here:
         here.commit({"readings": pa.table(rows | {"device": ["a", "b"] * (ROWS_MIN // 2), "name": ["t"] * ROWS_MIN})})
     command = edgewater("lake", "maintain", "--once", "--dir", directory)
-    for crash_point, status in (({"EDGEWATER_CRASH_POINT": point}, -signal.SIGKILL), ({}, 0)):
-        finished = subprocess.run(command, env=os.environ | crash_point, timeout=DEADLINE_S, check=False)
-        assert finished.returncode == status
-        with lake.open(directory) as here:
-            values = here.query("SELECT value FROM latest ORDER BY device").arrow()["value"].to_pylist()
-        assert values == [ROWS_MIN - 2, ROWS_MIN - 1]
+    killed = subprocess.run(command, env=os.environ | {"EDGEWATER_CRASH_POINT": point}, timeout=DEADLINE_S, check=False)
+    assert killed.returncode == -signal.SIGKILL
+    with lake.open(directory, clock=ClockAhead(0.1)) as here:  # The lease of the killed process has expired by then.
+        assert _read_latest(here) == [ROWS_MIN - 2, ROWS_MIN - 1]
+        keep(here._commits.maintenance())
+        assert _read_latest(here) == [ROWS_MIN - 2, ROWS_MIN - 1]
     assert len([*(directory / paths.summary_folder("readings")).glob("*.parquet")]) == 1
