@@ -45,6 +45,7 @@ COVERED_BY = {
     "lake.lease.": "tests/integration/test_lake_crashes.py",
     "lake.prepare.after_rest": "tests/integration/test_lake_transfers.py",
     "lake.probe.": "tests/faults/test_store_points.py",
+    "lake.summary.": "tests/integration/test_lake_summary_crashes.py",
     "lake.vacuum.": "tests/integration/test_lake_upkeep_crashes.py",
     "log.compaction.": "tests/integration/test_log_compaction.py",
     "log.start.": "tests/integration/test_log_points.py",
