@@ -128,9 +128,9 @@ def publish_json(directory: Path, rate: int) -> Iterator[None]:
 
 
 def measure(python: str, rate: int, seconds: float, after_s: float, *, as_json: bool) -> bool:
-    """Print the row of one rate; whether all rows landed."""
-    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, disk(Path(name), IMAGE_BYTES) as found:
-        folder, written = found
+    """Print the figures for one rate, and return True if all rows reached the lake."""
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, disk(Path(name), IMAGE_BYTES) as volume:
+        folder, written = volume
         (folder / "boiler.py").write_text(FUNCTION.format(rate=rate))
         place = folder / "data" / "lake"
         (folder / "site.toml").write_text(MAPPING)

@@ -301,12 +301,12 @@ def find_wrong_rows(place: Path, sender: Sender, jobs: Sequence[str]) -> list[st
         for table in ("readings", *(f"soak_{name}" for name in jobs)):
             columns, condition, expected = checks[table]
             try:
-                (found,) = here.query(f"SELECT {columns} FROM {table} WHERE {condition}").dicts()  # noqa: S608 - constants
+                (actual,) = here.query(f"SELECT {columns} FROM {table} WHERE {condition}").dicts()  # noqa: S608 - constants
             except EdgewaterError as error:  # A job's table exists only after its first result.
                 wrong.append(f"{table}: {error}")
                 continue
-            if list(found.values()) != expected:
-                wrong.append(f"{table} has {found}, expected {expected}")
+            if list(actual.values()) != expected:
+                wrong.append(f"{table} has {actual}, expected {expected}")
     return wrong
 
 

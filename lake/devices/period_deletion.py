@@ -110,7 +110,7 @@ def _match_streams(snapshot: Snapshot) -> dict[str, str]:
 
 
 def _find_expired_hours(snapshot: Snapshot, period: DevicePeriod) -> DevicePeriod | None:
-    """Return the starts of the stored hours within `period` that no longer follow their minutes, or None."""
+    """Return the starts of the stored hours within `period` whose minutes have expired, or None."""
     end_us = min(to_microseconds(period.end) // _HOUR_US * _HOUR_US, find_expired_hours_end(snapshot))
     if STORED_HOURS not in snapshot.tables or end_us <= to_microseconds(period.start):
         return None

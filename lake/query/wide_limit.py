@@ -92,7 +92,7 @@ def _describe(
     nodes = walk_syntax_tree([expressions, select["where_clause"]])
     _require(not any(node.get("class") in _UNSUPPORTED_EXPRESSIONS for node in nodes))
     if _freeze_current_time(select["where_clause"], columns, now_us):
-        # Any other use of the clock would no longer agree with the filter's.
+        # The filter has a fixed time, so any other use of the clock would disagree with it.
         _require(is_deterministic(root))
         sql = format_query(root)
     scope = _Scope(select, columns)

@@ -109,8 +109,8 @@ class _Table:
 
     def list_ranges(self) -> list[TimeRange]:
         """Return the ranges of the files and of the uncommitted rows."""
-        held = [] if self.relation.rows is None else [measure_time_range(self.relation.rows["ts"])]
-        return [*self.ranges.values(), *held]
+        uncommitted = [] if self.relation.rows is None else [measure_time_range(self.relation.rows["ts"])]
+        return [*self.ranges.values(), *uncommitted]
 
     def list_files(self, low_us: int, high_us: int) -> list[str]:
         """Return the files that may have rows from `low_us` to `high_us`."""

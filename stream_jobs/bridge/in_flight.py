@@ -60,7 +60,7 @@ class InFlightWindow(Wakeup):
 
     @property
     def half_full(self) -> bool:
-        """Whether half of a limit is reached."""
+        """Return True if the appends in flight have reached half of the byte or record limit."""
         return 2 * self.bytes >= self._bytes_max or 2 * self.records >= self._records_max
 
     @property
