@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from edgewater.protocol.streams import CLOCK_CORRECTIONS, READINGS
 from lake.derived.catalog import find_owners
 from lake.derived.hours_definition import find_expired_hours_end
+from lake.derived.plan import HOUR_US
 from lake.maintenance.retention_policy import find_time_column
 from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTES
@@ -34,7 +35,6 @@ __all__ = ["DevicePeriod", "count_period_rows", "delete_period"]
 TIMEOUT_S = 120.0
 
 _MINUTE = timedelta(minutes=1)
-_HOUR_US = 3_600_000_000
 _STREAM_COLUMNS = {"device", "epoch", "seq", "row", "function", "received_at"}
 """The columns by which a table is recognized as storing a stream."""
 
@@ -111,7 +111,7 @@ def _match_streams(snapshot: Snapshot) -> dict[str, str]:
 
 def _find_expired_hours(snapshot: Snapshot, period: DevicePeriod) -> DevicePeriod | None:
     """Return the starts of the stored hours within `period` whose minutes have expired, or None."""
-    end_us = min(to_microseconds(period.end) // _HOUR_US * _HOUR_US, find_expired_hours_end(snapshot))
+    end_us = min(to_microseconds(period.end) // HOUR_US * HOUR_US, find_expired_hours_end(snapshot))
     if STORED_HOURS not in snapshot.tables or end_us <= to_microseconds(period.start):
         return None
     return DevicePeriod(period.device, period.start, to_datetime(end_us))
