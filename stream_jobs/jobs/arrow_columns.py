@@ -245,7 +245,17 @@ class _DictionaryBuilder:
         return self._mappings[names]
 
     def build_array(self, codes: Any) -> Any:
-        return pa.DictionaryArray.from_arrays(codes, pa.array(list(self.codes), pa.string()), safe=False)
+        return _build_dictionary_array(codes, list(self.codes))
+
+
+def _build_dictionary_array(codes: Any, entries: list[str]) -> Any:
+    """Build a dictionary array from int32 `codes` whose non-null values have been checked."""
+    if codes.null_count:
+        # When Arrow merges dictionaries, it also looks up the codes of null rows, and does not check their bounds.
+        codes = pa.Array.from_buffers(
+            pa.int32(), len(codes), [codes.is_valid().buffers()[1], codes.fill_null(0).buffers()[1]]
+        )
+    return pa.DictionaryArray.from_arrays(codes, pa.array(entries, pa.string()), safe=False)
 
 
 def _build_string_column(parts: list[Column], type_name: str) -> Any:
@@ -359,4 +369,4 @@ def _repeat_strings(values: list[T], counts: list[int], format_value: Callable[[
     numbers = _repeat_packed(pa.int32(), map(codes.__getitem__, values), counts)
     if len(texts) < len(codes):
         numbers = pc.if_else(pc.less(numbers, 0), pa.scalar(None, pa.int32()), numbers)
-    return pa.DictionaryArray.from_arrays(numbers, pa.array(texts, pa.string()), safe=False)
+    return _build_dictionary_array(numbers, texts)

@@ -179,3 +179,11 @@ def test_declared_columns_are_reordered_and_mismatches_raise_decode_error() -> N
 def test_stream_with_reserved_unknown_or_no_columns_is_rejected(columns: StreamColumns, text: str) -> None:
     with pytest.raises(RejectError, match=text):
         check_stream_columns("s", columns)
+
+
+def test_codes_of_null_rows_are_zero_because_arrow_looks_them_up_when_it_merges_dictionaries() -> None:
+    sent = Column("d", "dictionary", 2, b"\1", (array("i", [0, 2**31 - 1]).tobytes(),), ("x",), 4)
+    table = build_arrow_table([batch([sent]), batch([sent], 2, function="f")], {"d": "dictionary"})
+    for name, values in {"d": ["x", None, "x", None], "function": [None, None, "f", "f"]}.items():
+        assert table[name].to_pylist() == values
+        assert table[name].chunk(0).indices.buffers()[1].to_pybytes()[:16] == bytes(16)
