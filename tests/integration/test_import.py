@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections import Counter
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import lake
+from edgewater.system.status_file import read_status
 from tests.kit.processes import Product, edgewater
 from tests.kit.running_stack import Running
 from tests.kit.wait import DEADLINE_S, until
@@ -49,12 +51,6 @@ def write(path: Path, rows: range) -> Counter[Reading]:
     return expected
 
 
-def reads(product: Product, path: Path) -> bool:
-    """Whether the process has the file open."""
-    assert product.alive, product.tail()
-    return any(each.exists() and each.samefile(path) for each in Path(f"/proc/{product.pid}/fd").iterdir())
-
-
 def in_lake(up: Running, count: int) -> Counter[Reading]:
     """Wait until the lake has `count` rows, and return its readings."""
     until(lambda: up.rows() >= count, 2 * DEADLINE_S, f"{count} rows in the lake", poll_s=0.2)
@@ -74,10 +70,17 @@ def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up
         product.environment = {"EDGEWATER_CRASH_POINT": point}
         assert product.start().wait() == -signal.SIGKILL, product.tail()
     product.environment = {}
-    product.start()
-    until(lambda: reads(product, path), what="the file to be read")
-    product.signal(signal.SIGINT)
-    assert product.wait() == 130, product.tail()
+    # While the bridge is paused, the import cannot finish before the signal reaches it.
+    bridge_pid = read_status(up.directory / "run", "bridge")["pid"]
+    os.kill(bridge_pid, signal.SIGSTOP)
+    try:
+        said = len(product.stderr_path.read_bytes())
+        product.start()
+        until(lambda: b"no bridge answers" in product.stderr_path.read_bytes()[said:], what="the import to wait")
+        product.signal(signal.SIGINT)
+        assert product.wait() == 130, product.tail()
+    finally:
+        os.kill(bridge_pid, signal.SIGCONT)
     assert "run the same command to resume" in product.tail()
     assert product.start().wait(2 * DEADLINE_S) == 0, product.tail()
     assert in_lake(up, expected.total()) == expected
