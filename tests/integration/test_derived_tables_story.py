@@ -18,7 +18,7 @@ from edgewater.system.status_file import read_status
 from tests.kit.running_stack import Running
 from tests.kit.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.story, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 SETTINGS = """
 [worker]

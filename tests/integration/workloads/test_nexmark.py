@@ -16,7 +16,7 @@ import pytest
 
 from tests.integration.workloads.workload import START, Query, Row, Workload, split_into_deliveries
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 WINNING_BIDS = """
     SELECT a.id, a.item, a.seller, a.category, a.reserve, a.ts AS opened, a.expires, b.bidder, b.price, b.ts

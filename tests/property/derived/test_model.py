@@ -12,7 +12,7 @@ from tests.property.derived.scenarios import generate_scenario
 from tests.property.derived.templates import TEMPLATES
 from tests.simulation.lake_transaction.sabotages import edited
 
-CI_SEEDS = 16
+CI_SEEDS = 24
 
 
 @pytest.mark.slow
