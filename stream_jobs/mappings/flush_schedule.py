@@ -9,7 +9,8 @@ has many. So the size is learned from a long silence. From then on, a short one 
 forgotten when the broker sends far more, and after WINDOW_TRUSTED_S, because the silence may have been a coincidence.
 
 While the session waits, the broker queues messages, and Mosquitto by default drops those beyond 1,000. So the faster
-the last messages came, the shorter the long silence is.
+the last messages came, the shorter the long silence is. A flood that follows slow traffic fills the window before its
+pace shows. So at exactly Mosquitto's default window, a tenth of the interval is enough for a flush.
 
 Guarantees: rows never wait longer than `flush_interval_s`.
 
@@ -25,6 +26,9 @@ from collections import deque
 __all__ = ["FlushSchedule"]
 
 WINDOW_MESSAGES_MIN = 10
+DEFAULT_WINDOW_MESSAGES = 20
+DEFAULT_WINDOW_STOPS = 4
+"""The default window is learned when this many flushes in a row follow a silence at its size."""
 LARGE_FLUSH_MESSAGES = 500
 """This many messages are worth a flush, so a larger window does not have to be learned."""
 SHORT_SILENCE_S = 0.01
@@ -41,6 +45,9 @@ class FlushSchedule:
         self._interval_s = interval_s
         # The silence must fit into an interval, or the regular flush would always end it.
         self._silence_max_s = min(LONG_SILENCE_S, interval_s / 2)
+        # This is twice the longest gap of regular traffic that reaches the default window within an interval.
+        self._default_window_silence_s = max(SHORT_SILENCE_S, 2 * interval_s / DEFAULT_WINDOW_MESSAGES)
+        self._default_window_stops = 0
         self._deadline_s = math.inf
         self._silent_since_s = math.inf
         """The time of the last message that took a place in the window, if one has arrived since the last flush."""
@@ -65,13 +72,18 @@ class FlushSchedule:
             return self._deadline_s
         at_window = self._silent_since_s < self._trusted_until_s and unacknowledged >= self._window
         silence_s = SHORT_SILENCE_S if at_window or unacknowledged >= LARGE_FLUSH_MESSAGES else self._long_silence_s
+        if unacknowledged == DEFAULT_WINDOW_MESSAGES:
+            silence_s = min(silence_s, self._default_window_silence_s)
         return min(self._deadline_s, self._silent_since_s + silence_s)
 
     def on_flush(self, now_s: float, unacknowledged: int) -> None:
         """Record that all rows were flushed, which another session may have caused."""
         silence_s = self._long_silence_s
         is_long = silence_s > SHORT_SILENCE_S and now_s >= self._silent_since_s + silence_s
-        if is_long and unacknowledged >= WINDOW_MESSAGES_MIN:
+        is_silent = now_s >= self._silent_since_s + self._default_window_silence_s
+        has_stopped = is_silent and unacknowledged == DEFAULT_WINDOW_MESSAGES
+        self._default_window_stops = self._default_window_stops + 1 if has_stopped else 0
+        if (is_long and unacknowledged >= WINDOW_MESSAGES_MIN) or self._default_window_stops >= DEFAULT_WINDOW_STOPS:
             self._window = unacknowledged
             self._trusted_until_s = now_s + WINDOW_TRUSTED_S
         self._deadline_s = self._silent_since_s = math.inf

@@ -27,6 +27,7 @@ from tests.kit.forked import run
 from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient, RawClient
 from tests.kit.processes import Product, edgewater
+from tests.kit.required import requires
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services
 from tests.kit.wait import DEADLINE_S, until
 
@@ -184,6 +185,30 @@ def test_mapping_killed_at_crash_point_loses_no_message_of_a_persistent_session(
     wanted = {(f"d{n % 3}", "readings", "mapping.numbers", "v", float(n)) for n in range(150)}
     assert wanted <= set(rows)
     assert max(rows.values()) <= 2
+
+
+@pytest.mark.long
+def test_mapping_does_not_stall_behind_the_default_window_of_mosquitto(
+    embedded_log: EmbeddedLog, tmp_path: Path
+) -> None:
+    messages, window = 900, 20
+    requires("mosquitto")
+    with Mosquitto(tmp_path / "mosquitto", in_flight_max=window) as broker:
+        # With this interval, only flushes for a full window can deliver the backlog.
+        process = mapping(tmp_path, broker.url, embedded_log, "--flush-interval-s", "60")
+        with process:
+            ready(process)
+            assert process.terminate() == 0
+        with MqttClient(broker.host, broker.port, "devices") as devices:
+            for number in range(messages):
+                devices.publish("sensors/a/v", str(number).encode())
+        with process:
+            until(lambda: status(process).get("received") == messages, what="the whole backlog")
+            assert process.terminate() == 0
+    # Each flush is one batch, and has about one window. Mosquitto 2.0.11 exceeds its window, which makes them fewer.
+    assert 2 <= status(process)["durable_batches"] <= 1.2 * messages / window
+    rows, _, _ = deduplicated(embedded_log)
+    assert rows == Counter(("a", "readings", "mapping.numbers", "v", float(number)) for number in range(messages))
 
 
 @pytest.mark.long

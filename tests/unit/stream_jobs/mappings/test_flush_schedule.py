@@ -73,6 +73,14 @@ def test_broker_queues_few_messages_before_a_sudden_flood_is_first_flushed(rate:
     assert simulate(at_regular_times(rate, 0.3), lambda _: 20)[0] * rate < 250
 
 
+@pytest.mark.parametrize("slow_messages", [9, 12, 19])
+def test_flood_that_follows_slow_traffic_does_not_overflow_the_default_queue_before_a_flush(slow_messages: int) -> None:
+    slow_s = at_regular_times(100, slow_messages / 100)
+    flood_from_s, rate = slow_s[-1] + 0.01, 15_000
+    first_flush_s = simulate([*slow_s, *at_regular_times(rate, 0.1, flood_from_s)], lambda _: 20)[0]
+    assert (first_flush_s - flood_from_s) * rate < 1000
+
+
 def test_window_that_jumps_between_sizes_never_causes_a_long_wait() -> None:
     """Mosquitto 2.0.11 sends up to 20 queued messages for each acknowledgement."""
     flushes = simulate([0.0] * 5000, lambda now_s: 20 if round(now_s / ROUND_S) % 2 else 400)
@@ -81,7 +89,7 @@ def test_window_that_jumps_between_sizes_never_causes_a_long_wait() -> None:
 
 @pytest.mark.parametrize("interval_s", [0.05, 0.5, 60])
 @pytest.mark.parametrize("size", [10, 20])
-@pytest.mark.parametrize("transfer_s", [0.0, 0.002])
+@pytest.mark.parametrize("transfer_s", [0.0, 0.002, 0.008])
 def test_backlog_behind_a_small_window_loses_under_two_percent_of_full_speed(
     size: int, interval_s: float, transfer_s: float
 ) -> None:
