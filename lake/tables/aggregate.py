@@ -28,13 +28,13 @@ import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
+from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import READINGS_1M
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
 __all__ = ["build_merge_sql", "is_mergeable", "partials_from"]
 
-_MINUTE_US = 60_000_000
 _INT64_MIN = -(1 << 63)
 _KEYS = ["minute", "device", "name"]
 _ORDER = ["ts", "epoch", "seq", "row"]
@@ -97,10 +97,10 @@ def _floor_to_minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
     """Round timestamps down to the minute. Integer arithmetic is ten times faster than `floor_temporal`."""
     microseconds = ts.cast(pa.int64())
     # Integer division truncates towards zero. Times before 1970 must round down instead, without overflowing 64 bits.
-    least = pc.max_element_wise(microseconds, _INT64_MIN + _MINUTE_US - 1, skip_nulls=False)
-    lowered = pc.subtract(least, _MINUTE_US - 1)
+    least = pc.max_element_wise(microseconds, _INT64_MIN + MINUTE_US - 1, skip_nulls=False)
+    lowered = pc.subtract(least, MINUTE_US - 1)
     shifted = pc.if_else(pc.less(microseconds, 0), lowered, microseconds)
-    return pc.multiply(pc.divide(shifted, _MINUTE_US), _MINUTE_US).cast(ts.type)
+    return pc.multiply(pc.divide(shifted, MINUTE_US), MINUTE_US).cast(ts.type)
 
 
 def _take_boundary_columns(rows: pa.Table, indices: pa.Array, end: str) -> dict[str, pa.ChunkedArray]:
