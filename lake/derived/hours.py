@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from lake.derived.hours_definition import HOURS_SQL, select_with_mean
+from lake.derived.hours_definition import HOURS_SQL, find_expired_hours_end, hours_outlive_minutes, select_with_mean
 from lake.derived.merging import Merger
 from lake.derived.plan import Plan
 from lake.derived.planner import plan_in_snapshot
@@ -51,7 +51,9 @@ def select_hours(snapshot: Snapshot) -> str:
         pending = replace(progress, processed=processed, invalid=(*progress.invalid, *progress.failed))
         changed = Merger(snapshot).find_changed(STORED_HOURS, slicer, pending)
     select = f"FROM {STORED_HOURS}"
-    if changed := clip_region(changed, progress.horizon):
+    # The horizon follows the expiry of minutes only at the next refresh.
+    frozen_end = find_expired_hours_end(snapshot) if hours_outlive_minutes(snapshot) else progress.horizon
+    if changed := clip_region(changed, frozen_end):
         is_changed = region_condition(changed, plan.time, plan.device)
         select += f" WHERE ({is_changed}) IS NOT TRUE UNION ALL BY NAME ({slicer.select(changed)})"
     return select_with_mean(select)

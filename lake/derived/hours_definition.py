@@ -1,4 +1,4 @@
-"""The SQL that defines the hourly rollup, and the names by which it is known (see `hours.py`)."""
+"""The SQL that defines the hourly rollup, and what a snapshot knows about its stored rows (see `hours.py`)."""
 
 from __future__ import annotations
 
@@ -8,12 +8,19 @@ from lake.derived.progress import Progress
 from lake.tables.minute_view import MINUTES
 from lake.tables.row_regions import time_literal
 from lake.tables.schema import HOURS, STORED_HOURS
-from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, clip_region, merge_spans
 
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
 
-__all__ = ["HOURS_SQL", "find_expired_hours_end", "is_hours_name_taken", "select_with_mean"]
+__all__ = [
+    "HOURS_SQL",
+    "find_expired_hours_end",
+    "find_pending_hours",
+    "hours_outlive_minutes",
+    "is_hours_name_taken",
+    "select_with_mean",
+]
 
 # Minutes often outlive their readings, and are never more rows.
 # time_bucket() fails near the ends of 64 bits, and one such row must not stop the rollup.
@@ -31,6 +38,23 @@ def select_with_mean(select: str) -> str:
 def is_hours_name_taken(snapshot: Snapshot) -> bool:
     """Return True if a user's table, or a table or view of a job, hides the view `readings_1h`."""
     return HOURS in {*snapshot.tables, *snapshot.saved_queries, *(entry.name for entry in snapshot.catalog)}
+
+
+def hours_outlive_minutes(snapshot: Snapshot) -> bool:
+    """Return True if the ages that maintenance has recorded keep hours longer than the rows that they sum up."""
+    tables = STORED_HOURS, snapshot.get_source(MINUTES)
+    hours_s, minutes_s = (snapshot.progress.read_retention(table).age_s for table in tables)
+    return hours_s is not None and minutes_s is not None and hours_s > minutes_s
+
+
+def find_pending_hours(snapshot: Snapshot) -> Region:
+    """Return the times whose stored hours may be out of date."""
+    progress = snapshot.progress.read_progress(STORED_HOURS)
+    if progress is None:
+        return EVERYTHING
+    sources = {MINUTES, snapshot.get_source(MINUTES)}
+    changes = [span for table in sources for span in snapshot.journal.find_changes(table, progress.processed)]
+    return clip_region(merge_spans((*progress.invalid, *progress.failed, *changes)), progress.horizon)
 
 
 def find_expired_hours_end(snapshot: Snapshot) -> int:

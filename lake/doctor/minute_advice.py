@@ -38,7 +38,7 @@ def advise_on_minutes(snapshot: Snapshot, now_us: int) -> str:
     saved, minutes, readings = count_bytes(stored, MINUTES), stored.rows(MINUTES), stored.rows(READINGS)
     if saved < SAVED_BYTES_MIN or not minutes <= readings <= minutes * READINGS_PER_ROW_MAX:
         return ""
-    if find_obstacle(snapshot) or _may_have_lone_minutes(snapshot, now_us):
+    if find_obstacle(snapshot, now_us) or _may_have_lone_minutes(snapshot, now_us):
         return ""
     return (
         f"{MINUTES} has about one row for each reading; as a view it would give the same answers and save "

@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError
 from edgewater.protocol.streams import READINGS
-from lake.derived.hours_definition import find_expired_hours_end
+from lake.derived.hours_definition import find_expired_hours_end, find_pending_hours
+from lake.derived.plan import HOUR_US
 from lake.derived.progress import REFRESH, Progress, Retention
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.tables.minute_view import MINUTES, is_view
 from lake.tables.row_regions import format_time
 from lake.tables.schema import HOURS, STORED_HOURS
-from lake.transaction_log.regions import BEFORE_ALL, EVERYTHING, Region, clip_region, merge_spans
+from lake.transaction_log.regions import BEFORE_ALL
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -32,8 +33,7 @@ SOURCE_ROWS_MIN = 100_000
 REFRESH_INTERVAL_S = 3600.0
 CHECK_INTERVAL_S = 300.0
 
-_HOUR_US = 3_600_000_000
-_PENDING_US_MAX = 6 * _HOUR_US
+_PENDING_US_MAX = 6 * HOUR_US
 """Changes to more time than this, as by an import, are stored at the next check, because they slow down readers."""
 
 
@@ -60,14 +60,14 @@ class HourlyRollup:
             is_taken = context.tables.get_table(HOURS) is not None
             if not is_taken or (context.read_progress().read_progress(table) or Progress()).horizon > BEFORE_ALL:
                 return ages[HOURS]
-        return ages.get(MINUTES)
+        return ages.get(self._find_source()) if ages else None
 
     def limit_cutoff(self, table: str, cutoff_us: int) -> int | None:
         """Return the time before which retention may delete rows of `table`, or None if it must ask again later."""
         if not self._outlives(table):
             return cutoff_us
-        pending = _find_pending(self._lake.snapshot(held=False))
-        if not pending or pending[0].start // _HOUR_US * _HOUR_US >= cutoff_us:
+        pending = find_pending_hours(self._lake.snapshot(held=False))
+        if not pending or pending[0].start // HOUR_US * HOUR_US >= cutoff_us:
             return cutoff_us
         if self._has_failed:
             age_us = (self.find_age(table) or 0) * 1_000_000
@@ -112,7 +112,11 @@ class HourlyRollup:
         age_s, hours_age_s = self.find_age(table), self.find_age(STORED_HOURS)
         if age_s is None or hours_age_s is None or hours_age_s <= age_s:
             return False
-        return table == (READINGS if is_view(self._lake.list_positions()) else MINUTES)
+        return table == self._find_source()
+
+    def _find_source(self) -> str:
+        """Return the table whose files hours are computed from."""
+        return READINGS if self._context.coordinator.read_state(lambda state: is_view(state.chains)) else MINUTES
 
     def _is_due(self, snapshot: Snapshot, now_s: float) -> bool:
         source = snapshot.get_source(MINUTES)
@@ -121,7 +125,7 @@ class HourlyRollup:
         # Only a refresh notices that an upgrade or another source has changed the plan.
         if self._refreshed_s is None or source != self._source:
             return True
-        pending_us = sum(span.end - span.start for span in _find_pending(snapshot))
+        pending_us = sum(span.end - span.start for span in find_pending_hours(snapshot))
         return pending_us > (0 if now_s >= self._refreshed_s + REFRESH_INTERVAL_S else _PENDING_US_MAX)
 
     def _refresh(self, snapshot: Snapshot) -> Progress:
@@ -147,13 +151,3 @@ class HourlyRollup:
         finally:
             close_cached_databases()  # They would keep their memory for an hour.
         return progress
-
-
-def _find_pending(snapshot: Snapshot) -> Region:
-    """Return the times whose stored hours may be out of date."""
-    progress = snapshot.progress.read_progress(STORED_HOURS)
-    if progress is None:
-        return EVERYTHING
-    sources = {MINUTES, snapshot.get_source(MINUTES)}
-    changes = [span for table in sources for span in snapshot.journal.find_changes(table, progress.processed)]
-    return clip_region(merge_spans((*progress.invalid, *progress.failed, *changes)), progress.horizon)

@@ -32,6 +32,7 @@ from lake.maintenance.hourly_rollup import HourlyRollup
 from lake.maintenance.retention_policy import check_view_retention, find_expired_files, find_time_column
 from lake.maintenance.table_cache import CachedTable
 from lake.tables.minute_view import is_view
+from lake.tables.schema import HOURS, STORED_HOURS
 from lake.tables.staging import stage
 from lake.transaction_log.invalidations import RETENTION_NOTE
 from lake.transaction_log.records import File
@@ -57,10 +58,9 @@ class RetentionEnforcer:
         """Delete some expired rows. Return a description, or None if there is nothing to delete now."""
         context = self._context
         now_s, now_us = context.clock.monotonic_s(), context.clock.time_us()
+        self._record_ages()
         for view in context.tables.list_tables():
             age_s = self._hours.find_age(view.name)
-            if view.name not in self._recorded:
-                self._record_age(view.name, age_s)
             if age_s is None or now_s < self._due_s.get(view.name, now_s) or find_time_column(view.columns) is None:
                 continue
             self._check_minute_view(view.name, now_s)
@@ -90,6 +90,14 @@ class RetentionEnforcer:
         except RejectError:
             self._due_s[table] = now_s + _INTERVAL_S
             raise
+
+    def _record_ages(self) -> None:
+        """Record all ages before any row expires. Hours with an age of their own may have no table yet."""
+        context = self._context
+        hours = [STORED_HOURS] if context.policy.retention_s.keys() & {HOURS, STORED_HOURS} else []
+        for table in (*hours, *(view.name for view in context.tables.list_tables())):
+            if table not in self._recorded:
+                self._record_age(table, self._hours.find_age(table))
 
     def _record_age(self, table: str, age_s: int | None) -> None:
         """Record the table's age if it has changed. This is done once, in case workers have different settings."""

@@ -3,7 +3,8 @@
 Each switch is one transaction. A writer that prepared a change to either table before it has to prepare it again.
 
 Guarantees: `kill -9` before the commit changes nothing. No minute is lost: the switch to the view is refused if the
-table counts a reading that `readings` lacks, unless the table's own retention has expired that minute.
+table counts a reading that `readings` lacks, unless the table's own retention has expired that minute. If hours
+are kept longer, it is also refused until the hours of such minutes are stored.
 
 Limits: that check reads both tables once, within `_LIMITS`. `minute_rebuild.py` has the limits of the way back.
 """
@@ -20,6 +21,8 @@ from edgewater.limits import MIB
 from edgewater.protocol.streams import READINGS
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
+from lake.derived.hours_definition import find_pending_hours, hours_outlive_minutes
+from lake.derived.plan import DAY_US, HOUR_US
 from lake.derived.progress import RETENTION, ProgressStore, Retention
 from lake.maintenance.retention_policy import minutes_outlive_readings
 from lake.query.engine import QueryLimits, run_query
@@ -28,7 +31,7 @@ from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.minute_view import MINUTE_US, MINUTES, VIEW_POSITION, Positions, encode_switch, get_last_switch
 from lake.tables.row_regions import format_time
-from lake.tables.schema import READINGS_1M, get_builtin_columns
+from lake.tables.schema import HOURS, READINGS_1M, get_builtin_columns
 from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal, stage
 from lake.transaction_log.coordinator import AbortedError, Coordinator
 from lake.transaction_log.log_state import LogState
@@ -43,7 +46,6 @@ if TYPE_CHECKING:
 
 __all__ = ["MinuteSwitch", "find_kept_from", "find_obstacle"]
 
-_DAY_US = 86_400_000_000
 _LIMITS = QueryLimits(None, 256 * MIB, 1)
 
 
@@ -70,7 +72,7 @@ class MinuteSwitch:
                 return None
             # After a conflict with a worker or with compaction, the long check need not be repeated.
             if not snapshot.minutes_are_view and checked != (retentions := _get_retention_numbers(snapshot.positions)):
-                if obstacle := find_obstacle(snapshot) or _find_lone_minutes(snapshot, now_us):
+                if obstacle := find_obstacle(snapshot, now_us) or _find_lone_minutes(snapshot, now_us):
                     raise RejectError(f"{MINUTES} cannot become a view: {obstacle}")
                 checked = retentions
             with suppress(AbortedError):
@@ -147,8 +149,8 @@ def _get_retention_numbers(positions: Positions) -> list[int]:
     return [positions[key].transaction if key in positions else 0 for key in keys]
 
 
-def find_obstacle(snapshot: Snapshot) -> str:
-    """Return why the table's retention or columns rule out the view, with the remedy, or an empty string."""
+def find_obstacle(snapshot: Snapshot, now_us: int) -> str:
+    """Return why the table's retention, hours or columns rule out the view, with the remedy, or an empty string."""
     ages_s: Mapping[str, int | None] = {
         table: snapshot.progress.read_retention(table).age_s for table in (READINGS, MINUTES)
     }
@@ -156,6 +158,12 @@ def find_obstacle(snapshot: Snapshot) -> str:
         return (
             f"retention deletes readings after {format_duration(ages_s[READINGS])} and keeps their minutes longer; "
             f"give {READINGS} and {MINUTES} the same age in `retention` and restart the workers, or keep the table"
+        )
+    pending = find_pending_hours(snapshot) if hours_outlive_minutes(snapshot) and snapshot.rows(MINUTES) else ()
+    if pending and pending[0].start // HOUR_US * HOUR_US < find_kept_from(snapshot, now_us):
+        return (
+            f"retention keeps {HOURS} longer, and the hours of its expired minutes are not all stored yet; "
+            "run the command again when maintenance has stored them"
         )
     if added := snapshot.columns(MINUTES)[len(get_builtin_columns(MINUTES)) :]:
         return f"it has the added column {added[0].name}, which the readings do not determine; keep the table"
@@ -174,7 +182,7 @@ def _find_lone_minutes(snapshot: Snapshot, now_us: int) -> str:
     kept_from = find_kept_from(snapshot, now_us)
 
     def count_by_day(time: str, count: str, rows: str) -> str:
-        day = f"epoch_us({time}) // {_DAY_US} - (epoch_us({time}) % {_DAY_US} < 0)::BIGINT"
+        day = f"epoch_us({time}) // {DAY_US} - (epoch_us({time}) % {DAY_US} < 0)::BIGINT"
         where = f"{time} >= make_timestamptz({kept_from}) AND {time} <= make_timestamptz({AFTER_ALL})"
         return f"SELECT device, name, {day} AS day, {count} AS n FROM ({rows}) WHERE {where}"  # noqa: S608 - constants
 
@@ -186,7 +194,7 @@ def _find_lone_minutes(snapshot: Snapshot, now_us: int) -> str:
     if not lone["n"]:
         return ""
     return (
-        f"its minutes between {format_time(lone['first'] * _DAY_US)} and {format_time((lone['last'] + 1) * _DAY_US)} "
+        f"its minutes between {format_time(lone['first'] * DAY_US)} and {format_time((lone['last'] + 1) * DAY_US)} "
         f"count {count_of(lone['n'], 'reading')} that {READINGS} no longer has, for example of device "
         f"{lone['device']}; keep the table, or first delete those minutes (give {MINUTES} an age in `retention`)"
     )

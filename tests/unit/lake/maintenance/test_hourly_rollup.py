@@ -261,6 +261,77 @@ def test_hours_with_a_longer_age_are_stored_before_their_minutes_expire(
 
 
 @pytest.mark.long
+def test_late_row_does_not_replace_an_hour_between_the_expiry_of_its_minutes_and_the_next_refresh(world: World) -> None:
+    world.send(-100, -30)
+    world.send(-10, 0)
+    world.restart(readings_1m=DAY_S, readings_1h=30 * DAY_S)
+    assert any("expired" in description for description in iter(world.maintenance.step, None))
+    world.commits.write(world.build([(NOW_US - 50 * HOUR_US, "pump", "flow", 1.0)]))
+    world.sent.pop()
+    world.check()
+
+
+@pytest.mark.long
+def test_hours_whose_readings_have_expired_stay_visible_right_after_a_switch_to_the_view(world: World) -> None:
+    world.send(-100, -30)
+    world.send(-10, 0)
+    world.restart(readings=5 * DAY_S, readings_1m=5 * DAY_S, readings_1h=30 * DAY_S)
+    world.maintain()
+    world.clock.advance(4 * DAY_S)
+    # The tables expire one after the other, so the readings are ahead of the minutes.
+    assert any(description.startswith("readings: 1 file") for description in iter(world.maintenance.step, None))
+    world.commits.switch_minutes(to_view=True)
+    world.check()
+
+
+@pytest.mark.long
+def test_switch_to_the_view_waits_until_the_hours_of_expired_minutes_are_stored(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hourly_rollup, "SOURCE_ROWS_MIN", 1000)
+    world.send(-100, -30)
+    world.send(-10, 0)
+    world.restart(readings=DAY_S)
+    world.maintain()
+    monkeypatch.setattr(evaluation, "ROWS_MAX", 120)
+    world.restart(readings=DAY_S, readings_1m=DAY_S, readings_1h=30 * DAY_S)
+    assert "earlier ones follow" in (world.maintenance.step() or "")
+    with pytest.raises(RejectError, match="hours of its expired minutes are not all stored"):
+        world.commits.switch_minutes(to_view=True)
+    world.maintain()
+    world.commits.switch_minutes(to_view=True)
+    world.restart(readings=DAY_S, readings_1m=DAY_S, readings_1h=30 * DAY_S)
+    world.maintain()
+    world.check()
+
+
+@pytest.mark.long
+def test_hours_last_as_long_as_the_readings_when_the_minutes_are_a_view(world: World) -> None:
+    world.send(-400, -250)
+    world.send(-100, 0)
+    world.commits.switch_minutes(to_view=True)
+    world.maintain()
+    world.restart(readings=10 * DAY_S, readings_1m=DAY_S)
+    world.maintain()
+    world.forget("pump", 0, NOW_US - 240 * HOUR_US)
+    assert world.commits.snapshot().rows("readings_1m") == 200
+    world.check()
+
+
+@pytest.mark.long
+def test_stored_query_sees_only_the_hours_that_still_have_their_minutes(world: World) -> None:
+    world.send(-100, -30)
+    world.send(-10, 0)
+    world.restart(readings_1m=DAY_S, readings_1h=30 * DAY_S)
+    world.maintain()
+    hours = "SELECT hour, device, count FROM readings_1h"
+    register_job(world.commits, build_job(copied=hours))
+    register_job(world.commits, build_job("viewer", "view", shown=hours))
+    refresh(world.commits)
+    assert query(world.commits, "SELECT (SELECT count(*) FROM copied), (SELECT count(*) FROM shown)") == [(10, 80)]
+
+
+@pytest.mark.long
 def test_failing_refresh_delays_retention_by_a_quarter_of_the_age(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
