@@ -36,7 +36,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.measure import median, percentile, row
 from edgewater.system.clock import SystemClock
-from lake import commits
+from lake import identity
 from lake.commits import open_commits
 from lake.maintenance import file_deletion
 from lake.stores.storage import DirectoryStorage
@@ -241,7 +241,7 @@ def run(directory: Path, arguments: argparse.Namespace) -> list[Tenth]:
 def live_faster(kept_s: int) -> None:
     """What follows from an hour in the product follows from `kept_s` here."""
     fixed = partial(LakeParameters, snapshots_kept_s=kept_s)
-    commits.LakeParameters = lambda *known: LakeParameters(*known) if known else fixed()  # type: ignore[misc, assignment]
+    identity.LakeParameters = lambda *known: LakeParameters(*known) if known else fixed()  # type: ignore[misc, assignment]
     delta._LOG_KEPT_BEYOND_SNAPSHOTS_S = max(1, kept_s // 6)  # noqa: SLF001 - see above
     file_deletion.INTERVAL_S = kept_s / 6
 

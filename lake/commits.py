@@ -14,27 +14,24 @@ Modules that only writers need are imported where they are used, so that `edgewa
 from __future__ import annotations
 
 import os
-import shlex
 import socket
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
-from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-import msgspec
 import pyarrow as pa
 
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
 from edgewater.protocol.state_deltas import pack_chunks
 from edgewater.protocol.streams import READINGS
 from edgewater.system.clock import Clock, SystemClock
+from lake.identity import find_lake
 from lake.snapshot import ChangeTracking, Snapshot, TableVersionCache
 from lake.stores import paths
-from lake.stores.object_store_url import StoreAddress, is_url
-from lake.stores.storage import DirectoryStorage, Storage
+from lake.stores.storage import Storage
 from lake.tables.minute_view import MINUTES, forbid_switch_after, is_view
 from lake.tables.schema import conform_rows, extend_columns, find_wider_types
 from lake.time_travel import parse_snapshot_selector, resolve_snapshot
@@ -43,7 +40,7 @@ from lake.transaction_log.coordinator import PENDING_MAX, AbortedError, Coordina
 from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LakeParameters, LogState, PositionState
 from lake.transaction_log.progress import LakeProgress, summarize_progress
-from lake.transaction_log.records import VERSION, Column, JobState, Record, decode_checksummed, encode_checksummed
+from lake.transaction_log.records import Column, JobState, Record
 
 if TYPE_CHECKING:
     from lake.backup import PinnedLake
@@ -53,23 +50,9 @@ if TYPE_CHECKING:
     from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal
     from lake.uncommitted_rows import UncommittedRowStore
 
-__all__ = ["Commits", "ConsumerPosition", "open_commits", "open_storage"]
+__all__ = ["Commits", "ConsumerPosition", "open_commits"]
 
-_IDENTITY_FORMAT = "edgewater-lake"
 _CACHED_REJECTIONS_MAX = 64
-_LAKE_SUBFOLDER = "lake"
-"""The folder that holds the lake within a data directory of `edgewater up`."""
-
-
-class _Identity(msgspec.Struct, frozen=True):
-    """The content of `lake.json`."""
-
-    format: str
-    version: int
-    lake_id: str
-    created_us: int
-    staging_expires_after: int
-    snapshots_kept_s: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,68 +73,7 @@ class ConsumerPosition:
 def open_commits(path: str | os.PathLike[str], create: bool = False, *, clock: Clock | None = None) -> Commits:
     """Open a lake for internal use. The arguments and errors are those of `lake.open()`."""
     clock = clock or SystemClock()
-    location = os.fspath(path)
-    storage = open_storage(location if is_url(location) else _resolve_lake_folder(Path(path)))
-    if create:
-        _create_lake_if_absent(storage, clock)
-    content = storage.read(paths.IDENTITY)
-    if content is None:
-        raise StopError(
-            f"there is no lake in {location} (no {paths.IDENTITY}); `edgewater worker run --lake {location}` makes one"
-            if is_url(location)
-            else f"there is no lake in {location} ({_explain_missing_lake(Path(path))}); "
-            f"`edgewater up --dir {shlex.quote(location)}` starts one there, --dir names another place"
-        )
-    identity = decode_checksummed(content, _IDENTITY_FORMAT, _Identity, paths.IDENTITY)
-    parameters = LakeParameters(identity.staging_expires_after, identity.snapshots_kept_s)
-    return Commits(storage, identity.lake_id, parameters, clock)
-
-
-def open_storage(location: str | Path) -> Storage:
-    """Return the storage for a directory or an `s3://` URL. Raise StopError if the URL cannot be used."""
-    return (
-        _open_object_storage(location) if isinstance(location, str) and is_url(location) else DirectoryStorage(location)
-    )
-
-
-def _open_object_storage(url: str) -> Storage:
-    """Raise StopError if the URL or an environment variable is invalid, or a required package is missing."""
-    address = StoreAddress.parse(url, os.environ)
-    try:
-        from lake.stores.object_store import ObjectStorage
-    except ModuleNotFoundError as error:
-        raise StopError(f"a lake at {address} needs {error.name}; install it: pip install 'edgewater[s3]'") from None
-    return ObjectStorage(address)
-
-
-def _resolve_lake_folder(path: Path) -> Path:
-    """Return the folder `lake` inside `path` if that holds the lake, otherwise `path`."""
-    subfolder = path / _LAKE_SUBFOLDER
-    return subfolder if not (path / paths.IDENTITY).exists() and (subfolder / paths.IDENTITY).exists() else path
-
-
-def _explain_missing_lake(path: Path) -> str:
-    if not path.exists():
-        return "it does not exist"
-    if not path.is_dir():
-        return "it is not a directory"
-    return f"it has neither {paths.IDENTITY} nor {_LAKE_SUBFOLDER}/{paths.IDENTITY}"
-
-
-def _create_lake_if_absent(storage: Storage, clock: Clock) -> None:
-    if storage.read(paths.IDENTITY) is not None:
-        return
-    storage.make_folders()
-    parameters = LakeParameters()
-    identity = _Identity(
-        _IDENTITY_FORMAT,
-        VERSION,
-        paths.new_id(),
-        clock.time_us(),
-        parameters.staging_expires_after,
-        parameters.snapshots_kept_s,
-    )
-    storage.create(paths.IDENTITY, encode_checksummed(identity), "lake.create")
+    return Commits(*find_lake(path, clock, create=create), clock)
 
 
 class Commits:

@@ -19,7 +19,7 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
 from edgewater.system.durable_folders import make_folder, sync_folder
 from edgewater_server.status.data_directory import RESTORING, DirectoryLock
-from lake.commits import open_storage
+from lake.identity import open_storage
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
 from lake.stores.storage import Storage
 

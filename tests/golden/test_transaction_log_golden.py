@@ -12,7 +12,7 @@ import pytest
 import lake
 from edgewater.errors import StopError
 from edgewater.system.clock import ManualClock
-from lake.commits import _Identity
+from lake.identity import _Identity
 from lake.stores import paths
 from lake.transaction_log.records import RECORD_FORMAT, VERSION, encode_checksummed
 from tests.kit.lake_log import AT_US

@@ -91,7 +91,7 @@ def test_lake_commits_each_transaction_once_when_any_store_operation_fails(
             return stores[-1]
 
         with monkeypatch.context() as patched:
-            patched.setattr("lake.commits.DirectoryStorage", store)
+            patched.setattr("lake.identity.DirectoryStorage", store)
             lake.open(disks / str(nth), create=True).close()
             here = _until_done(lambda nth=nth: lake.open(disks / str(nth)))  # type: ignore[misc]
             for seq in range(3):

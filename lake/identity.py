@@ -1,0 +1,100 @@
+"""Find or create a lake at a path or URL. A lake is recognized by its identity file, `lake.json`."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+import msgspec
+
+from edgewater.errors import StopError
+from edgewater.system.clock import Clock
+from lake.stores import paths
+from lake.stores.object_store_url import StoreAddress, is_url
+from lake.stores.storage import DirectoryStorage, Storage
+from lake.transaction_log.log_state import LakeParameters
+from lake.transaction_log.records import VERSION, decode_checksummed, encode_checksummed
+
+__all__ = ["find_lake", "open_storage"]
+
+_IDENTITY_FORMAT = "edgewater-lake"
+_LAKE_SUBFOLDER = "lake"
+"""The folder that holds the lake within a data directory of `edgewater up`."""
+
+
+class _Identity(msgspec.Struct, frozen=True):
+    """The content of `lake.json`."""
+
+    format: str
+    version: int
+    lake_id: str
+    created_us: int
+    staging_expires_after: int
+    snapshots_kept_s: int
+
+
+def find_lake(path: str | os.PathLike[str], clock: Clock, *, create: bool) -> tuple[Storage, str, LakeParameters]:
+    """Return the storage, the id and the parameters of the lake at `path`. The errors are those of `lake.open()`."""
+    location = os.fspath(path)
+    storage = open_storage(location if is_url(location) else _resolve_lake_folder(Path(path)))
+    if create:
+        _create_lake_if_absent(storage, clock)
+    content = storage.read(paths.IDENTITY)
+    if content is None:
+        raise StopError(
+            f"there is no lake in {location} (no {paths.IDENTITY}); `edgewater worker run --lake {location}` makes one"
+            if is_url(location)
+            else f"there is no lake in {location} ({_explain_missing_lake(Path(path))}); "
+            f"`edgewater up --dir {shlex.quote(location)}` starts one there, --dir names another place"
+        )
+    identity = decode_checksummed(content, _IDENTITY_FORMAT, _Identity, paths.IDENTITY)
+    parameters = LakeParameters(identity.staging_expires_after, identity.snapshots_kept_s)
+    return storage, identity.lake_id, parameters
+
+
+def open_storage(location: str | Path) -> Storage:
+    """Return the storage for a directory or an `s3://` URL. Raise StopError if the URL cannot be used."""
+    return (
+        _open_object_storage(location) if isinstance(location, str) and is_url(location) else DirectoryStorage(location)
+    )
+
+
+def _open_object_storage(url: str) -> Storage:
+    """Raise StopError if the URL or an environment variable is invalid, or a required package is missing."""
+    address = StoreAddress.parse(url, os.environ)
+    try:
+        from lake.stores.object_store import ObjectStorage
+    except ModuleNotFoundError as error:
+        raise StopError(f"a lake at {address} needs {error.name}; install it: pip install 'edgewater[s3]'") from None
+    return ObjectStorage(address)
+
+
+def _resolve_lake_folder(path: Path) -> Path:
+    """Return the folder `lake` inside `path` if that holds the lake, otherwise `path`."""
+    subfolder = path / _LAKE_SUBFOLDER
+    return subfolder if not (path / paths.IDENTITY).exists() and (subfolder / paths.IDENTITY).exists() else path
+
+
+def _explain_missing_lake(path: Path) -> str:
+    if not path.exists():
+        return "it does not exist"
+    if not path.is_dir():
+        return "it is not a directory"
+    return f"it has neither {paths.IDENTITY} nor {_LAKE_SUBFOLDER}/{paths.IDENTITY}"
+
+
+def _create_lake_if_absent(storage: Storage, clock: Clock) -> None:
+    if storage.read(paths.IDENTITY) is not None:
+        return
+    storage.make_folders()
+    parameters = LakeParameters()
+    identity = _Identity(
+        _IDENTITY_FORMAT,
+        VERSION,
+        paths.new_id(),
+        clock.time_us(),
+        parameters.staging_expires_after,
+        parameters.snapshots_kept_s,
+    )
+    storage.create(paths.IDENTITY, encode_checksummed(identity), "lake.create")
