@@ -16,6 +16,8 @@ from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.plurals import count_of
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
+from lake.lazy_imports.without_numpy import hide_numpy
+from lake.query.connection_cache import start_closing_idle_databases
 
 __all__ = ["add_alarms_commands"]
 
@@ -157,6 +159,8 @@ def _send_test_notification(arguments: argparse.Namespace) -> int:
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    hide_numpy()
+    start_closing_idle_databases()
     from edgewater_server.alarms.service import run_alarms
 
     return run_alarms(arguments.config, arguments.dir, arguments.run_dir)

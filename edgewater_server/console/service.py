@@ -21,6 +21,8 @@ from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals_in_loop
 from edgewater_server.listener import open_listener, take_inherited_listener
 from edgewater_server.web_server import WebServer
+from lake.lazy_imports.without_numpy import hide_numpy
+from lake.query.connection_cache import start_closing_idle_databases
 
 from .app import ConsoleApp
 from .auth import Authenticator
@@ -43,6 +45,8 @@ def run_console(directory: Path, host: str, port: int, run_dir: Path | None, rea
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_ADJUSTMENT)
     _lower_cpu_priority()
+    hide_numpy()
+    start_closing_idle_databases()
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]
     with take_inherited_listener() or open_listener(host, port) as listener:

@@ -11,7 +11,8 @@ Edgewater's internal queries, for the console and for `where` conditions, use se
 
 Limits: a process caches the last `CACHED_DATABASES_MAX` instances, not counting the shared ones. Each has idle threads,
 about 20 MB of memory and no open file. Instances that no query is using are closed before a fork, because the child
-would wait for threads that it does not have. No instance is used for a new query after `AGE_MAX_S`.
+would wait for threads that it does not have. No instance is used for a new query after `AGE_MAX_S`. A service
+also closes those that it has not used for `IDLE_MAX_S` (see `start_closing_idle_databases()`).
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from threading import Lock
-from time import monotonic
+from threading import Lock, Thread
+from time import monotonic, sleep
 from typing import Any
 
 from lake.query.spill import is_unused, spill_folder
@@ -32,17 +33,23 @@ from lake.query.spill import is_unused, spill_folder
 __all__ = [
     "AGE_MAX_S",
     "CACHED_DATABASES_MAX",
+    "IDLE_MAX_S",
     "BorrowedDatabase",
     "borrow_database",
     "close_cached_databases",
+    "close_idle_databases",
     "is_stateless_query",
     "open_shared_cursor",
+    "start_closing_idle_databases",
 ]
 
 CACHED_DATABASES_MAX = 4
 AGE_MAX_S = 300.0
 """DuckDB keeps the footer of every file that an instance has read, 19 kB or more, even after the file is deleted. A
 busy lake gets thousands of new files an hour, so instances are replaced."""
+IDLE_MAX_S = 20.0
+"""An idle instance holds 5 MB, and whatever its queries have cached. A new one takes about 50 ms."""
+_IDLE_CHECK_INTERVAL_S = 5.0
 
 _STATEFUL_FUNCTION = re.compile(r"resource|logs|query|serialized|u&", re.IGNORECASE)
 """Matches parts of the names of DuckDB functions that register something, clear its log, or execute a string.
@@ -64,17 +71,29 @@ class BorrowedDatabase:
     is_reusable: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, eq=False)
 class _CachedDatabase:
     key: object
     connection: Any
     spill: Path
     expires_at_s: float
+    used_at_s: float = 0.0
+
+
+@dataclass(slots=True)
+class _SharedDatabase:
+    connection: Any
+    expires_at_s: float
+    used_at_s: float = 0.0
+    cursors: int = 0
+
+    def is_idle_since(self, time_s: float) -> bool:
+        return not self.cursors and self.used_at_s <= time_s
 
 
 _cached_databases: list[_CachedDatabase] = []
-_shared_databases: dict[str, tuple[Any, float]] = {}
-"""The instances for internal queries and when they expire, by purpose.
+_shared_databases: dict[str, _SharedDatabase] = {}
+"""The instances for internal queries, by purpose.
 
 Each is closed when neither this dict nor a query refers to it."""
 _lock = Lock()
@@ -90,11 +109,16 @@ def is_stateless_query(sql: str) -> bool:
 
 
 @contextmanager
-def borrow_database(key: object, connect: Callable[[], Any]) -> Iterator[BorrowedDatabase]:
-    """Lend the cached instance with an equal `key`, or a new one from `connect`. A key of None disables caching."""
+def borrow_database(
+    key: object, connect: Callable[[], Any], accepts: Callable[[object], bool] | None = None
+) -> Iterator[BorrowedDatabase]:
+    """Lend the cached instance with an equal `key`, or a new one from `connect`. A key of None disables caching.
+
+    If `accepts` is given, it decides instead which keys will do.
+    """
     _close_expired()
     with ExitStack() as folder:
-        entry = None if key is None else _pop_cached(key)
+        entry = None if key is None else _pop_cached(accepts or (lambda other: other == key))
         if entry is not None:
             try:
                 folder.enter_context(spill_folder(entry.spill))
@@ -125,7 +149,7 @@ def borrow_database(key: object, connect: Callable[[], Any]) -> Iterator[Borrowe
 def _close_expired() -> None:
     now_s = monotonic()
     with _lock:
-        for name in [name for name, (_, expires_at_s) in _shared_databases.items() if expires_at_s <= now_s]:
+        for name in [name for name, shared in _shared_databases.items() if shared.expires_at_s <= now_s]:
             del _shared_databases[name]
         expired = [entry for entry in _cached_databases if entry.expires_at_s <= now_s]
         _cached_databases[:] = [entry for entry in _cached_databases if entry.expires_at_s > now_s]
@@ -133,15 +157,16 @@ def _close_expired() -> None:
         entry.connection.close()
 
 
-def _pop_cached(key: object) -> _CachedDatabase | None:
+def _pop_cached(accepts: Callable[[object], bool]) -> _CachedDatabase | None:
     with _lock:
-        match = next((entry for entry in reversed(_cached_databases) if entry.key == key), None)
+        match = next((entry for entry in reversed(_cached_databases) if accepts(entry.key)), None)
         if match is not None:
             _cached_databases.remove(match)
         return match
 
 
 def _add_to_cache(entry: _CachedDatabase) -> None:
+    entry.used_at_s = monotonic()
     with _lock:
         _cached_databases.append(entry)
         oldest = _cached_databases.pop(0) if len(_cached_databases) > CACHED_DATABASES_MAX else None
@@ -155,12 +180,46 @@ def open_shared_cursor(name: str, connect: Callable[[], Any]) -> Iterator[Any]:
     _close_expired()
     with _lock:
         if name not in _shared_databases:
-            _shared_databases[name] = connect(), monotonic() + AGE_MAX_S
-        cursor = _shared_databases[name][0].cursor()
+            _shared_databases[name] = _SharedDatabase(connect(), monotonic() + AGE_MAX_S)
+        shared = _shared_databases[name]
+        cursor = shared.connection.cursor()
+        shared.cursors += 1
     try:
         yield cursor
     finally:
         cursor.close()
+        with _lock:
+            shared.cursors -= 1
+            shared.used_at_s = monotonic()
+
+
+def start_closing_idle_databases() -> None:
+    """Start a thread that calls `close_idle_databases()` for the rest of the process's life. Services call this."""
+
+    def run() -> None:
+        while True:
+            sleep(_IDLE_CHECK_INTERVAL_S)
+            close_idle_databases()
+
+    Thread(target=run, name="idle databases", daemon=True).start()
+
+
+def close_idle_databases() -> None:
+    """Close the instances that no query has used for `IDLE_MAX_S`, and return their memory to the operating system."""
+    limit_s = monotonic() - IDLE_MAX_S
+    # Holding the lock makes an exiting interpreter wait. It may crash if it exits while a thread is inside DuckDB.
+    with _lock:
+        names = [name for name, shared in _shared_databases.items() if shared.is_idle_since(limit_s)]
+        entries = [entry for entry in _cached_databases if entry.used_at_s <= limit_s]
+        for name in names:
+            del _shared_databases[name]
+        for entry in entries:
+            _cached_databases.remove(entry)
+            entry.connection.close()
+        if names or entries:
+            import pyarrow as pa  # The console calls this function before it has loaded pyarrow.
+
+            pa.system_memory_pool().release_unused()  # DuckDB keeps all but its buffers on the C library's heap.
 
 
 def close_cached_databases() -> None:

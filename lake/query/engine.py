@@ -107,6 +107,19 @@ QueryParameters = Sequence[object] | Mapping[str, object]
 """A value for each `?`, or values by name or number for `$` parameters."""
 
 
+@dataclass(frozen=True, slots=True)
+class _CheckedKey:
+    """Identifies an instance for checked SQL, which may open the files in the folders `roots`."""
+
+    roots: tuple[str, ...]
+    memory_bytes: int | None
+    threads: int | None
+
+    def accepts(self, other: object) -> bool:
+        """Return True if the instance `other` can run this key's queries. One that reads no file needs no `roots`."""
+        return isinstance(other, _CheckedKey) and self in (other, replace(other, roots=()))
+
+
 class ResultStream:
     """The result of a query as a stream of record batches. It can be iterated only once."""
 
@@ -146,10 +159,11 @@ def stream_query(
     """
     key: object = None
     if is_checked:
-        key = _list_table_roots(relations), limits.memory_bytes, limits.threads
+        key = _CheckedKey(_list_table_roots(relations), limits.memory_bytes, limits.threads)
     elif keep and is_stateless_query(sql):
         key = _build_cache_key(relations, limits, sql)
-    with borrow_database(key, lambda: duckdb.connect(":memory:")) as instance:
+    accepts = key.accepts if isinstance(key, _CheckedKey) else None
+    with borrow_database(key, lambda: duckdb.connect(":memory:"), accepts) as instance:
         query = _Query(instance.connection, relations, sql, parameters, limits)
         with QueryDeadline(instance.connection, limits.remaining_s) as query.deadline:
             try:

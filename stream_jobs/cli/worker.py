@@ -70,10 +70,16 @@ def run_worker_and_exit(
         if find_spec(name) is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
     from lake.lazy_imports.deferred_pandas import defer_pandas_import
+    from lake.lazy_imports.without_numpy import hide_numpy
+    from lake.query.connection_cache import start_closing_idle_databases
 
-    defer_pandas_import()
     try:
-        status = run_worker(settings(), begins, stays=stays)
+        loaded = settings()
+        if not loaded.job:
+            hide_numpy()
+        defer_pandas_import()
+        start_closing_idle_databases()
+        status = run_worker(loaded, begins, stays=stays)
     except EdgewaterError as error:
         if debug:
             raise

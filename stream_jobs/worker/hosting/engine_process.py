@@ -27,6 +27,8 @@ from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
 from lake.lazy_imports.deferred_pandas import defer_pandas_import
+from lake.lazy_imports.without_numpy import hide_numpy
+from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.worker.library_logs import quiet_library_loggers
 from stream_jobs.worker.settings import WorkerSettings
 
@@ -137,7 +139,9 @@ def _main(worker_pid: int) -> int:
         Path("/proc/self/oom_score_adj").write_text("500", "ascii")
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
     quiet_library_loggers()
+    hide_numpy()
     defer_pandas_import()
+    start_closing_idle_databases()
     try:
         _EngineProcess(WorkerSettings(**json.loads(sys.stdin.readline()))).run()
     except Exception as error:  # noqa: BLE001 - the process must exit without waiting for its threads

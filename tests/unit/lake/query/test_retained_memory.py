@@ -85,6 +85,46 @@ def test_shared_cursor_outlives_the_expiry_of_its_instance(clock: ManualClock) -
         assert old.execute("FROM numbers").fetchall() == [(7,)]
 
 
+def _count_instances() -> int:
+    return len(connection_cache._cached_databases) + len(connection_cache._shared_databases)
+
+
+@pytest.mark.parametrize("ask", [_ask_checked, _ask_internal])
+def test_instance_is_closed_only_when_it_has_been_idle(ask: Ask, versions: list[Relation], clock: ManualClock) -> None:
+    counts = []
+    for idle_share in (0.6, 0.6, 1.0, 0.6):
+        assert ask(versions[0], _SUM).dicts() == [{"total": 45}]
+        clock.advance(idle_share * connection_cache.IDLE_MAX_S)
+        connection_cache.close_idle_databases()
+        counts.append(_count_instances())
+    assert counts == [1, 1, 0, 1]
+
+
+def test_shared_instance_is_not_idle_during_a_long_query(clock: ManualClock) -> None:
+    # A second instance would have a memory limit of its own.
+    with connection_cache.open_shared_cursor("test", lambda: duckdb.connect(":memory:")):
+        clock.advance(2 * connection_cache.IDLE_MAX_S)
+        connection_cache.close_idle_databases()
+    connection_cache.close_idle_databases()
+    assert _count_instances() == 1
+
+
+@pytest.mark.usefixtures("clock")
+def test_checked_query_without_files_borrows_an_instance_with_the_same_limits(versions: list[Relation]) -> None:
+    _ask_checked(versions[0], _SUM)
+    assert _ask_checked(replace(versions[0], files=[]), _SUM).dicts() == [{"total": None}]
+    assert _ask_checked(versions[1], _SUM).dicts() == [{"total": 45}]
+    assert _count_instances() == 1
+    threads = run_query([], "SELECT current_setting('threads') AS n", None, QueryLimits(threads=7), is_checked=True)
+    assert threads.dicts() == [{"n": 7}]
+
+
+@pytest.mark.usefixtures("clock")
+def test_checked_query_with_files_does_not_borrow_an_instance_that_cannot_open_them(versions: list[Relation]) -> None:
+    _ask_checked(replace(versions[0], files=[]), _SUM)
+    assert _ask_checked(versions[0], _SUM).dicts() == [{"total": 45}]
+
+
 @pytest.mark.usefixtures("clock")
 def test_alarms_read_changing_files_with_one_instance(versions: list[Relation]) -> None:
     for relation in versions:
