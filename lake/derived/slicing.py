@@ -10,7 +10,7 @@ import pyarrow as pa
 from edgewater.errors import RejectError
 from lake.derived.neighbors import NeighborSearch
 from lake.derived.plan import Neighbors, Plan, Scan, Shift
-from lake.derived.progress import Progress
+from lake.derived.progress import Progress, Retention
 from lake.derived.result_types import find_storable_columns
 from lake.derived.sources import Source
 from lake.query.engine import QueryLimits, Relation
@@ -18,7 +18,16 @@ from lake.tables.row_regions import find_changed_region, region_condition, span_
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
-from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, SPANS_MAX, Region, Span, merge_spans
+from lake.transaction_log.regions import (
+    AFTER_ALL,
+    BEFORE_ALL,
+    EVERYTHING,
+    SPANS_MAX,
+    Region,
+    Span,
+    clip_region,
+    merge_spans,
+)
 
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
@@ -114,6 +123,12 @@ class Slicer:
     def find_columns(self) -> tuple[Column, ...]:
         """Return the columns in which the results are stored. Raise RejectError if the lake cannot store one."""
         return find_storable_columns(self.run(f"{self.select(())} LIMIT 0").schema, self._table)
+
+    def find_last_dependent(self, retentions: Mapping[str, Retention], now_us: int) -> int:
+        """Return the end of the results whose neighboring rows retention may have deleted."""
+        expired = {table: clip_region(EVERYTHING, end=retention.cutoff) for table, retention in retentions.items()}
+        end = max((span.end for span in self.find_affected(lambda table: expired.get(table, ()))), default=BEFORE_ALL)
+        return end if end < AFTER_ALL else now_us
 
     def select_carry(self, source: Source, before: int) -> str:
         """Return a SELECT of the rows of `source` before a time that are neighbors of later rows."""

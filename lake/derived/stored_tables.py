@@ -217,7 +217,8 @@ class _Refresh:
         lost = clip_region(merge_spans((*progress.invalid, *progress.failed)), progress.horizon, horizon)
         self._carry = {}  # Deleted rows may lie between the carried ones and the remaining ones.
         if progress.columns and any(scan.neighbors for scan in plan.scans):
-            lost = (Span(progress.horizon, max(horizon + 1, self._find_last_dependent(plan, retentions))),)
+            end = self._slice(plan).find_last_dependent(retentions, self._context.clock.time_us())
+            lost = (Span(progress.horizon, max(horizon + 1, end)),)
         self._move_horizon(self._slice(plan), retentions, horizon)
         self.progress = replace(
             self.progress,
@@ -226,13 +227,6 @@ class _Refresh:
             # A new table starts with the rows that there are.
             incomplete=merge_spans((*progress.incomplete, *lost), _REPORTED_SPANS_MAX) if progress.columns else (),
         )
-
-    def _find_last_dependent(self, plan: Plan, retentions: Mapping[str, Retention]) -> int:
-        """Return the end of the results whose neighboring rows retention may have deleted."""
-        expired = {table: clip_region(EVERYTHING, end=retention.cutoff) for table, retention in retentions.items()}
-        affected = self._slice(plan).find_affected(lambda table: expired.get(table, ()))
-        end = max((span.end for span in affected), default=BEFORE_ALL)
-        return end if end < AFTER_ALL else self._context.clock.time_us()
 
     def _move_horizon(self, slicer: Slicer, retentions: Mapping[str, Retention], horizon: int) -> None:
         keep_from = find_keep_from(slicer.plan, horizon, retentions)

@@ -11,7 +11,7 @@ import pyarrow as pa
 from edgewater.protocol.streams import UNSET_CLOCK
 from lake.derived import evaluation
 from lake.derived.plan import Scan, Shift, sum_shifts
-from lake.derived.progress import Progress
+from lake.derived.progress import Progress, Retention
 from lake.derived.result_types import cast_results, find_storable_columns
 from lake.derived.slicing import Slicer
 from lake.derived.sources import Source
@@ -21,7 +21,7 @@ from lake.snapshot import Snapshot
 from lake.tables.row_regions import span_condition, time_literal
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
-from lake.transaction_log.regions import BEFORE_ALL, Span
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span
 
 from .final_plans import FinalPlan
 
@@ -33,13 +33,30 @@ _HAS_TIME = f"{UNSET_CLOCK} IS NULL AND ts IS NOT NULL"
 class FinalSlicer:
     """Evaluates the final table `table` in one snapshot. A range of windows includes its `start`, but not its `end`.
 
+    `is_overtaken` is true if retention has deleted rows that an ASOF join still needed. They may lie between the
+    carried rows and the remaining ones, so the carried rows are then ignored.
+
     All methods raise RejectError if a query fails or exceeds `limits`.
     """
 
     def __init__(
-        self, snapshot: Snapshot, table: str, final: FinalPlan, final_s: float, progress: Progress, limits: QueryLimits
+        self,
+        snapshot: Snapshot,
+        table: str,
+        final: FinalPlan,
+        final_s: float,
+        progress: Progress,
+        retentions: Mapping[str, Retention],
+        limits: QueryLimits,
     ) -> None:
         self.final = final
+        self.is_overtaken = any(
+            retentions[name].cutoff > progress.keep_from.get(name, AFTER_ALL)
+            for scan in final.plan.scans
+            if scan.neighbors
+            for name in retentions.keys() & {*scan.source.tables}
+        )
+        self._retentions = retentions
         self._snapshot = snapshot
         self._table = table
         self._final_s = final_s
@@ -76,6 +93,11 @@ class FinalSlicer:
             WHERE epoch_us(windows.start) >= arrivals.first_affected ORDER BY cut LIMIT {count}"""  # noqa: S608
         cuts: list[int] = self._snapshot.query_with([], sql, self.final.plan.reads, self._limits).arrow()[0].to_pylist()
         return cuts
+
+    def find_last_dependent(self, now_us: int) -> int:
+        """Return the end of the windows whose joined rows retention may have deleted."""
+        slicer = Slicer(self._snapshot, self._table, self.final.plan, self._progress, self._limits, carry={})
+        return slicer.find_last_dependent(self._retentions, now_us)
 
     def compute(self, start: int, end: int) -> pa.Table:
         """Return the results of a range that has no arrival cut."""
@@ -114,7 +136,10 @@ class FinalSlicer:
             else scan
             for scan in self.final.plan.scans
         )
-        return Slicer(self._snapshot, self._table, replace(self.final.plan, scans=scans), self._progress, self._limits)
+        plan = replace(self.final.plan, scans=scans)
+        return Slicer(
+            self._snapshot, self._table, plan, self._progress, self._limits, {} if self.is_overtaken else None
+        )
 
     def _filter(self, source: Source, condition: str) -> Source:
         if len(source.tables) == 1:

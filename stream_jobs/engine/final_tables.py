@@ -96,7 +96,10 @@ class FinalTable:
         # Stored tables are read as queries see them, because their last refresh depends on when the engine ran.
         reads_derived = any(source.is_derived for source in final.plan.sources.values())
         inputs = self._context.lake.snapshot() if reads_derived else snapshot
-        slicer = FinalSlicer(inputs, self._entry.name, final, self._final_s, progress, self._context.limits)
+        slicer = FinalSlicer(inputs, self._entry.name, final, self._final_s, progress, retentions, self._context.limits)
+        if slicer.is_overtaken:
+            doubtful = Span(progress.horizon, slicer.find_last_dependent(self._context.clock.time_us()))
+            progress = replace(progress, incomplete=merge_spans((*progress.incomplete, doubtful), _REPORTED_SPANS_MAX))
         rows, horizon = self._compute(slicer, progress.horizon, end)
         progress = replace(
             progress,

@@ -66,3 +66,14 @@ def test_a_final_table_is_not_behind_after_its_carried_rows_are_erased() -> None
     final = op.Definition("t1", sql, "final", lookback_us=HOUR_US, final_s=60, window_s=HOUR_S)
     start = [send("doors", -7.5), send("readings", -2), op.SetRetention(8 * HOUR_S), op.Deploy("first", (final,))]
     assert run_scenario([*start, op.Settle(), op.Erase("a"), op.Settle()])["equal"] >= 2
+
+
+def test_a_final_table_marks_its_results_when_retention_deletes_rows_that_its_asof_join_needs() -> None:
+    sql = """SELECT r.device, time_bucket(INTERVAL '3600 s', r.ts) AS start, sum(d.value) AS total
+        FROM readings r ASOF LEFT JOIN doors d USING (device, ts) GROUP BY ALL"""
+    final = op.Definition("t1", sql, "final", lookback_us=HOUR_US, final_s=60, window_s=HOUR_S)
+    later_door = op.Send("doors", "a", (op.Reading(-6 * HOUR_US, "door", 2.0),))
+    start = [send("doors", -7.5), later_door, send("readings", -2), op.SetRetention(8 * HOUR_S)]
+    shorten = [send("readings", 0.5), op.Wait(2 * HOUR_S), op.SetRetention(5 * HOUR_S), op.Maintain()]
+    outcomes = run_scenario([*start, op.Deploy("first", (final,)), op.Settle(), *shorten, op.Settle()])
+    assert outcomes["equal outside an incomplete range"] == 1
