@@ -254,7 +254,7 @@ def run_telegraf(case: Case, window: int, program: str) -> Run:
                 process.send_signal(signal.SIGTERM)
                 process.wait(TIMEOUT_S)
             seconds = ended_s - began_s + time.monotonic() - closing_s
-        columns = ds.dataset(files).to_table(NAMES[: case.names]).columns
+        columns = ds.dataset(files).to_table([*NAMES[: case.names]]).columns
     values = pa.chunked_array([chunk for column in columns for chunk in column.chunks], pa.float64())
     return Run(seconds, costs, has_each_reading_once(values, case.readings))
 
