@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Protocol
 
-__all__ = ["Clock", "ManualClock", "SystemClock", "format_utc_minute"]
+__all__ = ["Clock", "ManualClock", "SystemClock", "format_utc_minute", "read_utc"]
 
 
 def format_utc_minute(seconds: float) -> str:
@@ -24,6 +24,11 @@ class Clock(Protocol):
     def monotonic_s(self) -> float:
         """Return seconds since an arbitrary start. The value never decreases."""
         ...
+
+
+def read_utc(clock: Clock) -> datetime:
+    """Return the clock's wall time."""
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=clock.time_us())
 
 
 class SystemClock:

@@ -3,6 +3,7 @@
 config.py           parses the settings file into the types of `config_types.py` and `schedules.py`
 threshold_rules.py  finds readings beyond a threshold; `threshold_series.py` evaluates them value by value
 no_data_rules.py    finds silent devices and sites, from the status that bridges report
+ingest_status.py    reads that status
 query_rules.py      evaluates rules that are SQL queries
 occurrence.py       an alarm as an evaluator reports it, and its notification text
 tracker.py          numbers the alarms, and turns their changes into events

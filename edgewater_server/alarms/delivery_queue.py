@@ -22,6 +22,7 @@ from collections import defaultdict, deque
 from datetime import datetime
 
 from edgewater.system.backoff import Backoff
+from edgewater.system.clock import Clock
 
 from .config import AlarmConfig
 from .config_types import Receiver
@@ -43,19 +44,20 @@ _HOUR_S = 3600.0
 class _DeliveryAttempt(threading.Thread):
     """Sends messages to one receiver. It appends each outcome to `answers`, and sets `error` on failure."""
 
-    def __init__(self, rules: AlarmConfig, receiver: Receiver, messages: list[Notification]) -> None:
+    def __init__(self, rules: AlarmConfig, receiver: Receiver, messages: list[Notification], clock: Clock) -> None:
         super().__init__(name=f"to-{receiver.name}", daemon=True)
+        self._clock = clock
         self._sending = zip(messages, deliver(rules, receiver, messages), strict=True)
         self.is_critical = receiver.is_person and any(map(_is_critical, messages))
         self.answers: deque[tuple[Notification, str]] = deque()
         self.error: BaseException | None = None
-        self.last_progress_s = time.monotonic()
+        self.last_progress_s = self._clock.monotonic_s()
 
     def run(self) -> None:
         try:
             for answer in self._sending:
                 self.answers.append(answer)
-                self.last_progress_s = time.monotonic()
+                self.last_progress_s = self._clock.monotonic_s()
         except BaseException as error:  # noqa: BLE001 - any error of a client library is a failed delivery
             self.error = error
 
@@ -63,7 +65,8 @@ class _DeliveryAttempt(threading.Thread):
 class _ReceiverState:
     """The backoff, the rate limit and the running attempt of one receiver."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
         self.backoff = Backoff(*_BACKOFF_RANGE_S)
         self.retry_at_s = 0.0
         self.sent_s = {False: deque[float](), True: deque[float]()}
@@ -73,7 +76,7 @@ class _ReceiverState:
 
     def is_below_rate_limit(self, receiver: Receiver, *, critical: bool) -> bool:
         sent_s = self.sent_s[critical]
-        while sent_s and sent_s[0] < time.monotonic() - _HOUR_S:
+        while sent_s and sent_s[0] < self._clock.monotonic_s() - _HOUR_S:
             sent_s.popleft()
         return not receiver.per_hour or len(sent_s) < receiver.per_hour
 
@@ -84,8 +87,9 @@ class NotificationSender:
     `problems` maps each failing receiver to the time of its first failure and the latest reason.
     """
 
-    def __init__(self) -> None:
-        self._queues = defaultdict[str, _ReceiverState](_ReceiverState)
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._queues = defaultdict[str, _ReceiverState](lambda: _ReceiverState(clock))
         self.problems: dict[str, tuple[datetime, str]] = {}
 
     def wait(self, timeout_s: float) -> None:
@@ -104,20 +108,20 @@ class NotificationSender:
             while attempt.answers:
                 messages.record_outcome(*attempt.answers.popleft(), now)
             if not is_finished:
-                if time.monotonic() > attempt.last_progress_s + _STALLED_AFTER_S:
+                if self._clock.monotonic_s() > attempt.last_progress_s + _STALLED_AFTER_S:
                     self._record_failure(name, "no response", now)
                 continue
             queue.attempt = None
             if attempt.error is None:
                 self.problems.pop(name, None)
                 queue.backoff.reset()
-                queue.sent_s[attempt.is_critical].append(time.monotonic())
+                queue.sent_s[attempt.is_critical].append(self._clock.monotonic_s())
             else:
                 self._record_failure(name, describe_delivery_error(attempt.error), now)
                 retry_after_s = (
                     min(attempt.error.after_s, _HOUR_S) if isinstance(attempt.error, RetryLaterError) else 0.0
                 )
-                queue.retry_at_s = time.monotonic() + max(queue.backoff.next_s(), retry_after_s)
+                queue.retry_at_s = self._clock.monotonic_s() + max(queue.backoff.next_s(), retry_after_s)
 
     def _record_failure(self, name: str, reason: str, now: datetime) -> None:
         since, previous_reason = self.problems.get(name, (now, ""))
@@ -134,12 +138,12 @@ class NotificationSender:
                 self.problems.pop(name, None)
                 for message in [*waiting.values()]:
                     messages.record_outcome(message, "dropped: there is no such receiver any more", now)
-            elif waiting and queue.attempt is None and time.monotonic() >= queue.retry_at_s:
+            elif waiting and queue.attempt is None and self._clock.monotonic_s() >= queue.retry_at_s:
                 due = _select_due(receiver, queue, [*waiting.values()], tracker, now)
                 for message, reason in self._find_obsolete(receiver, due, tracker, now):
                     messages.record_outcome(message, reason, now)
                 if due := [message for message in due if message.id in waiting][:BATCH_MESSAGES_MAX]:
-                    queue.attempt = _DeliveryAttempt(rules, receiver, due)
+                    queue.attempt = _DeliveryAttempt(rules, receiver, due, self._clock)
                     queue.attempt.start()
 
     def _find_obsolete(

@@ -9,10 +9,10 @@ Limits: one message per reading every PUBLISH_INTERVAL_S.
 from __future__ import annotations
 
 import hashlib
-import time
 from datetime import datetime, timedelta
 from typing import Any
 
+from edgewater.system.clock import Clock
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
 
@@ -32,7 +32,8 @@ _LATEST_VALUE_COLUMNS = (
 class HomeAssistantPublisher:
     """Publishes the readings of the selected devices, starting with values received in the last 24 hours."""
 
-    def __init__(self, device_filter: DeviceFilter, prefix: str, now: datetime) -> None:
+    def __init__(self, device_filter: DeviceFilter, prefix: str, now: datetime, clock: Clock) -> None:
+        self._clock = clock
         self._device_filter = device_filter
         self._prefix = prefix
         self._rows = IncrementalReader("readings", {})
@@ -44,9 +45,9 @@ class HomeAssistantPublisher:
         self, snapshot: Snapshot, device_details: DeviceDetails, messages: NotificationOutbox, now: datetime
     ) -> None:
         """Queue the new values, unless earlier ones are still waiting to be delivered."""
-        if messages.waiting[HOME_ASSISTANT] or time.monotonic() < self._due_s:
+        if messages.waiting[HOME_ASSISTANT] or self._clock.monotonic_s() < self._due_s:
             return
-        self._due_s = time.monotonic() + PUBLISH_INTERVAL_S
+        self._due_s = self._clock.monotonic_s() + PUBLISH_INTERVAL_S
 
         def enqueue(topic: str, document: Any) -> None:
             messages.add(Notification(topic, HOME_ASSISTANT, now, {}, document, lambda *_: None, topic))

@@ -17,45 +17,18 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TypedDict
 
-from edgewater_server.status.device_stats import DevicePresence, PresenceList
-from edgewater_server.status.report_types import BridgeStats, PartitionProgress, ProcessStatus
+from edgewater_server.status.device_stats import DevicePresence
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
 
 from .config_types import AlarmRule, DeviceDetails
+from .ingest_status import IngestStatus, list_disconnected_services
 from .occurrence import AlarmKey, Occurrence
 
-__all__ = ["IngestStatus", "NoDataEvaluator", "list_disconnected_services"]
+__all__ = ["NoDataEvaluator"]
 
 _NEVER_SEEN_TIMEOUT_S = 3600.0
 """The usual timeout of a device that has never been seen."""
-
-
-class IngestStatus(TypedDict):
-    """The parts of the stack's status that show whether data arrives. `partitions` are those of the default job."""
-
-    at: float
-    processes: list[ProcessStatus]
-    bridges: list[BridgeStats]
-    devices: PresenceList
-    partitions: dict[int, PartitionProgress]
-
-
-def list_disconnected_services(document: IngestStatus) -> list[str]:
-    """Return the services that should receive data from devices, but are not running or not connected."""
-    bridges = {service["name"]: service for service in document["bridges"]}
-    prefixes = ("bridge", "mqtt", "mapping", *bridges)
-    services = [service for service in document["processes"] if service["name"].startswith(prefixes)]
-    disconnected = {
-        service["name"] for service in services if service["state"] != "running" or service["detail"].startswith("MQTT")
-    }
-    disconnected |= {
-        name
-        for name, service in bridges.items()
-        if any(broker["state"] != "connected" for broker in service["brokers"])
-    }
-    return sorted(disconnected) if services else ["a bridge"]
 
 
 class NoDataEvaluator:

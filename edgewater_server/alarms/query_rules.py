@@ -8,12 +8,12 @@ Limits: a query may run for TIMEOUT_S, and each rule uses at most a tenth of the
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime
 
 from edgewater.errors import RejectError
+from edgewater.system.clock import Clock
 from lake.names.references import is_missing_name_error
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
@@ -69,7 +69,8 @@ def run_rule_query(
 class QueryEvaluator:
     """Evaluates query rules. `problems` holds the latest error of each failing rule."""
 
-    def __init__(self, open_alarms: Iterable[Occurrence], now: datetime) -> None:
+    def __init__(self, open_alarms: Iterable[Occurrence], now: datetime, clock: Clock) -> None:
+        self._clock = clock
         self._active: dict[AlarmKey, tuple[Occurrence, datetime]] = {
             occurrence.key: (occurrence, now) for occurrence in open_alarms
         }
@@ -82,7 +83,7 @@ class QueryEvaluator:
     ) -> list[Occurrence]:
         """Run the queries that are due, and return all query alarms that are open now."""
         for alarm in alarms:
-            started_s = time.monotonic()
+            started_s = self._clock.monotonic_s()
             if alarm.kind == "asked" and started_s >= self._due_s.get(alarm.name, 0.0):
                 try:
                     self._apply_result(alarm, run_rule_query(snapshot, alarm, device_details, now), now)
@@ -92,7 +93,7 @@ class QueryEvaluator:
                         self.problems.pop(alarm.name, None)
                     else:
                         self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
-                self._due_s[alarm.name] = started_s + max(alarm.every_s, 10 * (time.monotonic() - started_s))
+                self._due_s[alarm.name] = started_s + max(alarm.every_s, 10 * (self._clock.monotonic_s() - started_s))
         return [occurrence for occurrence, last_seen in self._active.values() if _is_raised(occurrence, last_seen)]
 
     def _apply_result(self, alarm: AlarmRule, occurrences: list[Occurrence], now: datetime) -> None:

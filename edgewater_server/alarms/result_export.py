@@ -14,13 +14,13 @@ from __future__ import annotations
 import io
 import json
 import logging
-import time
 from datetime import datetime
 from typing import Any
 
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.system.clock import Clock
 from lake.names.references import is_missing_name_error
 from lake.query.engine import run_query
 from lake.query.output_formats import write_json
@@ -49,7 +49,8 @@ def build_export_query(result: ResultExport) -> str:
 class ResultExporter:
     """Exports one table to one receiver. The caller must store the `delivered` rows, then clear that list."""
 
-    def __init__(self, result: ResultExport) -> None:
+    def __init__(self, result: ResultExport, clock: Clock) -> None:
+        self._clock = clock
         self._result = result
         self._scanned_files: set[str] = set()
         self._scanned_version: object = None
@@ -61,7 +62,7 @@ class ResultExporter:
 
     def enqueue_rows(self, snapshot: Snapshot, messages: NotificationOutbox, now: datetime) -> None:
         """Queue the next unsent rows, unless earlier ones are still waiting to be delivered."""
-        started_s = time.monotonic()
+        started_s = self._clock.monotonic_s()
         table = self._result.table
         state = snapshot.versions.get(snapshot.get_source(table), snapshot.transaction), snapshot.uncommitted_file_names
         if self._waiting or started_s < self._due_s or state == self._scanned_version:
@@ -75,7 +76,7 @@ class ResultExporter:
         else:
             self.problem = ""
         self._scanned_version = state if is_complete else None
-        self._due_s = started_s + 10 * (time.monotonic() - started_s)
+        self._due_s = started_s + 10 * (self._clock.monotonic_s() - started_s)
         delivered_ids = {record["id"] for record in self.delivered}
         for row_id, row in {row.pop("edgewater_id"): row for row in rows}.items():
             if row_id not in delivered_ids and row_id not in messages.waiting[self._result.receiver]:

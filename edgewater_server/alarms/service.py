@@ -12,7 +12,8 @@ import logging
 import threading
 import time
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,25 +21,24 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.errors import RetryError, SettingsError
+from edgewater.system.clock import Clock, SystemClock, read_utc
 from edgewater.system.file_versions import file_version
 from edgewater.system.last_good_files import locate
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.plurals import count_of
-from edgewater_server.status.device_stats import read_presence_list
-from edgewater_server.status.reader import observe_stack, open_stack_lake
-from edgewater_server.status.report import build_status_report
+from edgewater_server.status.reader import open_stack_lake
 from lake.commits import Commits
 from lake.devices.registry import ALL_DEVICES, get_registry_version, make_metadata_lookup, read_registry
 from lake.snapshot import Snapshot
-from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.jobs.state_store import ALARMS_JOB, StateStore
 
 from .config import HOME_ASSISTANT, AlarmConfig
 from .config_types import AlarmRule
 from .delivery_queue import NotificationSender
 from .home_assistant import HomeAssistantPublisher
-from .no_data_rules import IngestStatus, NoDataEvaluator, list_disconnected_services
+from .ingest_status import IngestStatus, StatusSource, list_disconnected_services, read_ingest_status
+from .no_data_rules import NoDataEvaluator
 from .occurrence import Occurrence
 from .outbox import NotificationOutbox
 from .query_rules import QueryEvaluator
@@ -66,20 +66,33 @@ _RULES_IN_STATUS_MAX = 100
 
 
 class AlarmService:
-    """Runs the alarm rules in `file` for the stack in `directory`. It is not thread-safe."""
+    """Runs the alarm rules in `file` for the stack in `directory`. It is not thread-safe.
 
-    def __init__(self, file: Path, directory: Path, lake: Commits) -> None:
+    A simulation can replace the clock, the source of the stack's status and the sender.
+    """
+
+    def __init__(
+        self,
+        file: Path,
+        directory: Path,
+        lake: Commits,
+        *,
+        clock: Clock | None = None,
+        read_status: StatusSource | None = None,
+        sender: NotificationSender | None = None,
+    ) -> None:
         self._file = file
-        self._directory = directory
+        self._clock = clock or SystemClock()
+        self._read_status = read_status or partial(read_ingest_status, directory)
         self._lake = lake
         self._state_store = StateStore(lake, ALARMS_JOB)
-        self._sender = NotificationSender()
+        self._sender = sender or NotificationSender(self._clock)
         self._no_data = NoDataEvaluator()
         self._file_version = file_version(locate(file))
         self.rules = AlarmConfig(file)
         self._config_error = ""
         self._is_loaded = False
-        self._now = self._first_run_at = self._last_connected_at = datetime.now(UTC)
+        self._now = self._first_run_at = self._last_connected_at = read_utc(self._clock)
         self._readings_version: object = None
         self._catch_up_target: tuple[datetime, dict[int, float]] | None = None
         self._next_status_check_s = self._saved_at_s = 0.0
@@ -94,7 +107,7 @@ class AlarmService:
         self._thresholds = ThresholdEvaluator(stored, now - _FIRST_RUN_LOOKBACK)
         self._tracker = AlarmTracker(snapshot, self._first_run_at, now)
         self._outbox = NotificationOutbox(snapshot)
-        self._results = [ResultExporter(result) for result in self.rules.results]
+        self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
         self._registry_version: object = None
         self._alarms_table_version: int | None = None
 
@@ -110,11 +123,11 @@ class AlarmService:
         self._tracker.set_rules(rules, self._device_details, now)
         self._thresholds.set_rules(rules.alarms.values(), self._device_details)
         self._no_data.set_open_alarms(self._tracker.list_open("silence"))
-        self._queries = QueryEvaluator(self._tracker.list_open("asked"), now)
+        self._queries = QueryEvaluator(self._tracker.list_open("asked"), now, self._clock)
         self._home_assistant = None
         if rules.home_assistant is not None:
             self._home_assistant = HomeAssistantPublisher(
-                rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now
+                rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now, self._clock
             )
 
     def run_once(self) -> None:
@@ -128,7 +141,7 @@ class AlarmService:
             self._load_state(now)
         self._state_store.snapshot()  # Every later snapshot then includes this process's own commits.
         self._is_loaded = False  # After any failure below, the state is reloaded from the lake.
-        document = self._read_stack_status() if time.monotonic() >= self._next_status_check_s else None
+        document = self._read_stack_status() if self._clock.monotonic_s() >= self._next_status_check_s else None
         snapshot = self._lake.snapshot()
         self._readings_version = snapshot.versions.get("readings"), snapshot.uncommitted_file_names
         if get_registry_version(snapshot) != self._registry_version:
@@ -147,7 +160,7 @@ class AlarmService:
 
     def _advance_clock(self) -> datetime:
         """Return a strictly increasing time. It orders the tables' partial rows, so it must never go back."""
-        self._now = max(datetime.now(UTC), self._now + timedelta.resolution)
+        self._now = max(read_utc(self._clock), self._now + timedelta.resolution)
         return self._now
 
     def _evaluate_periodic_rules(self, document: IngestStatus, snapshot: Snapshot, now: datetime) -> datetime | None:
@@ -155,7 +168,7 @@ class AlarmService:
 
         Return the time up to which received rows are in the lake, or None if that is unknown.
         """
-        started_s = time.monotonic()
+        started_s = self._clock.monotonic_s()
         alarms = self.rules.alarms.values()
         tracker = self._tracker
         disconnected = list_disconnected_services(document)
@@ -167,7 +180,7 @@ class AlarmService:
         if self._alarms_table_version != snapshot.versions.get(ALARMS):
             self._alarms_table_version = snapshot.versions.get(ALARMS)
             tracker.load_user_actions(snapshot, now)
-        self._next_status_check_s = started_s + INTERVAL_S * max(0.9, 10 * (time.monotonic() - started_s))
+        self._next_status_check_s = started_s + INTERVAL_S * max(0.9, 10 * (self._clock.monotonic_s() - started_s))
         committed_until = None if disconnected else self._get_committed_until(document, now)
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
             tracker.update_kind("asked", self._queries.evaluate(snapshot, alarms, self._device_details, now), now)
@@ -234,9 +247,13 @@ class AlarmService:
         self._tracker.events.clear()
         appends = self._tracker.take_changes(now) | self._outbox.take_changes(now)
         delivered = [row for exporter in self._results for row in exporter.delivered]
-        is_due = len(delivered) >= ROWS_MAX or (delivered and time.monotonic() > self._saved_at_s + _SAVE_INTERVAL_S)
+        is_due = len(delivered) >= ROWS_MAX or (
+            delivered and self._clock.monotonic_s() > self._saved_at_s + _SAVE_INTERVAL_S
+        )
         # Threshold state can be rebuilt from the readings after a crash, so it is saved only every ten minutes.
-        if not (appends or everything or is_due or time.monotonic() > self._saved_at_s + 10 * _SAVE_INTERVAL_S):
+        if not (
+            appends or everything or is_due or self._clock.monotonic_s() > self._saved_at_s + 10 * _SAVE_INTERVAL_S
+        ):
             return
         if delivered:
             appends[SENT_ROWS] = pa.Table.from_pylist(delivered)
@@ -244,29 +261,13 @@ class AlarmService:
             appends,
             {**self._thresholds.take_changes(), "process": {"began": msgspec.msgpack.encode(self._first_run_at)}},
         )
-        self._saved_at_s = time.monotonic()
+        self._saved_at_s = self._clock.monotonic_s()
         self._is_first = False
         for exporter in self._results:
             exporter.delivered.clear()
 
     def _read_stack_status(self) -> IngestStatus:
-        """Return the stack's status. The devices are listed only if a rule needs them."""
-        stack = observe_stack(self._directory)
-        report = build_status_report(stack, None)
-        needs_devices = any(item.kind == "silence" for item in self.rules.alarms.values())
-        running = {process["name"] for process in report["processes"] if process["state"] == "running"}
-        return {
-            "at": report["at"],
-            "processes": report["processes"],
-            "bridges": report["bridges"],
-            "devices": read_presence_list(stack) if needs_devices else {"at": report["at"], "known": 0, "devices": []},
-            "partitions": {
-                partition["partition"]: partition
-                for worker in report["workers"]
-                if worker["name"] in running and worker["job"] == DEFAULT_JOB
-                for partition in worker["partitions"]
-            },
-        }
+        return self._read_status(any(rule.kind == "silence" for rule in self.rules.alarms.values()))
 
     def _reload_rules(self) -> bool:
         """Reload the settings file if it has changed. Return True if new rules were loaded."""

@@ -1,0 +1,64 @@
+"""Read the parts of the stack's status that show whether data arrives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypedDict
+
+from edgewater_server.status.device_stats import PresenceList, read_presence_list
+from edgewater_server.status.reader import observe_stack
+from edgewater_server.status.report import build_status_report
+from edgewater_server.status.report_types import BridgeStats, PartitionProgress, ProcessStatus
+from stream_jobs.jobs.job import DEFAULT_JOB
+
+__all__ = ["IngestStatus", "StatusSource", "list_disconnected_services", "read_ingest_status"]
+
+
+class IngestStatus(TypedDict):
+    """The parts of the stack's status that show whether data arrives. `partitions` are those of the default job."""
+
+    at: float
+    processes: list[ProcessStatus]
+    bridges: list[BridgeStats]
+    devices: PresenceList
+    partitions: dict[int, PartitionProgress]
+
+
+StatusSource = Callable[[bool], IngestStatus]
+"""A function that returns the current status. Its argument says whether the devices must be listed."""
+
+
+def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
+    """Return the stack's status. The devices are listed only if `needs_devices` is true."""
+    stack = observe_stack(directory)
+    report = build_status_report(stack, None)
+    running = {process["name"] for process in report["processes"] if process["state"] == "running"}
+    return {
+        "at": report["at"],
+        "processes": report["processes"],
+        "bridges": report["bridges"],
+        "devices": read_presence_list(stack) if needs_devices else {"at": report["at"], "known": 0, "devices": []},
+        "partitions": {
+            partition["partition"]: partition
+            for worker in report["workers"]
+            if worker["name"] in running and worker["job"] == DEFAULT_JOB
+            for partition in worker["partitions"]
+        },
+    }
+
+
+def list_disconnected_services(document: IngestStatus) -> list[str]:
+    """Return the services that should receive data from devices, but are not running or not connected."""
+    bridges = {service["name"]: service for service in document["bridges"]}
+    prefixes = ("bridge", "mqtt", "mapping", *bridges)
+    services = [service for service in document["processes"] if service["name"].startswith(prefixes)]
+    disconnected = {
+        service["name"] for service in services if service["state"] != "running" or service["detail"].startswith("MQTT")
+    }
+    disconnected |= {
+        name
+        for name, service in bridges.items()
+        if any(broker["state"] != "connected" for broker in service["brokers"])
+    }
+    return sorted(disconnected) if services else ["a bridge"]
