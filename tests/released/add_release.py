@@ -2,7 +2,7 @@
 
     .venv/bin/python -m tests.released.add_release COMMIT
 
-It takes about five minutes and needs a C compiler. The release runs with its clock set to January 2025. The samples
+It takes about ten minutes and needs a C compiler. The release runs with its clock set to January 2025. The samples
 are therefore old from the start, and a test that only passes on fresh data fails at once instead of years later.
 """
 
@@ -46,6 +46,7 @@ def write_samples(commit: str, work: Path) -> Path:
         (FIRST_DAY, work, "write_basic_samples.py"),
         (FIRST_DAY, samples / "plant", "write_plant_sample.py", "1"),
         (SECOND_DAY, samples / "plant", "write_plant_sample.py", "2"),
+        (FIRST_DAY, samples / "alarms", "write_alarm_sample.py"),
     ):
         shift_s = round(day.timestamp() - time.time())
         environment = {"LD_PRELOAD": str(library), "CLOCK_SHIFT_S": str(shift_s), "LOGNAME": "anna"}

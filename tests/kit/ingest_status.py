@@ -1,0 +1,23 @@
+"""Build the status that the alarm service reads from its stack, for tests that run the service without one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+__all__ = ["build_ingest_status"]
+
+
+def build_ingest_status(now_s: float, seen_s: Mapping[str, float], *, is_connected: bool = True) -> Any:
+    """Return the status of a bridge and of a worker that has caught up. `seen_s` says when devices were last seen."""
+    devices = [
+        {"device": name, "seen_at": at_s, "ended": False, "silent": False, "regular": True, "usual_s": 0.0}
+        for name, at_s in seen_s.items()
+    ]
+    return {
+        "at": now_s,
+        "processes": [{"name": "bridge", "state": "running" if is_connected else "stopped", "detail": ""}],
+        "bridges": [],
+        "devices": {"at": now_s, "known": len(devices), "devices": devices},
+        "partitions": {0: {"offset": 0, "end": 0}},
+    }
