@@ -1,13 +1,17 @@
 """Measure the cost of evaluating alarm rules and the latency of webhook notifications.
 
-    python benchmarks/alarms.py [--rules 1000] [--devices 10000] [--readings 1000000] [--seconds 60]
+    python benchmarks/alarms.py [--rules 1000] [--devices 10000] [--readings 1000000] [--seconds 80]
+    python benchmarks/alarms.py --only latency
     python benchmarks/alarms.py --quick
 
-The first part evaluates many rules over a lake with many devices. Each rule covers a tenth of the devices, and a
-device's rules are resolved at its first reading. The second part runs `edgewater up` with a function that raises and
-clears alarms, and measures the time from reading to webhook.
+`rules` evaluates many rules over a lake with many devices. Each rule covers a tenth of the devices, and a device's
+rules are resolved at its first reading. `registry` changes and lists a large device registry.
 
-The exit status is 1 if an alarm is missing or duplicated.
+`latency` runs `edgewater up` with default settings, at 10 readings/s and with `--rate` more. It first measures the CPU
+time of the whole stack while all values are normal. Then about five alarms start or end each second. The latency of
+each runs from the log's append time of the reading that caused it (`received_at`) until the webhook has the request.
+
+The exit status is 1 if a notification is missing or duplicated.
 """
 
 from __future__ import annotations
@@ -23,6 +27,8 @@ import tempfile
 import threading
 import time
 import timeit
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -33,9 +39,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import numpy as np
 import pyarrow as pa
 
-from benchmarks.measure import median, row
+from benchmarks.measure import Meter, median, percentile, row
+from edgewater.system.status_file import read_status
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import ALARMS
+from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry
 from lake.tables.aggregate import partials_from
@@ -51,25 +59,35 @@ above = {2}
 ends_below = 50
 to = []
 """
-FUNCTION = """
+VALVES = 20
+FUNCTION = f"""
+import itertools
+import os
+import random
+
 from edgewater import every
 
-turn = 0
+names = itertools.cycle(f"valve_{{number}}" for number in range({VALVES}))
 
-@every(0.5)
+
+@every(0.1)
 def boiler():
-    global turn
-    turn += 1
-    return {f"valve_{number}": 95.0 if (turn + number) // 10 % 2 else 20.0 for number in range(10)}
+    return {{next(names): random.choice([20.0, 95.0]) if os.path.exists(__file__ + ".faulty") else 20.0}}
 """
-TOLD = """
+WEBHOOK_RULE = """
 [[alarms]]
 name = "hot {0}"
 reading = "valve_{0}"
 above = 80
 to = "here"
 """
-HERE = '[to.here]\nhttp = "http://127.0.0.1:{}/"\n'
+WEBHOOK = '[to.here]\nhttp = "http://127.0.0.1:{}/"\n'
+CROSSINGS = """SELECT name, if(value > 80, 'raised', 'ended') AS event, ts, received_at FROM readings
+    WHERE name LIKE 'valve%' QUALIFY value != lag(value, 1, 20) OVER (PARTITION BY name ORDER BY ts)"""
+RUN_DIR = DIRECTORY_DEFAULT / "run"
+START_TIMEOUT_S = 120
+ROUND_S = VALVES * 0.1
+"""The time in which the function reports each valve once."""
 
 
 class _Judge(AlarmService):
@@ -150,81 +168,133 @@ def register(devices: int) -> bool:
         return read_registry(lake.snapshot(), "device-7")["device-7"].values == {"site": "north"}
 
 
-class _Here(HTTPServer):
-    """Notes (id, seconds since the alarm's reading)."""
+class _Webhook(HTTPServer):
+    """Records each message with its arrival time."""
 
-    came: list[tuple[str, float]]
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.messages: list[tuple[dict[str, str], datetime]] = []
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: _Here
+    server: _Webhook
 
     def do_POST(self) -> None:
-        """A message."""
-        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        if body["event"] == "raised":
-            since = datetime.fromisoformat(body["since"])
-            self.server.came.append((body["id"], (datetime.now(UTC) - since).total_seconds()))
+        """Record a message."""
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.messages.append((json.loads(body), datetime.now(UTC)))
         self.send_response(200)
+        self.send_header("Content-Length", "0")
         self.end_headers()
 
     def log_message(self, *_: Any) -> None:
-        """Nothing."""
+        """Log nothing."""
 
 
-def told(seconds: float, rate: int) -> bool:
-    """Print how soon the webhook hears; whether it heard of each once."""
-    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, _Here(("127.0.0.1", 0), _Handler) as here:
+@contextmanager
+def _run_stack(folder: Path, rate: int) -> Iterator[int]:
+    """Run `edgewater up` in `folder`. Provide its process id once rows reach the lake."""
+    functions = ["boiler.py", *([str(Path(__file__).with_name("bulk_function.py"))] if rate else [])]
+    command = [sys.executable, "-m", "edgewater.cli.main", "up", *functions, "--config", "edgewater.toml"]
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1]), "BULK_RATE": str(rate)}
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment) as stack:
+        try:
+            deadline_s = time.monotonic() + START_TIMEOUT_S
+            while not (read_status(folder / RUN_DIR, "worker") or {}).get("rows_landed"):
+                if stack.poll() is not None or time.monotonic() > deadline_s:
+                    raise SystemExit("the stack did not start")
+                time.sleep(0.2)
+            yield stack.pid
+        finally:
+            stack.send_signal(signal.SIGINT)
+            stack.wait(60)
+
+
+def _measure_cpu(folder: Path, stack_pid: int, seconds: float) -> tuple[float, float, float]:
+    """Wait `seconds`. Return the readings a second, and the CPU µs a reading of the stack and of its alarm service."""
+
+    def read(service: str, field: str) -> Any:
+        return (read_status(folder / RUN_DIR, service) or {})[field]
+
+    def wait_for_rows() -> tuple[int, float]:
+        """The counter advances in steps, so a period must start and end at a step."""
+        before = read("worker", "rows_landed")
+        while (rows := read("worker", "rows_landed")) == before:
+            time.sleep(0.05)
+        return rows, time.monotonic()
+
+    first_rows, start_s = wait_for_rows()
+    meter = Meter({"stack": stack_pid, "alarms": read("alarms", "pid")})
+    time.sleep(seconds)
+    last_rows, end_s = wait_for_rows()
+    costs, rows = meter.stop(), last_rows - first_rows
+    return rows / (end_s - start_s), 1e6 * costs["stack"].cpu_s / rows, 1e6 * costs["alarms"].cpu_s / rows
+
+
+def measure_latency(seconds: float, rate: int) -> bool:
+    """Print a row for each phase. Return True if the webhook got exactly one message for each crossing of the limit."""
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, _Webhook() as webhook:
         folder = Path(name)
-        here.came = []
-        threading.Thread(target=here.serve_forever, daemon=True).start()
+        threading.Thread(target=webhook.serve_forever, daemon=True).start()
         (folder / "boiler.py").write_text(FUNCTION)
-        (folder / "edgewater.toml").write_text("".join(map(TOLD.format, range(10))) + HERE.format(here.server_port))
-        command = [sys.executable, "-m", "edgewater.cli.main", "up", "boiler.py", "--config", "edgewater.toml"]
-        environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1]), "BULK_RATE": str(rate)}
-        if rate:
-            command.insert(4, str(Path(__file__).with_name("bulk_function.py")))
-        with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, env=environment) as stack:
-            try:
-                ends_s = time.monotonic() + 60
-                while not here.came and time.monotonic() < ends_s:
-                    time.sleep(0.1)
-                time.sleep(5)  # the start's own work is not measured
-                begun = len(here.came)
-                time.sleep(seconds)
-            finally:
-                stack.send_signal(signal.SIGINT)
-                stack.wait(60)
-        here.shutdown()
-        took = sorted(since_s for _, since_s in here.came[begun:])
-        single = len({since for since, _ in here.came}) == len(here.came)
-    if not took:
-        return False
-    print(row(rate, len(took), took[len(took) // 2], took[int(len(took) * 0.99)]))
-    return single
+        rules = "".join(map(WEBHOOK_RULE.format, range(VALVES)))
+        (folder / "edgewater.toml").write_text(rules + WEBHOOK.format(webhook.server_port))
+        with _run_stack(folder, rate) as pid:
+            time.sleep(2 * ROUND_S)  # The work of starting is not measured.
+            print(row("none", *_measure_cpu(folder, pid, seconds / 5), *["-"] * 4), flush=True)
+            (folder / "boiler.py.faulty").touch()
+            cpu = _measure_cpu(folder, pid, seconds)
+            (folder / "boiler.py.faulty").unlink()
+            time.sleep(ROUND_S + 4)  # The last alarms end.
+        webhook.shutdown()
+        with open_commits(folder / DIRECTORY_DEFAULT) as lake:
+            crossings = lake.snapshot().query(CROSSINGS).dicts()
+    appended_at = {(item["name"], item["event"], item["ts"]): item["received_at"] for item in crossings}
+    arrivals = [(_identify_crossing(message), at) for message, at in webhook.messages]
+    latencies_s = [(at - appended_at[key]).total_seconds() for key, at in arrivals if key in appended_at]
+    quantiles = [percentile(latencies_s, share) for share in (0.5, 0.99, 1)]
+    print(row("five a second", *cpu, len(latencies_s), *quantiles), flush=True)
+    # An alarm that has already ended when it is detected has only the message of its end.
+    starts = {(message["reading"], "raised", datetime.fromisoformat(message["since"])) for message, _ in webhook.messages}
+    notified = {key for key, _ in arrivals}
+    return bool(arrivals) and len(notified) == len(arrivals) and notified | starts == appended_at.keys()
+
+
+def _identify_crossing(message: dict[str, str]) -> tuple[str, str, datetime]:
+    at = message["since" if message["event"] == "raised" else "until"]
+    return message["reading"], message["event"], datetime.fromisoformat(at)
 
 
 def main() -> int:
-    """All three."""
+    """Run the selected parts, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rules", type=int, default=1000)
     parser.add_argument("--devices", type=int, default=10_000)
     parser.add_argument("--readings", type=int, default=1_000_000)
-    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--seconds", type=float, default=80, help="how long alarms start and end, at each load")
+    parser.add_argument("--rate", type=int, nargs="+", default=[0, 100_000], help="the additional readings a second")
+    parser.add_argument("--only", choices=("rules", "registry", "latency"))
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.rules, arguments.devices, arguments.readings, arguments.seconds = 10, 100, 20_000, 4.0
-    right = judged(arguments.rules, arguments.devices, arguments.readings)
-    print()
-    right &= register(10 * arguments.devices)
-    print("\n" + row("readings/s beside", "alarms", "p50 s", "p99 s"))
-    print(row(*["---"] * 4))
-    if not (all(told(arguments.seconds, rate) for rate in ([0] if arguments.quick else [0, 100_000])) and right):
-        print("WRONG: an alarm is missing, or came twice")
-        return 1
-    print("\neach alarm came once")
-    return 0
+        arguments.rules, arguments.devices, arguments.readings = 10, 100, 20_000
+        arguments.seconds, arguments.rate = 3.0, [0]
+    is_correct = True
+    if arguments.only in (None, "rules"):
+        is_correct &= judged(arguments.rules, arguments.devices, arguments.readings)
+        print()
+    if arguments.only in (None, "registry"):
+        is_correct &= register(10 * arguments.devices)
+        print()
+    if arguments.only in (None, "latency"):
+        costs = "readings/s", "CPU µs a reading, stack", "of that, alarms"
+        print(row("alarms", *costs, "messages", "log to webhook, p50 s", "p99 s", "max s"))
+        print(row(*["---"] * 8))
+        for rate in arguments.rate:
+            is_correct &= measure_latency(arguments.seconds, rate)
+        print()
+    print("each alarm came once" if is_correct else "WRONG: an alarm is missing, or came twice")
+    return 0 if is_correct else 1
 
 
 if __name__ == "__main__":
