@@ -255,7 +255,9 @@ def measure_latency(seconds: float, rate: int) -> bool:
     quantiles = [percentile(latencies_s, share) for share in (0.5, 0.99, 1)]
     print(row("five a second", *cpu, len(latencies_s), *quantiles), flush=True)
     # An alarm that has already ended when it is detected has only the message of its end.
-    starts = {(message["reading"], "raised", datetime.fromisoformat(message["since"])) for message, _ in webhook.messages}
+    starts = {
+        (message["reading"], "raised", datetime.fromisoformat(message["since"])) for message, _ in webhook.messages
+    }
     notified = {key for key, _ in arrivals}
     return bool(arrivals) and len(notified) == len(arrivals) and notified | starts == appended_at.keys()
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -29,9 +29,10 @@ from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.plurals import count_of
 from edgewater_server.status.reader import open_stack_lake
 from lake.commits import Commits
-from lake.devices.registry import ALL_DEVICES, get_registry_version, make_metadata_lookup, read_registry
+from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.snapshot import Snapshot
 from stream_jobs.jobs.state_store import ALARMS_JOB, StateStore
+from stream_jobs.worker.threshold_watch import write_thresholds
 
 from .config import HOME_ASSISTANT, AlarmConfig
 from .config_types import AlarmRule
@@ -47,6 +48,7 @@ from .rule_names import RuleNameWatch
 from .table import ALARMS
 from .threshold_rules import ThresholdEvaluator
 from .tracker import AlarmTracker
+from .worker_thresholds import list_thresholds
 
 __all__ = ["AlarmService", "run_alarms"]
 
@@ -82,6 +84,7 @@ class AlarmService:
         sender: NotificationSender | None = None,
     ) -> None:
         self._file = file
+        self._directory = directory
         self._clock = clock or SystemClock()
         self._read_status = read_status or partial(read_ingest_status, directory)
         self._lake = lake
@@ -122,6 +125,7 @@ class AlarmService:
         )
         self._tracker.set_rules(rules, self._device_details, now)
         self._thresholds.set_rules(rules.alarms.values(), self._device_details)
+        self._share_thresholds(entries)
         self._no_data.set_open_alarms(self._tracker.list_open("silence"))
         self._queries = QueryEvaluator(self._tracker.list_open("asked"), now, self._clock)
         self._home_assistant = None
@@ -129,6 +133,15 @@ class AlarmService:
             self._home_assistant = HomeAssistantPublisher(
                 rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now, self._clock
             )
+
+    def _share_thresholds(self, registry: Mapping[str, RegistryEntry]) -> None:
+        """Tell the stack's workers which values to write without delay."""
+        try:
+            write_thresholds(self._directory / "run", list_thresholds(self.rules.alarms.values(), registry))
+        except FileNotFoundError:
+            _log.debug("%s has no run directory, and so no worker", self._directory)
+        except OSError as error:
+            _log.warning("alarms may be up to two seconds late: the workers cannot get the thresholds: %s", error)
 
     def run_once(self) -> None:
         """Evaluate the rules, store the changes, and start sending the notifications that are due.

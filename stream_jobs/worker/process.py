@@ -14,6 +14,7 @@ import dataclasses
 import logging
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import EdgewaterError, RetryError
@@ -282,6 +283,7 @@ class _WorkerProcess:
         from .log_trimming import LogTrimmer
         from .maintenance_thread import MaintenanceThread
         from .service import WorkerService
+        from .threshold_watch import ThresholdWatch
 
         settings, job = self._settings, self._job
         commits = open_commits(settings.lake, create=True)
@@ -321,7 +323,8 @@ class _WorkerProcess:
 
         maintenance, engine = None, None
         source = FaustSource(settings, self._job_id)
-        service = WorkerService(settings, make_writer, source, report)
+        thresholds = ThresholdWatch(Path(settings.run_dir)) if settings.run_dir and job.is_default else None
+        service = WorkerService(settings, make_writer, source, report, thresholds=thresholds)
         names = JobNameWatch(commits, job, self._retention_s, lambda: service.writer.counts.streams)
         names.start()
         self._closers.append(names.close)

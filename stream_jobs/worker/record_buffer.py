@@ -64,6 +64,7 @@ class RecordBuffer:
         self._expected: dict[int, int] = {}
         self._records: dict[int, list[ConsumedRecord]] = {}
         self._paused: set[int] = set()
+        self._peeked_until: dict[int, int] = {}
         self._bytes = 0
         self._in_progress_bytes = 0
 
@@ -91,6 +92,7 @@ class RecordBuffer:
         self._expected = dict(positions)
         self._records = {}
         self._paused.clear()
+        self._peeked_until = {}
         self._bytes = 0
 
     def skip_to(self, partition: int, offset: int) -> None:
@@ -121,6 +123,16 @@ class RecordBuffer:
         self._records.setdefault(record.partition, []).append(record)
         self._bytes += estimate_memory_bytes(record.value)
         return OfferResult.TAKEN
+
+    def peek_new_records(self) -> list[ConsumedRecord]:
+        """Return the pending records that have been added since the last call, without removing them."""
+        peeked_until, self._peeked_until = self._peeked_until, dict(self._expected)
+        return [
+            record
+            for partition, records in self._records.items()
+            for record in records
+            if record.offset >= peeked_until.get(partition, 0)
+        ]
 
     def take_micro_batch(self, bytes_max: int) -> dict[int, list[ConsumedRecord]]:
         """Remove and return about `bytes_max` of records. They count towards the limit until `finish_micro_batch()`."""

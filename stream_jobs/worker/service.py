@@ -3,7 +3,8 @@
 On an assignment, the service restores the partitions from the lake, checks them against the log, and returns the
 offsets to read from. It processes a micro-batch in a separate thread every `commit_interval_s`, or as soon as
 `step_bytes_max` is buffered. While less than LOW_TRAFFIC_BYTES is buffered, micro-batches are LOW_TRAFFIC_INTERVALS
-intervals apart, but at most LOW_TRAFFIC_S_MAX.
+intervals apart, but at most LOW_TRAFFIC_S_MAX. A reading that may start or end an alarm then waits at most half an
+interval (see `threshold_watch.py`).
 
 During a micro-batch, records are accepted until the buffer is full. Then `offer` blocks, Faust's queue fills and
 fetching stops. Heartbeats continue, so backpressure does not cost the worker its group membership.
@@ -37,6 +38,7 @@ from .settings import WorkerSettings
 from .shard_handover import PendingHandover
 from .status import build_status_fields
 from .step_commit import AbandonedError
+from .threshold_watch import ThresholdWatch
 
 __all__ = ["RecordSource", "WorkerService"]
 
@@ -78,6 +80,7 @@ class WorkerService:
         source: RecordSource,
         report: Callable[[Mapping[str, Any]], None],
         clock: Clock | None = None,
+        thresholds: ThresholdWatch | None = None,
     ) -> None:
         """`make_writer` is called with the clock and an alert callback. `report` is called with the status fields."""
         self._settings = settings
@@ -87,6 +90,7 @@ class WorkerService:
         self.writer = make_writer(self._clock, self.raise_alert)
         self._source = source
         self._report = report
+        self._thresholds = thresholds
         self._buffer = RecordBuffer(settings.buffer_bytes_max)
         self._partitions: dict[int, AssignedPartition] = {}
         self._generation = 0
@@ -280,15 +284,24 @@ class WorkerService:
         await self._run_in_thread(self.writer.publish_pending)
         while not self._stopping:
             await self._arrived.wait()
-            while (
-                wait_s := self._get_next_due_s() - self._clock.monotonic_s()
-            ) > _TIMER_TOLERANCE_S and not self._stopping:
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._due.wait(), min(wait_s, self._settings.commit_interval_s))
-                    break
+            await self._wait_until_due()
             self._last_micro_batch_s = self._clock.monotonic_s()
             await self._run_micro_batch()
             await self._resume_after_handovers()
+
+    async def _wait_until_due(self) -> None:
+        watch = self._thresholds if self._thresholds is not None and self._thresholds.reload() else None
+        check_interval_s = self._settings.commit_interval_s / (1 if watch is None else 2)
+        while (
+            wait_s := self._get_next_due_s() - self._clock.monotonic_s()
+        ) > _TIMER_TOLERANCE_S and not self._stopping:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._due.wait(), min(wait_s, check_interval_s))
+                return
+            # With more traffic the next micro-batch is near anyway, and decoding records twice would be expensive.
+            is_low_traffic = self._buffer.pending_bytes < LOW_TRAFFIC_BYTES
+            if watch is not None and is_low_traffic and watch.is_urgent(self._buffer.peek_new_records()):
+                return
 
     def _get_next_due_s(self) -> float:
         """Return the time at which the next micro-batch is due.

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,8 +19,9 @@ from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
+from stream_jobs.worker.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
 from tests.kit.wait import DEADLINE_S, PATIENCE, until_async
-from tests.kit.worker_world import Link, MemoryLake, MemoryLog, expected_rows, readings_message
+from tests.kit.worker_world import NAMES, Link, MemoryLake, MemoryLog, expected_rows, readings_message
 
 MIB = 1 << 20
 
@@ -433,5 +436,33 @@ def test_low_traffic_spaces_micro_batches_further_apart(rows: int, intervals: in
         assert due_s == pytest.approx(clock.monotonic_s() + intervals * 0.05)
         clock.advance(due_s - clock.monotonic_s() + 0.001)
         await until_async(lambda: world.lake.row_count("readings") == 3 + rows, "the other rows")
+
+    run(world, story)
+
+
+def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch(tmp_path: Path) -> None:
+    """The clock stands still, so no micro-batch becomes due."""
+    world, checked = World(), list[int]()
+
+    class CountingWatch(ThresholdWatch):
+        def is_urgent(self, records: Iterable[ConsumedRecord]) -> bool:
+            checked.extend(record.offset for record in records)
+            return super().is_urgent(records)
+
+    write_thresholds(tmp_path, {NAMES[0]: ReadingThresholds([math.inf])})
+    world.service._clock, world.service._thresholds = ManualClock(), CountingWatch(tmp_path)
+
+    async def deliver(seq: int) -> None:
+        world.log.append(0, readings_message("dev-0", seq, rows=1))
+        await world.deliver()
+        await until_async(lambda: seq - 1 in checked, "the check of the record")
+
+    async def story() -> None:
+        world.positions = await world.service.on_assigned([0])
+        await deliver(1)
+        await until_async(lambda: world.lake.row_count("readings") == 1, "the first value of the series")
+        await deliver(2)
+        await deliver(3)
+        assert (checked, world.lake.row_count("readings")) == ([0, 1, 2], 1)
 
     run(world, story)

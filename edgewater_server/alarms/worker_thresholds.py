@@ -1,0 +1,39 @@
+"""List the thresholds for the worker, which writes a reading that crosses one without its usual delay."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+
+from lake.devices.registry import ALL_DEVICES, RegistryEntry
+from stream_jobs.worker.threshold_watch import ReadingThresholds
+
+from .config_types import AlarmRule
+
+__all__ = ["list_thresholds"]
+
+
+def list_thresholds(rules: Iterable[AlarmRule], registry: Mapping[str, RegistryEntry]) -> dict[str, ReadingThresholds]:
+    """Return the thresholds by reading. The rules' device filters are ignored, which costs only an early write."""
+    by_reading = defaultdict[str, list[AlarmRule]](list)
+    for rule in rules:
+        if rule.kind == "limit":
+            by_reading[rule.reading].append(rule)
+    return {reading: _combine_rules(reading, group, registry) for reading, group in by_reading.items()}
+
+
+def _combine_rules(reading: str, rules: list[AlarmRule], registry: Mapping[str, RegistryEntry]) -> ReadingThresholds:
+    keys = {f"{reading}.{name}" for rule in rules for name in rule.registered}
+    by_device = {
+        device: sorted(float(entry.values[key]) for key in present)
+        for device, entry in (registry.items() if keys else ())
+        if (present := keys & entry.values.keys())
+    }
+    limits = {limit for rule in rules for limit in (rule.above, rule.below, rule.ends_above, rule.ends_below)}
+    limits.update(by_device.pop(ALL_DEVICES, ()))
+    return ReadingThresholds(
+        limits=sorted(limit for limit in limits if limit is not None),
+        by_device=by_device,
+        delays_s=sorted({delay_s for rule in rules for delay_s in (rule.hold_s, rule.ends_after_s) if delay_s}),
+        values=max(rule.times[1] if rule.times else 1 for rule in rules),
+    )

@@ -1,0 +1,128 @@
+"""Recognize buffered readings that may start or end an alarm, so that the worker writes them without delay.
+
+With low traffic, micro-batches are two seconds apart, which spares the disk and the CPU. The alarm service therefore
+lists its thresholds in a file of the run directory, and the worker makes an exception when a value crosses one.
+
+Guarantees: this only affects when a micro-batch starts. The alarm service evaluates all rows in the lake either way.
+
+Limits: the last value of at most SERIES_MAX series is remembered.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from edgewater.errors import DecodeError
+from edgewater.protocol.batch_to_rows import decode_column_values
+from edgewater.protocol.streams import DEVICE, READINGS
+from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, decode_columns, decode_header
+from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.file_versions import FileVersion, file_version
+
+from .record_buffer import ConsumedRecord
+
+__all__ = ["ReadingThresholds", "ThresholdWatch", "write_thresholds"]
+
+_log = logging.getLogger("edgewater.worker")
+
+SERIES_MAX = 20_000
+_FILE_NAME = "alarms.thresholds"
+
+
+class ReadingThresholds(msgspec.Struct):
+    """The thresholds of all rules for one reading, in ascending order. `by_device` has those from the registry.
+
+    A debounced rule decides after the crossing: at the first value after one of `delays_s`, or within `values` values.
+    """
+
+    limits: list[float] = []
+    by_device: dict[str, list[float]] = {}
+    delays_s: list[float] = []
+    values: int = 1
+
+
+def write_thresholds(run_dir: Path, thresholds: Mapping[str, ReadingThresholds]) -> None:
+    """Pass the thresholds, by reading, to the workers that have this run directory. Raise OSError on failure."""
+    with open_replacement(run_dir / _FILE_NAME, Sync.NOTHING) as file:
+        file.write(msgspec.msgpack.encode(thresholds))
+
+
+@dataclass(slots=True)
+class _Series:
+    """`zone` numbers the range between two thresholds in which the last `values` values were."""
+
+    zone: int
+    entered_us: int
+    last_us: int
+    values: int = 0
+
+
+class ThresholdWatch:
+    """Follows the readings that the thresholds in `run_dir` are about."""
+
+    def __init__(self, run_dir: Path) -> None:
+        self._file = run_dir / _FILE_NAME
+        self._file_version: FileVersion = None
+        self._thresholds: dict[str, ReadingThresholds] = {}
+        self._series: dict[tuple[str, str], _Series] = {}
+
+    def reload(self) -> bool:
+        """Read the file if it has changed, and return True if there are thresholds."""
+        if self._file_version != (version := file_version(self._file)):
+            self._file_version, self._thresholds, self._series = version, {}, {}
+            try:
+                if version is not None:
+                    content = self._file.read_bytes()
+                    self._thresholds = msgspec.msgpack.decode(content, type=dict[str, ReadingThresholds])
+            except (OSError, msgspec.DecodeError) as error:
+                _log.warning("alarms may be up to two seconds late, because %s cannot be read: %s", self._file, error)
+        return bool(self._thresholds)
+
+    def is_urgent(self, records: Iterable[ConsumedRecord]) -> bool:
+        """Return True if a value in `records` may start or end an alarm. Pass each record only once."""
+        return sum(self._follow(*row) for record in records for row in self._list_watched_rows(record)) > 0
+
+    def _list_watched_rows(self, record: ConsumedRecord) -> Iterator[tuple[str, str, int, float]]:
+        """Yield the device, name, timestamp and value of each reading that has thresholds."""
+        try:
+            header, body = decode_header(record.value)
+            if header.kind is not Kind.BATCH or header.stream != READINGS:
+                return
+            columns = {column.name: column for column in decode_columns(header, body)}
+            names = decode_column_values(columns["name"])
+            if self._thresholds.keys().isdisjoint(names):
+                return
+            times, values = decode_column_values(columns["ts"]), decode_column_values(columns["value"])
+            is_shared = header.body_version == MULTI_DEVICE_VERSION
+            devices = decode_column_values(columns[DEVICE]) if is_shared else [header.device] * header.rows
+        except (DecodeError, LookupError, UnicodeDecodeError):
+            return  # The micro-batch stores this record as a dead letter, with the reason.
+        for device, name, at_us, value in zip(devices, names, times, values, strict=True):
+            if name in self._thresholds and type(at_us) is int and type(value) is float and not math.isnan(value):
+                yield device, name, at_us, value
+
+    def _follow(self, device: str, name: str, at_us: int, value: float) -> bool:
+        """Remember the value, and return True if a rule may decide on it."""
+        thresholds = self._thresholds[name]
+        zone = _find_zone(thresholds.limits, value) + _find_zone(thresholds.by_device.get(device, []), value)
+        series = self._series.get((device, name))
+        if series is None and len(self._series) >= SERIES_MAX:
+            return False
+        if series is None or series.zone != zone:
+            series = self._series[device, name] = _Series(zone, at_us, at_us)
+        before_s, after_s = (series.last_us - series.entered_us) / 1e6, (at_us - series.entered_us) / 1e6
+        series.last_us = at_us
+        series.values += 1
+        return series.values <= thresholds.values or any(before_s < delay <= after_s for delay in thresholds.delays_s)
+
+
+def _find_zone(limits: list[float], value: float) -> int:
+    """Return a number that grows when `value` reaches a limit, and again when it passes it."""
+    return bisect_left(limits, value) + bisect_right(limits, value)
