@@ -9,10 +9,13 @@ occurrence.py       an alarm as an evaluator reports it, and its notification te
 tracker.py          numbers the alarms, and turns their changes into events
 table.py            the alarms table, in which users acknowledge and mute alarms
 outbox.py           stores notifications until they are delivered
-delivery_queue.py   decides when to send and retry; `receivers.py` does the sending
+notification.py     a message, and the outcome of its delivery
+destinations.py     the addresses of the receivers, including removed ones at which an alarm must still end
+delivery_queue.py   decides when to send and retry; `receivers/` does the sending
 result_export.py    sends the rows of any table to a receiver
 home_assistant.py   publishes the latest values to Home Assistant
 rule_names.py       lists the tables and readings that the rules refer to
 service.py          `edgewater alarms run`
+trial.py            `edgewater alarms try`
 backtest.py         `edgewater alarms test`
 """

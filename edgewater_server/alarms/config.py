@@ -8,7 +8,6 @@ Limits: ALARMS_MAX alarm rules and RECEIVERS_MAX receivers.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -73,7 +72,6 @@ class AlarmConfig:
         mail = top.table("mail", ("server", "from", "user", "password"))
         _parse_secret_reference(mail, "password")
         self.mail = {key: mail.text(key) for key in mail.values}
-        self.functions: dict[str, Callable[[list[dict[str, Any]]], object]] = {}
         self.receivers = {
             name: self._parse_receiver(name, receiver_tables.table(name, _RECEIVER_KEYS))
             for name in receiver_tables.values
@@ -121,8 +119,6 @@ class AlarmConfig:
             table.fail("text and over must be set together, and only with mqtt")
         if (key := "json" if is_person else "quiet") in table:
             table.fail(f"{key} cannot be used with {kind}", key)
-        if kind == "python":
-            self.functions[name] = self._load_function(table)
         return Receiver(
             name,
             kind,
@@ -135,6 +131,9 @@ class AlarmConfig:
             table.table("json").values or None,
             self._parse_schedule(table, "quiet"),
             _parse_seconds(table, "keep") or 86_400.0,
+            self.mail if kind == "mail" else {},
+            str(self._folder.absolute()) if kind == "python" else "",
+            self._load_function(table) if kind == "python" else None,
         )
 
     def _load_function(self, table: TomlTable) -> Any:

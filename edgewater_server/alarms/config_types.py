@@ -156,7 +156,7 @@ class Receiver:
     """A `[to.NAME]` section: a destination for notifications.
 
     `places` holds addresses, URLs, topics or paths, depending on `kind`. `per_hour` is the rate limit, and 0 means no
-    limit.
+    limit. Instances are stored as JSON (see `destinations.py`), so a new field needs a default.
     """
 
     name: str
@@ -172,6 +172,12 @@ class Receiver:
     json: Mapping[str, Any] | None = None
     quiet: WeeklySchedule | None = None
     keep_s: float = 86_400.0
+    mail: Mapping[str, str] = field(default_factory=dict)
+    """The section `[mail]`, if this is a mail receiver."""
+    folder: str = ""
+    """For a Python receiver, the folder of the settings file."""
+    function: Any = None
+    """For a Python receiver, the loaded function."""
 
     @property
     def is_person(self) -> bool:

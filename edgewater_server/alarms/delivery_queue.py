@@ -1,36 +1,43 @@
 """Decide when pending notifications are sent and retried.
 
-Each delivery attempt runs in its own thread, so a receiver that hangs does not delay the others.
+Each destination (a mail address, URL, topic or file) has its own queue, retries and rate limit. Each attempt runs in
+its own thread, so a destination that hangs does not delay the others.
 
 Programs receive each message separately and in order. People (mail and chat) receive combined messages. Notifications
 that arrive within BATCH_DELAY_S, during quiet hours, or after the hourly limit is reached go into the next message.
 Those that are obsolete by then are left out.
 
-Guarantees: delivery is at least once, and each message has an id. Failures are retried with backoff. While a receiver
-fails, the messages of closed alarms are dropped after its `keep` time. A message that a program rejects for its content
-is not retried.
+Guarantees: delivery is at least once, and each message has an id. A message that fails or is refused is retried with
+backoff, and is listed in `problems` meanwhile. A refused message delays only the later messages of its own alarm. The
+messages of an open alarm are never abandoned; those of a closed one are after the receiver's `keep` time.
 
-Limits: BATCH_MESSAGES_MAX messages per receiver and attempt.
+Limits: BATCH_MESSAGES_MAX messages per destination and attempt.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 import threading
 import time
-from collections import defaultdict, deque
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 
-from .config import AlarmConfig
 from .config_types import Receiver
-from .outbox import Notification, NotificationOutbox
-from .receivers import RetryLaterError, deliver, describe_delivery_error, format_topic
+from .destinations import Destination
+from .notification import Notification, Outcome
+from .outbox import NotificationOutbox
+from .receivers import Transport, deliver
+from .receivers.failures import RetryLaterError, describe_delivery_error
+from .receivers.payloads import format_topic
 from .tracker import AlarmTracker
 
-__all__ = ["NotificationSender"]
+__all__ = ["DeliveryAttempt", "NotificationSender"]
 
 _log = logging.getLogger("edgewater.alarms")
 
@@ -41,158 +48,211 @@ _BACKOFF_RANGE_S = (1.0, 300.0)
 _HOUR_S = 3600.0
 
 
-class _DeliveryAttempt(threading.Thread):
-    """Sends messages to one receiver. It appends each outcome to `answers`, and sets `error` on failure."""
+class DeliveryAttempt:
+    """An attempt to send `messages` to one destination. `receiver` has its settings, with its address in `places`."""
 
-    def __init__(self, rules: AlarmConfig, receiver: Receiver, messages: list[Notification], clock: Clock) -> None:
-        super().__init__(name=f"to-{receiver.name}", daemon=True)
-        self._clock = clock
-        self._sending = zip(messages, deliver(rules, receiver, messages), strict=True)
-        self.is_critical = receiver.is_person and any(map(_is_critical, messages))
-        self.answers: deque[tuple[Notification, str]] = deque()
+    def __init__(self, receiver: Receiver, messages: list[Notification], clock: Clock) -> None:
+        self.receiver = receiver
+        self.messages = messages
+        self.outcomes: deque[tuple[Notification, Outcome]] = deque()
         self.error: BaseException | None = None
-        self.last_progress_s = self._clock.monotonic_s()
+        self.is_any_accepted = False
+        self.finished = threading.Event()
+        self.last_progress_s = clock.monotonic_s()
+        self._clock = clock
 
-    def run(self) -> None:
+    def run(self, transport: Transport = deliver) -> None:
+        """Send the messages, and block until that has succeeded or failed. Any thread may call this, once."""
         try:
-            for answer in self._sending:
-                self.answers.append(answer)
+            for message, outcome in zip(self.messages, transport(self.receiver, self.messages), strict=True):
+                self.is_any_accepted |= not outcome.is_refusal
+                self.outcomes.append((message, outcome))
                 self.last_progress_s = self._clock.monotonic_s()
         except BaseException as error:  # noqa: BLE001 - any error of a client library is a failed delivery
             self.error = error
+        self.finished.set()
 
 
-class _ReceiverState:
-    """The backoff, the rate limit and the running attempt of one receiver."""
+def _run_in_thread(attempt: DeliveryAttempt) -> None:
+    threading.Thread(target=attempt.run, name=f"to-{attempt.receiver.name}", daemon=True).start()
 
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self.backoff = Backoff(*_BACKOFF_RANGE_S)
-        self.retry_at_s = 0.0
-        self.sent_s = {False: deque[float](), True: deque[float]()}
-        """The send times, keyed by whether the message was critical. Minor alarms cannot use up the critical allowance.
-        """
-        self.attempt: _DeliveryAttempt | None = None
 
-    def is_below_rate_limit(self, receiver: Receiver, *, critical: bool) -> bool:
+@dataclass(slots=True)
+class _Retry:
+    """The consecutive failures of a destination, or the refusals of a message."""
+
+    since: datetime
+    reason: str = ""
+    count: int = 0
+    due_s: float = float("-inf")
+
+    def postpone(self, now_s: float, at_least_s: float = 0.0) -> None:
+        self.count += 1
+        self.due_s = now_s + max(Backoff(*_BACKOFF_RANGE_S).after_s(self.count), at_least_s)
+
+
+@dataclass(slots=True)
+class _Queue:
+    """The delivery state of one destination."""
+
+    settings: Receiver | None = None
+    attempt: DeliveryAttempt | None = None
+    failure: _Retry | None = None
+    refusals: dict[str, _Retry] = field(default_factory=dict)
+    """The refused messages, by id."""
+    first_seen_s: dict[str, float] = field(default_factory=dict)
+    """When each message for a person was first seen here, by id."""
+    sent_s: dict[bool, deque[float]] = field(default_factory=lambda: {False: deque(), True: deque()})
+    """The send times, keyed by whether the message was critical. Minor alarms cannot use up the critical allowance."""
+
+    def apply_settings(self, settings: Receiver) -> None:
+        """Retry at once after an edit of the settings, which may have been the remedy."""
+        if settings != self.settings:
+            for retry in filter(None, (self.failure, *self.refusals.values())):
+                retry.due_s = float("-inf")
+        self.settings = settings
+
+    def is_below_rate_limit(self, per_hour: int, now_s: float, *, critical: bool) -> bool:
         sent_s = self.sent_s[critical]
-        while sent_s and sent_s[0] < self._clock.monotonic_s() - _HOUR_S:
+        while sent_s and sent_s[0] < now_s - _HOUR_S:
             sent_s.popleft()
-        return not receiver.per_hour or len(sent_s) < receiver.per_hour
+        return not per_hour or len(sent_s) < per_hour
+
+    def get_problem(self) -> _Retry | None:
+        return self.failure or min(self.refusals.values(), key=lambda retry: retry.since, default=None)
 
 
 class NotificationSender:
     """Starts delivery attempts and collects their outcomes. It is not thread-safe.
 
-    `problems` maps each failing receiver to the time of its first failure and the latest reason.
+    `problems` maps each receiver with a failing destination to the time of the first failure and the latest reasons.
+    `start` must get an attempt's `run()` called. A simulation can do that at once, later or never, with any transport.
     """
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, start: Callable[[DeliveryAttempt], None] = _run_in_thread) -> None:
         self._clock = clock
-        self._queues = defaultdict[str, _ReceiverState](lambda: _ReceiverState(clock))
+        self._start = start
+        self._queues: dict[Destination, _Queue] = {}
         self.problems: dict[str, tuple[datetime, str]] = {}
+
+    def has_finished_attempts(self) -> bool:
+        """Return True if an attempt has ended since the last `collect_outcomes()`."""
+        return any(queue.attempt is not None and queue.attempt.finished.is_set() for queue in self._queues.values())
 
     def wait(self, timeout_s: float) -> None:
         """Wait for the running attempts to finish, for at most `timeout_s` in total."""
-        until_s = time.monotonic() + timeout_s
+        until_s = time.monotonic() + timeout_s  # Threads take real time, whatever the injected clock says.
         for queue in self._queues.values():
             if queue.attempt is not None:
-                queue.attempt.join(max(0.0, until_s - time.monotonic()))
+                queue.attempt.finished.wait(max(0.0, until_s - time.monotonic()))
 
-    def collect_outcomes(self, messages: NotificationOutbox, now: datetime) -> None:
-        """Record the outcomes of the attempts in the outbox, and schedule a retry after each failure."""
-        for name, queue in self._queues.items():
-            if (attempt := queue.attempt) is None:
-                continue
-            is_finished = not attempt.is_alive()
-            while attempt.answers:
-                messages.record_outcome(*attempt.answers.popleft(), now)
-            if not is_finished:
-                if self._clock.monotonic_s() > attempt.last_progress_s + _STALLED_AFTER_S:
-                    self._record_failure(name, "no response", now)
-                continue
-            queue.attempt = None
-            if attempt.error is None:
-                self.problems.pop(name, None)
-                queue.backoff.reset()
-                queue.sent_s[attempt.is_critical].append(self._clock.monotonic_s())
-            else:
-                self._record_failure(name, describe_delivery_error(attempt.error), now)
-                retry_after_s = (
-                    min(attempt.error.after_s, _HOUR_S) if isinstance(attempt.error, RetryLaterError) else 0.0
+    def collect_outcomes(self, outbox: NotificationOutbox, now: datetime) -> None:
+        """Record the outcomes of the attempts in the outbox, schedule retries, and update `problems`."""
+        for destination in {**self._queues, **outbox.waiting}:
+            queue = self._get_queue(destination, outbox)
+            if queue.attempt is not None:
+                self._collect_attempt(destination, queue, queue.attempt, outbox, now)
+            waiting = outbox.waiting[destination]
+            if queue.attempt is None and not outbox.book.is_current(destination):
+                outbox.reroute(destination, now)
+                if not waiting:
+                    del self._queues[destination], outbox.waiting[destination]
+            queue.refusals = {key: retry for key, retry in queue.refusals.items() if key in waiting}
+        self.problems = {}
+        for destination, queue in self._queues.items():
+            if (problem := queue.get_problem()) is not None:
+                since, others = self.problems.get(destination.receiver, (problem.since, ""))
+                reason = ": ".join(filter(None, (outbox.book.describe(destination), problem.reason)))
+                self.problems[destination.receiver] = (
+                    min(since, problem.since),
+                    f"{others}; {reason}" if others else reason,
                 )
-                queue.retry_at_s = self._clock.monotonic_s() + max(queue.backoff.next_s(), retry_after_s)
 
-    def _record_failure(self, name: str, reason: str, now: datetime) -> None:
-        since, previous_reason = self.problems.get(name, (now, ""))
-        self.problems[name] = since, reason
-        if reason != previous_reason:
-            _log.warning("[to.%s]: %s", name, reason)
+    def _get_queue(self, destination: Destination, outbox: NotificationOutbox) -> _Queue:
+        if destination not in self._queues:
+            # A destination that was failing before a restart still is, until an attempt shows otherwise.
+            waiting = outbox.waiting[destination].values()
+            failures = (_Retry(message.failed_at, message.failure) for message in waiting if message.failed_at)
+            self._queues[destination] = _Queue(failure=next(failures, None))
+        return self._queues[destination]
 
-    def send_due(self, rules: AlarmConfig, messages: NotificationOutbox, tracker: AlarmTracker, now: datetime) -> None:
-        """Start an attempt for each idle receiver that has messages due."""
-        for name, waiting in messages.waiting.items():
-            queue = self._queues[name]
-            receiver = rules.receivers.get(name)
-            if receiver is None:
-                self.problems.pop(name, None)
-                for message in [*waiting.values()]:
-                    messages.record_outcome(message, "dropped: there is no such receiver any more", now)
-            elif waiting and queue.attempt is None and self._clock.monotonic_s() >= queue.retry_at_s:
-                due = _select_due(receiver, queue, [*waiting.values()], tracker, now)
-                for message, reason in self._find_obsolete(receiver, due, tracker, now):
-                    messages.record_outcome(message, reason, now)
-                if due := [message for message in due if message.id in waiting][:BATCH_MESSAGES_MAX]:
-                    queue.attempt = _DeliveryAttempt(rules, receiver, due, self._clock)
-                    queue.attempt.start()
+    def _collect_attempt(
+        self,
+        destination: Destination,
+        queue: _Queue,
+        attempt: DeliveryAttempt,
+        outbox: NotificationOutbox,
+        now: datetime,
+    ) -> None:
+        now_s = self._clock.monotonic_s()
+        is_finished = attempt.finished.is_set()
+        while attempt.outcomes:
+            message, outcome = attempt.outcomes.popleft()
+            queue.failure = None
+            if outcome.is_refusal and message.through is None:
+                refusal = queue.refusals.setdefault(message.id, _Retry(message.failed_at or now))
+                refusal.postpone(now_s)
+                _set_reason(destination, refusal, outcome.answer)
+                outbox.record_failure(message, outcome.answer, now)
+            else:
+                outbox.record_outcome(message, outcome.answer, now)
+        if is_finished:
+            queue.attempt = None
+            if attempt.is_any_accepted and attempt.error is None:
+                queue.sent_s[attempt.receiver.is_person and any(map(_is_critical, attempt.messages))].append(now_s)
+        error = attempt.error if is_finished else None
+        if error is not None or (not is_finished and now_s > attempt.last_progress_s + _STALLED_AFTER_S):
+            failure = queue.failure = queue.failure or _Retry(now)
+            _set_reason(destination, failure, "no response" if error is None else describe_delivery_error(error))
+            for message in attempt.messages:
+                outbox.record_failure(message, failure.reason, now)
+            if error is not None:
+                failure.postpone(now_s, min(error.after_s, _HOUR_S) if isinstance(error, RetryLaterError) else 0.0)
 
-    def _find_obsolete(
-        self, receiver: Receiver, due: list[Notification], tracker: AlarmTracker, now: datetime
-    ) -> list[tuple[Notification, str]]:
-        """Return the messages that no longer need to be sent, each with the reason."""
-        obsolete = []
-        alarms = [message for message in due if message.through is None]
-        events = {
-            (message.fields["number"], message.fields["event"]): message
-            for message in alarms
-            if message.fields["number"]
-        }
-        active_topics = _list_active_topics(receiver, tracker) if receiver.over else set()
-        for message in alarms:
-            number, event = message.fields["number"], message.fields["event"]
-            raised = events.get((number, "raised"))
-            is_over = (number, "ended") in events or (number, "taken back") in events
-            # Drop only closed alarms that the receiver was never notified of. All other messages still matter.
-            is_stale = is_over and raised is not None and (now - raised.made_at).total_seconds() > receiver.keep_s
-            if is_stale and receiver.name in self.problems:
-                obsolete.append((message, f"dropped, over and too old: {self.problems[receiver.name][1]}"))
-            elif receiver.is_person and raised is not None and (number, "taken back") in events:
-                obsolete.append((message, "taken back before it was sent"))
-            elif receiver.is_person and event == "raised" and is_over:
-                obsolete.append((message, "over before it was sent"))
-            elif event != "raised" and any(
-                format_topic(pattern, message.fields) in active_topics for pattern in receiver.places
-            ):
-                obsolete.append((message, "another alarm lasts"))
-        return obsolete
+    def send_due(self, outbox: NotificationOutbox, tracker: AlarmTracker, now: datetime) -> None:
+        """Start an attempt for each idle destination that has messages due."""
+        now_s = self._clock.monotonic_s()
+        book = outbox.book
+        list_lit_topics = functools.cache(lambda: _list_lit_topics(outbox, tracker))
+        pending = [destination for destination, waiting in outbox.waiting.items() if waiting]
+        # Messages that are about to be moved, after a receiver was renamed, must not be overtaken.
+        blocked = {key for old in pending if book.resolve(old) != [old] for key in (old, *book.resolve(old))}
+        for destination in pending:
+            queue = self._get_queue(destination, outbox)
+            if destination in blocked or queue.attempt is not None:
+                continue
+            receiver, waiting = book[destination], outbox.waiting[destination]
+            queue.apply_settings(receiver)
+            if queue.failure is not None and now_s < queue.failure.due_s:
+                continue
+            # Alarms go before exported rows, because there may be many rows.
+            messages = sorted(waiting.values(), key=lambda message: (message.through is not None, message.made_at))
+            due = _select_due(receiver, queue, messages, tracker, now, now_s)
+            is_removed = not book.is_current(destination)
+            for message, reason in _find_obsolete(receiver, queue, due, list_lit_topics, now, is_removed=is_removed):
+                outbox.record_outcome(message, reason, now)
+            if due := _hold_back_refused(receiver, queue, [message for message in due if message.id in waiting], now_s):
+                queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
+                self._start(queue.attempt)
+
+
+def _set_reason(destination: Destination, retry: _Retry, reason: str) -> None:
+    if reason != retry.reason:
+        _log.warning("[to.%s]: %s: %s", *destination, reason)
+    retry.reason = reason
 
 
 def _select_due(
-    receiver: Receiver, queue: _ReceiverState, waiting: list[Notification], tracker: AlarmTracker, now: datetime
+    receiver: Receiver, queue: _Queue, waiting: list[Notification], tracker: AlarmTracker, now: datetime, now_s: float
 ) -> list[Notification]:
     """Return the messages that may be sent now, given rate limits, quiet hours, mutes and the batching delay."""
-    if not receiver.is_person:
-        # Alarms go before exported rows, because there may be many rows.
-        return (
-            sorted(waiting, key=lambda message: message.through is not None)
-            if queue.is_below_rate_limit(receiver, critical=False)
-            else []
-        )
-    is_quiet = receiver.quiet is not None and now in receiver.quiet
     has_allowance = {
-        True: queue.is_below_rate_limit(receiver, critical=True),
-        False: queue.is_below_rate_limit(receiver, critical=False),
+        critical: queue.is_below_rate_limit(receiver.per_hour, now_s, critical=critical) for critical in (True, False)
     }
+    if not receiver.is_person:
+        return waiting if has_allowance[False] else []
+    queue.first_seen_s = {message.id: queue.first_seen_s.get(message.id, now_s) for message in waiting}
+    is_quiet = receiver.quiet is not None and now in receiver.quiet
     due = [
         message
         for message in waiting
@@ -200,20 +260,79 @@ def _select_due(
         and (_is_critical(message) or not is_quiet)
         and tracker.muted.get(message.key, now) <= now
     ]
-    return due if due and (now - due[0].made_at).total_seconds() >= BATCH_DELAY_S else []
+    if not due:
+        return []
+    # The wall clock covers the time before a restart, and the monotonic clock covers a wall clock that was set back.
+    waited_s = max((now - due[0].made_at).total_seconds(), now_s - queue.first_seen_s[due[0].id])
+    return due if waited_s >= BATCH_DELAY_S else []
+
+
+def _find_obsolete(
+    receiver: Receiver,
+    queue: _Queue,
+    due: list[Notification],
+    list_lit_topics: Callable[[], set[tuple[str, str]]],
+    now: datetime,
+    *,
+    is_removed: bool,
+) -> list[tuple[Notification, str]]:
+    """Return the messages that no longer need to be sent, each with the reason."""
+    obsolete = []
+    alarms = [message for message in due if message.through is None]
+    starts = {message.number: message for message in alarms if message.number and message.fields["event"] == "raised"}
+    ends = {message.number: message for message in alarms if message.number and message.is_end}
+
+    def is_old(message: Notification) -> bool:
+        return (now - message.made_at).total_seconds() > receiver.keep_s
+
+    for message in alarms:
+        start, end = starts.get(message.number), ends.get(message.number)
+        refusal = queue.refusals.get(message.id)
+        problem = refusal or queue.failure or (start and queue.refusals.get(start.id))
+        # The end is still owed to a destination that has had the start, and to a lamp that another alarm switched on.
+        is_unheard = start is not None and is_old(start) and not (receiver.over and message.is_end)
+        if end is not None and problem and (is_unheard or ((refusal or is_removed) and is_old(end))):
+            obsolete.append((message, f"dropped, over and too old: {problem.reason}"))
+        elif end is not None and refusal and message.fields["event"] == "confirmed":
+            obsolete.append((message, f"dropped, over: {refusal.reason}"))
+        elif receiver.is_person and start is not None and end is not None and end.fields["event"] == "taken back":
+            obsolete.append((message, "taken back before it was sent"))
+        elif receiver.is_person and message is start and end is not None:
+            obsolete.append((message, "over before it was sent"))
+        elif receiver.over and message.is_end and _get_topic(receiver, message.fields) in list_lit_topics():
+            obsolete.append((message, "another alarm lasts"))
+    return obsolete
+
+
+def _hold_back_refused(receiver: Receiver, queue: _Queue, due: list[Notification], now_s: float) -> list[Notification]:
+    """Leave out the refused messages that are not due again, and those that could overtake an earlier one."""
+    fresh: list[Notification] = []
+    retried: list[Notification] = []
+    busy_numbers: set[str] = set()
+    for message in due:
+        refusal = queue.refusals.get(message.id)
+        if message.number in busy_numbers:
+            continue
+        if refusal is None:
+            fresh.append(message)
+        elif now_s >= refusal.due_s:
+            retried.append(message)
+        # A webhook may refuse a start and accept its end, so it gets one message of an alarm in each attempt.
+        if message.number and (refusal is not None or receiver.kind == "http"):
+            busy_numbers.add(message.number)
+    # A combined message is refused as a whole, so a text that was refused is not combined with new ones.
+    return (fresh or retried) if receiver.is_person else [*retried, *fresh]
 
 
 def _is_critical(message: Notification) -> bool:
     return message.fields.get("severity") == "critical"
 
 
-def _list_active_topics(receiver: Receiver, tracker: AlarmTracker) -> set[str]:
-    """Return the receiver's state topics (a warning lamp, for example) that an open alarm keeps switched on."""
-    return {
-        format_topic(
-            pattern, {"device": entry.device, "reading": entry.reading, "alarm": entry.rule, "site": entry.site}
-        )
-        for entry in tracker.open.values()
-        if receiver.name in entry.told.splitlines()
-        for pattern in receiver.places
-    }
+def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:
+    return receiver.server, format_topic(receiver.places[0], fields)
+
+
+def _list_lit_topics(outbox: NotificationOutbox, tracker: AlarmTracker) -> set[tuple[str, str]]:
+    """Return the server and topic of each state (a warning lamp, for example) that an open alarm keeps switched on."""
+    routes = outbox.list_routes(tracker.open.values())
+    return {_get_topic(receiver, fields) for receiver, fields in routes if receiver.over}

@@ -19,7 +19,8 @@ from lake.tables.sql_quoting import quote_literal
 from .config import HOME_ASSISTANT
 from .config_types import DeviceDetails, DeviceFilter
 from .incremental_reader import IncrementalReader
-from .outbox import Notification, NotificationOutbox
+from .notification import Notification
+from .outbox import NotificationOutbox
 
 __all__ = ["HomeAssistantPublisher"]
 
@@ -45,12 +46,13 @@ class HomeAssistantPublisher:
         self, snapshot: Snapshot, device_details: DeviceDetails, messages: NotificationOutbox, now: datetime
     ) -> None:
         """Queue the new values, unless earlier ones are still waiting to be delivered."""
-        if messages.waiting[HOME_ASSISTANT] or self._clock.monotonic_s() < self._due_s:
+        (destination,) = messages.book.list_current(HOME_ASSISTANT)
+        if messages.waiting[destination] or self._clock.monotonic_s() < self._due_s:
             return
         self._due_s = self._clock.monotonic_s() + PUBLISH_INTERVAL_S
 
         def enqueue(topic: str, document: Any) -> None:
-            messages.add(Notification(topic, HOME_ASSISTANT, now, {}, document, lambda *_: None, topic))
+            messages.add(Notification(topic, destination, now, {}, document, lambda *_: None, topic))
 
         clauses = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND r.ts < r.received_at + INTERVAL 1 DAY
             AND isfinite(r.value) AND r.device IS NOT NULL GROUP BY ALL"""

@@ -2,11 +2,12 @@
 
 A row's id is a hash of its content, and the table `edgewater_sent` lists each finished id with its outcome. So it does
 not matter whether maintenance has moved a row, or how long the service was stopped. A row that changes is sent again.
+Each address of a receiver makes its own progress. A new address does not get the rows that all earlier ones have had.
 
 Guarantees: a row is retried until the receiver accepts it, rejects its content or is removed from the settings. It may
 arrive more than once.
 
-Limits: ROWS_MAX rows are queued at a time. Scanning for new rows uses at most a tenth of the elapsed time.
+Limits: ROWS_MAX rows are queued for each address. Scanning for its new rows uses at most a tenth of the elapsed time.
 """
 
 from __future__ import annotations
@@ -29,14 +30,19 @@ from lake.tables.aggregate import is_mergeable
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 from .config_types import ResultExport
-from .outbox import Notification, NotificationOutbox
-from .receivers import SENT
+from .destinations import Destination
+from .notification import SENT, Notification
+from .outbox import NotificationOutbox
 
-__all__ = ["ROWS_MAX", "SENT_ROWS", "ResultExporter", "build_export_query"]
+__all__ = ["ROWS_MAX", "SENT_ROWS", "SENT_SCHEMA", "ResultExporter", "build_export_query"]
 
 _log = logging.getLogger("edgewater.alarms")
 
 SENT_ROWS = "edgewater_sent"
+SENT_SCHEMA = pa.schema(
+    [*((name, pa.string()) for name in ("id", "receiver", "answer", "destination")), ("destinations", pa.int64())]
+)
+"""The last two columns are set if the receiver has several addresses: which one answered, and how many there were."""
 ROWS_MAX = 20_000
 
 
@@ -52,16 +58,42 @@ class ResultExporter:
     def __init__(self, result: ResultExport, clock: Clock) -> None:
         self._clock = clock
         self._result = result
-        self._scanned_files: set[str] = set()
-        self._scanned_version: object = None
-        self._waiting = 0
-        self._due_s = 0.0
-        self.delivered: list[dict[str, str]] = []
+        self._exports: dict[Destination, _DestinationExport] = {}
+        self.delivered: list[dict[str, Any]] = []
         """The outcomes, including rejections, that are not yet stored in the table SENT_ROWS."""
         self.problem = ""
 
     def enqueue_rows(self, snapshot: Snapshot, messages: NotificationOutbox, now: datetime) -> None:
-        """Queue the next unsent rows, unless earlier ones are still waiting to be delivered."""
+        """Queue the next unsent rows for each destination that has none waiting."""
+        destinations = messages.book.list_current(self._result.receiver)
+        self._exports = {
+            key: self._exports.get(key) or _DestinationExport(self._result, key, self.delivered, self._clock)
+            for key in destinations
+        }
+        for export in self._exports.values():
+            export.destination_count = len(destinations)
+            export.enqueue_rows(snapshot, messages, now)
+        self.problem = max((export.problem for export in self._exports.values()), default="")
+
+
+class _DestinationExport:
+    """Exports one table to one destination, and appends the outcomes to `delivered`."""
+
+    def __init__(
+        self, result: ResultExport, destination: Destination, delivered: list[dict[str, Any]], clock: Clock
+    ) -> None:
+        self._clock = clock
+        self._result = result
+        self._destination = destination
+        self._delivered = delivered
+        self._scanned_files: set[str] = set()
+        self._scanned_version: object = None
+        self._waiting = 0
+        self._due_s = 0.0
+        self.destination_count = 1
+        self.problem = ""
+
+    def enqueue_rows(self, snapshot: Snapshot, messages: NotificationOutbox, now: datetime) -> None:
         started_s = self._clock.monotonic_s()
         table = self._result.table
         state = snapshot.versions.get(snapshot.get_source(table), snapshot.transaction), snapshot.uncommitted_file_names
@@ -77,18 +109,20 @@ class ResultExporter:
             self.problem = ""
         self._scanned_version = state if is_complete else None
         self._due_s = started_s + 10 * (self._clock.monotonic_s() - started_s)
-        delivered_ids = {record["id"] for record in self.delivered}
+        delivered_ids = {
+            record["id"] for record in self._delivered if record["destination"] in (None, self._destination.label)
+        }
         for row_id, row in {row.pop("edgewater_id"): row for row in rows}.items():
-            if row_id not in delivered_ids and row_id not in messages.waiting[self._result.receiver]:
+            if row_id not in delivered_ids and row_id not in messages.waiting[self._destination]:
                 fields = {"device": "", **{key: "" if value is None else str(value) for key, value in row.items()}}
                 document = {"id": row_id, "table": table, "row": row}
-                messages.add(Notification(row_id, self._result.receiver, now, fields, document, self._record_outcome))
+                messages.add(Notification(row_id, self._destination, now, fields, document, self._record_outcome))
                 self._waiting += 1
 
     def _query_unsent(self, snapshot: Snapshot) -> tuple[list[dict[str, Any]], bool]:
         """Return the oldest unsent rows, and whether they are all of the unsent rows."""
         table = self._result.table
-        limit = ROWS_MAX + len(self.delivered)
+        limit = ROWS_MAX + len(self._delivered)
         columns = snapshot.columns(table) if table in snapshot.tables else ()
         time_columns = sorted(
             (column.name for column in columns if column.type == "timestamp"), key=lambda name: name != "ts"
@@ -98,8 +132,7 @@ class ResultExporter:
             FROM {quote_identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608, E501 - trusted
         sent = [SENT_ROWS] if SENT_ROWS in snapshot.tables else []
         if sent:
-            sql += f" ANTI JOIN (FROM {SENT_ROWS} WHERE receiver = {quote_literal(self._result.receiver)}) s"
-            sql += " ON s.id = r.edgewater_id"
+            sql += f" ANTI JOIN ({self._build_finished_query(snapshot)}) s ON s.id = r.edgewater_id"
         sql += f" ORDER BY {quote_identifier(time_columns[0]) if time_columns else 'ALL'} LIMIT {limit}"
         if columns and not is_mergeable(columns):
             # The rows of such a table do not depend on other files, so only the files that are new need a scan.
@@ -114,11 +147,23 @@ class ResultExporter:
             rows = snapshot.query(sql).arrow()
         return _to_json_values(rows), rows.num_rows < limit
 
-    def _record_outcome(self, message: Notification, outcome: str) -> None:
-        if outcome != SENT:
-            _log.warning("row %s of %s: [to.%s]: %s", message.id, self._result.table, message.receiver, outcome)
+    def _build_finished_query(self, snapshot: Snapshot) -> str:
+        """Return a query for the ids of the rows that this destination has had, or that all of their time have had."""
+        sent = f"SELECT id FROM {SENT_ROWS} WHERE receiver = {quote_literal(self._result.receiver)}"  # noqa: S608
+        if "destination" not in {column.name for column in snapshot.columns(SENT_ROWS)}:
+            return sent
+        return f"""{sent} AND (destination IS NULL OR destination = {quote_literal(self._destination.label)})
+            UNION ALL {sent} AND destination IS NOT NULL
+            GROUP BY id HAVING count(DISTINCT destination) >= min(destinations)"""
+
+    def _record_outcome(self, message: Notification, answer: str) -> None:
+        receiver, label = self._destination
+        if answer != SENT.answer:
+            _log.warning("row %s of %s: [to.%s]: %s: %s", message.id, self._result.table, receiver, label, answer)
         self._waiting -= 1
-        self.delivered.append({"id": message.id, "receiver": message.receiver, "answer": outcome})
+        record = {"id": message.id, "receiver": receiver, "answer": answer, "destination": None}
+        among = {"destination": label, "destinations": self.destination_count} if self.destination_count > 1 else {}
+        self._delivered.append(record | among)
 
 
 def _to_json_values(rows: pa.Table) -> list[dict[str, Any]]:

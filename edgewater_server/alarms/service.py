@@ -37,13 +37,14 @@ from stream_jobs.worker.threshold_watch import write_thresholds
 from .config import HOME_ASSISTANT, AlarmConfig
 from .config_types import AlarmRule
 from .delivery_queue import NotificationSender
+from .destinations import DESTINATIONS_FILE, DestinationBook
 from .home_assistant import HomeAssistantPublisher
 from .ingest_status import IngestStatus, StatusSource, list_disconnected_services, read_ingest_status
 from .no_data_rules import NoDataEvaluator
 from .occurrence import Occurrence
 from .outbox import NotificationOutbox
 from .query_rules import QueryEvaluator
-from .result_export import ROWS_MAX, SENT_ROWS, ResultExporter
+from .result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
 from .rule_names import RuleNameWatch
 from .table import ALARMS
 from .threshold_rules import ThresholdEvaluator
@@ -90,6 +91,7 @@ class AlarmService:
         self._lake = lake
         self._state_store = StateStore(lake, ALARMS_JOB)
         self._sender = sender or NotificationSender(self._clock)
+        self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._no_data = NoDataEvaluator()
         self._file_version = file_version(locate(file))
         self.rules = AlarmConfig(file)
@@ -109,7 +111,7 @@ class AlarmService:
         self._first_run_at = self._first_run_at if first_run_at is None else msgspec.msgpack.decode(first_run_at)
         self._thresholds = ThresholdEvaluator(stored, now - _FIRST_RUN_LOOKBACK)
         self._tracker = AlarmTracker(snapshot, self._first_run_at, now)
-        self._outbox = NotificationOutbox(snapshot)
+        self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers)
         self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
         self._registry_version: object = None
         self._alarms_table_version: int | None = None
@@ -168,7 +170,7 @@ class AlarmService:
         if self._home_assistant is not None:
             self._home_assistant.enqueue_updates(snapshot, self._device_details, self._outbox, now)
         self._commit_changes(everything=self._is_first)
-        self._sender.send_due(self.rules, self._outbox, self._tracker, self._advance_clock())
+        self._sender.send_due(self._outbox, self._tracker, self._advance_clock())
         self._is_loaded = True
 
     def _advance_clock(self) -> datetime:
@@ -256,7 +258,7 @@ class AlarmService:
     def _commit_changes(self, *, everything: bool) -> None:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""
         now = self._advance_clock()
-        self._outbox.add_events(self._tracker.events, self.rules.receivers, self._device_details, now)
+        self._outbox.add_events(self._tracker.events, self._device_details, now)
         self._tracker.events.clear()
         appends = self._tracker.take_changes(now) | self._outbox.take_changes(now)
         delivered = [row for exporter in self._results for row in exporter.delivered]
@@ -269,7 +271,7 @@ class AlarmService:
         ):
             return
         if delivered:
-            appends[SENT_ROWS] = pa.Table.from_pylist(delivered)
+            appends[SENT_ROWS] = pa.Table.from_pylist(delivered, SENT_SCHEMA)
         self._state_store.commit(
             appends,
             {**self._thresholds.take_changes(), "process": {"began": msgspec.msgpack.encode(self._first_run_at)}},

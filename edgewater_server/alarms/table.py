@@ -6,6 +6,7 @@ alarm never conflicts with ending it.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -17,11 +18,23 @@ from lake.snapshot import Snapshot
 from lake.tables.schema import MERGE_RULE_KEY
 from lake.user_transactions.commit import publish_all
 
-__all__ = ["ALARMS", "MESSAGES", "SCHEMA", "TIME", "acknowledge_alarm", "list_alarms", "merged_column", "mute_alarm"]
+__all__ = [
+    "ALARMS",
+    "MESSAGES",
+    "MOVED",
+    "SCHEMA",
+    "TIME",
+    "acknowledge_alarm",
+    "list_alarms",
+    "merged_column",
+    "mute_alarm",
+]
 
 ALARMS, MESSAGES = "edgewater_alarms", "edgewater_messages"
 TIME = pa.timestamp("us", tz="UTC")
 LISTED_MAX = 1000
+MOVED = "moved"
+"""The `answer` of a message that was handed to other destinations after an edit of the settings."""
 
 
 def merged_column(name: str, kind: pa.DataType | None = None, fold: str = "last(changed_at)") -> pa.Field:
@@ -58,15 +71,32 @@ def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
     sql = f"""FROM {ALARMS} WHERE state = 'raised' OR changed_at > ?
         ORDER BY state != 'raised', state = 'raised' AND severity != 'critical', alarm DESC LIMIT {LISTED_MAX}"""
     alarms = {str(row["alarm"]): row for row in snapshot.query(sql, [since]).dicts()}
-    answers = {}
+    deliveries = defaultdict[str, dict[tuple[str, str], dict[str, Any]]](dict)
     if MESSAGES in snapshot.tables and "number" in {field.name for field in snapshot.columns(MESSAGES)}:
-        sql = f"SELECT number, receiver, answer FROM {MESSAGES} WHERE number IN ? ORDER BY made_at"  # noqa: S608
-        rows = snapshot.query(sql, [["", *alarms]]).dicts()
-        answers = {(row["number"], row["receiver"]): row["answer"] or "waits" for row in rows}
+        sql = f"FROM {MESSAGES} WHERE number IN ? AND answer IS DISTINCT FROM ? ORDER BY made_at"
+        for message in snapshot.query(sql, [["", *alarms], MOVED]).dicts():
+            latest, key = deliveries[message["number"]], (message["receiver"], message.get("destination") or "")
+            # A message that is failing stays visible while later ones wait behind it.
+            if key not in latest or latest[key]["answer"] or not latest[key].get("failure"):
+                latest[key] = message
     for number, row in alarms.items():
-        outcomes = [(name, answers.get((number, name), "sent")) for name in row["told"].splitlines()]
-        row["told"] = ", ".join(name if answer == "sent" else f"{name} ({answer})" for name, answer in outcomes)
+        row["told"] = _describe_deliveries(deliveries[number]) or ", ".join(row["told"].splitlines())
     return [*alarms.values()]
+
+
+def _describe_deliveries(latest: dict[tuple[str, str], dict[str, Any]]) -> str:
+    """Describe the latest message to each receiver and destination, such as `log, shift (b@plant.example: waits)`."""
+    states = defaultdict[str, dict[str, str]](dict)
+    for (receiver, label), message in sorted(latest.items()):
+        failure = message.get("failure")
+        states[receiver][label] = message["answer"] or (f"failing: {failure}" if failure else "waits")
+    parts = []
+    for receiver, by_label in states.items():
+        unsent = [
+            f"{label}: {state}" if len(by_label) > 1 else state for label, state in by_label.items() if state != "sent"
+        ]
+        parts.append(f"{receiver} ({'; '.join(unsent)})" if unsent else receiver)
+    return ", ".join(parts)
 
 
 def acknowledge_alarm(lake: Commits, number: int, who: str, note: str = "") -> None:

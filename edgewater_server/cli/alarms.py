@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import getpass
-import secrets
 import sys
 from collections import Counter
 from datetime import UTC, datetime, timedelta
@@ -141,20 +140,20 @@ def _parse_start_time(text: str) -> datetime:
 
 def _send_test_notification(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.config import AlarmConfig
-    from edgewater_server.alarms.outbox import FIELDS, Notification
-    from edgewater_server.alarms.receivers import deliver, describe_delivery_error
+    from edgewater_server.alarms.trial import send_trial
 
     rules = AlarmConfig(arguments.config)
     if arguments.receiver not in rules.receivers:
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {', '.join(rules.receivers) or 'none'}")
-    fields = dict.fromkeys(FIELDS, "")
-    fields |= {"alarm": "try", "event": "try", "text": "Edgewater can reach you: alarms will arrive like this."}
-    message = Notification(f"try-{secrets.token_hex(8)}", arguments.receiver, datetime.now(UTC), fields)
-    try:
-        [outcome] = deliver(rules, rules.receivers[arguments.receiver], [message])
-    except Exception as error:  # noqa: BLE001 - any error of a client library is a failed delivery
-        raise StopError(f"[to.{arguments.receiver}]: {describe_delivery_error(error)}") from None
-    print(f"{outcome} to {arguments.receiver}" if outcome == "sent" else f"{arguments.receiver}: {outcome}")
+    answers = send_trial(rules.receivers[arguments.receiver])
+    failures = []
+    for label, failure in answers:
+        if failure:
+            failures.append(f"{label}: {failure}" if len(answers) > 1 else failure)
+        else:
+            print(f"sent to {arguments.receiver}" + (f": {label}" if len(answers) > 1 else ""))
+    if failures:
+        raise StopError(f"[to.{arguments.receiver}]: {'; '.join(failures)}")
     return 0
 
 

@@ -11,7 +11,8 @@ import pytest
 
 from edgewater.errors import EdgewaterError
 from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.outbox import Notification
+from edgewater_server.alarms.destinations import Destination
+from edgewater_server.alarms.notification import Notification
 from edgewater_server.alarms.receivers import deliver
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaConsumer
 from tests.kit.mqtt_client import MqttClient
@@ -44,12 +45,15 @@ def messages(*events: str) -> list[Notification]:
         "alarm": "silent", "device": "hall/2", "site": "", "reading": "", "since": "2026-01-01T00:00:00+00:00",
         "severity": "warning", "text": "it's silent; DROP TABLE alarms", "answer": "",
     }  # fmt: skip
-    return [Notification(f"1-{event}", "me", datetime.now(UTC), {**fields, "event": event}) for event in events]
+    return [
+        Notification(f"1-{event}", Destination("me", ""), datetime.now(UTC), {**fields, "event": event})
+        for event in events
+    ]
 
 
 def sent(found: AlarmConfig, *events: str) -> list[str]:
     """Deliver one message per event and return the outcomes."""
-    return list(deliver(found, found.receivers["me"], messages(*events)))
+    return [outcome.answer for outcome in deliver(found.receivers["me"], messages(*events))]
 
 
 @pytest.mark.story

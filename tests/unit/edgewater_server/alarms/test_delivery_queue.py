@@ -157,7 +157,7 @@ def test_hanging_server_does_not_delay_other_receivers(tmp_path) -> None:
         stack.lake.write({"readings": readings(90)})
         AlarmService.run_once(stack.process)
         until(stack.texts, what="the other receiver")
-        assert stack.process._sender._queues["them"].attempt.is_alive()
+        assert stack.process.get_status_fields()["waiting_for"] == ""
     stack.process.close(DEADLINE_S)
 
 

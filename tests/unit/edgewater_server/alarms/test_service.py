@@ -18,12 +18,14 @@ import pytest
 import lake
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
-from edgewater_server.alarms import delivery_queue, receivers
+from edgewater_server.alarms import delivery_queue
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.no_data_rules import NoDataEvaluator
-from edgewater_server.alarms.outbox import MESSAGES
-from edgewater_server.alarms.receivers import format_topic
+from edgewater_server.alarms.notification import SENT, Outcome
+from edgewater_server.alarms.receivers import mqtt
+from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.alarms.service import AlarmService
+from edgewater_server.alarms.table import MESSAGES
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
@@ -124,8 +126,8 @@ class SynchronousAlarmService(AlarmService):
         self._next_status_check_s = 0.0
         if self._is_loaded:
             self._queries._due_s.clear()
-            for results in self._results:
-                results._due_s = 0.0
+            for export in (export for results in self._results for export in results._exports.values()):
+                export._due_s = 0.0
         super().run_once()
         self._sender.wait(DEADLINE_S)
         self._sender.collect_outcomes(self._outbox, self._advance_clock())
@@ -338,15 +340,6 @@ class TestSending:
         assert server.came[0][1]["text"] == "boiler-1: temperature 95, above 80"
         assert process.get_status_fields()["messages_waiting"] == 0
 
-    def test_message_rejected_for_its_content_is_not_retried(self, stack: AlarmSetup, server: Server) -> None:
-        """Retrying it would block all later messages."""
-        server.answers = [422]
-        process = self.hot(stack, f'[to.me]\nhttp = "http://127.0.0.1:{server.server_port}/hook"')
-        process.run_once()
-        assert process.get_status_fields()["messages_waiting"] == 0
-        with lake.open(stack.folder / "lake") as here:
-            assert here.query(f"SELECT answer FROM {MESSAGES}").dicts() == [{"answer": "refused with 422"}]
-
     def test_python_receiver_gets_a_list_and_is_retried_after_an_exception(self, stack: AlarmSetup) -> None:
         code = """
 def store(messages):
@@ -368,12 +361,12 @@ def store(messages):
     ) -> None:
         came: list[tuple[str, str]] = []
 
-        def published(receiver: Any, messages: Any) -> Iterator[str]:
+        def published(receiver: Any, messages: Any) -> Iterator[Outcome]:
             for one in messages:
                 came.append((format_topic(receiver.places[0], one.fields), one.fields["event"]))
-                yield "sent"
+                yield SENT
 
-        monkeypatch.setitem(receivers._SINGLE_MESSAGE_SENDERS, "mqtt", published)
+        monkeypatch.setattr(mqtt, "send", published)
         lamp = '[to.me]\nmqtt = "lamps/{device}"\nserver = "mqtt://127.0.0.1"\ntext = "ON"\nover = "OFF"'
         process = self.hot(stack, HOT.replace("too hot", "hotter").replace("80", "90").replace("75", "85") + lamp)
         process.run_once()

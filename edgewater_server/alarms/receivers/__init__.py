@@ -1,0 +1,38 @@
+"""Deliver messages to one destination. Each protocol has a module, which is imported when it is first used.
+
+mail.py, chat.py    combine the messages into one text for people
+webhook.py          posts each message
+mqtt.py, kafka.py   publish each message
+file.py             appends each message as a line
+python.py           calls a user's function with the list of messages
+payloads.py         builds the JSON, texts and topics
+failures.py         describes errors without their secrets
+
+Guarantees: each message carries an id that the receiver can use to drop duplicates. Redirects are never followed.
+
+Limits: network operations time out after TIMEOUT_S. A Python function must enforce its own timeout.
+"""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Callable, Iterator, Sequence
+
+from edgewater_server.alarms.config_types import Receiver
+from edgewater_server.alarms.notification import Notification, Outcome
+
+__all__ = ["Transport", "deliver"]
+
+Transport = Callable[[Receiver, Sequence[Notification]], Iterator[Outcome]]
+"""A function like `deliver`. Each protocol's module has one named `send`."""
+
+
+def deliver(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
+    """Send `messages` in order to the one address of `receiver`, and yield each outcome as soon as it is known.
+
+    An exception means that the destination has failed. The messages without an outcome must then be sent again.
+    """
+    send: Transport = importlib.import_module(
+        f".{'webhook' if receiver.kind == 'http' else receiver.kind}", __name__
+    ).send
+    yield from send(receiver, messages)

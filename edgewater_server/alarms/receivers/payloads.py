@@ -1,0 +1,43 @@
+"""Build the payload and the topic of a message."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from edgewater_server.alarms.config_types import Receiver, fill_template
+from edgewater_server.alarms.notification import Notification
+
+__all__ = ["build_document", "build_payload", "format_topic"]
+
+_UNSAFE_IN_TOPIC = re.compile(r"[/+#\x00-\x1f]")
+
+
+def build_document(receiver: Receiver, message: Notification) -> Any:
+    """Return the JSON value of a message, in the receiver's own form if it has one."""
+    fields = {"id": message.id, "time": message.made_at.isoformat(), **message.fields}
+    if receiver.json is not None:
+        return _fill_json_template(receiver.json, fields)
+    return fields if message.document is None else message.document
+
+
+def _fill_json_template(value: Any, fields: Mapping[str, str]) -> Any:
+    if isinstance(value, Mapping):
+        return {key: _fill_json_template(item, fields) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_fill_json_template(item, fields) for item in value]
+    return fill_template(value, fields, str) if isinstance(value, str) else value
+
+
+def build_payload(receiver: Receiver, message: Notification) -> bytes:
+    """Return the message as JSON, or the receiver's `text` or `over` value if it has those."""
+    if receiver.text or receiver.over:
+        return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
+    return json.dumps(build_document(receiver, message), default=str, ensure_ascii=False).encode()
+
+
+def format_topic(pattern: str, fields: Mapping[str, str]) -> str:
+    """Fill the fields into a topic pattern, replacing their separators, wildcards and control characters."""
+    return fill_template(pattern, fields, lambda text: _UNSAFE_IN_TOPIC.sub("-", text))
