@@ -86,8 +86,14 @@ class DeviceSender:
 class DeviceSenderPool:
     """The open device senders of one import or replay."""
 
-    def __init__(self, directory: Path, settings: AgentSettings, timeout_s: float, clock: Clock) -> None:
-        """Raise SettingsError if a broker URL is invalid."""
+    def __init__(
+        self, directory: Path, settings: AgentSettings, timeout_s: float, clock: Clock, *, is_live: bool = True
+    ) -> None:
+        """Senders that are not live send no health reports, which would count as signs of life of the real devices.
+
+        Raise SettingsError if a broker URL is invalid.
+        """
+        self._is_live = is_live
         self._directory = directory
         self._settings = settings
         self._timeout_s = timeout_s
@@ -143,7 +149,7 @@ class DeviceSenderPool:
             generator,
             acknowledgements.make_visitor_nonce,
         )
-        return Sender(
+        sender = Sender(
             spool,
             uplink,
             ReconnectPolicy(self._endpoints, settings.balancing, generator, settings.broker_return_s),
@@ -154,6 +160,8 @@ class DeviceSenderPool:
             # be offline for months with a full spool.
             closes=False,
         )
+        sender.health_reporter.is_enabled = self._is_live
+        return sender
 
     def close(self, device_sender: DeviceSender) -> None:
         """Close one device's sender and remove it from the pool."""

@@ -52,7 +52,7 @@ class Importer:
         """Open the import store in `directory`. Raise StopError if another import is using it."""
         self.store = ImportStore(directory)
         self._clock = clock
-        self._senders = lanes or DeviceSenderPool(directory / "devices", settings, timeout_s, clock)
+        self._senders = lanes or DeviceSenderPool(directory / "devices", settings, timeout_s, clock, is_live=False)
         self._backlog = ImportBacklog(self.store)
         self._dispatcher = Dispatcher(self._senders, self._backlog)
         self.had_backlog = bool(self._backlog.pending_rows)

@@ -28,6 +28,7 @@ class HealthReporter:
         self._problems = problems
         self._topic = topics.report_topic(spool.device)
         self._reported_problem = ""
+        self.is_enabled = True
         self.next_report_s = float("inf")
         """When the next report is due. The first one is sent on connecting."""
         self.other_problem = ""
@@ -48,6 +49,8 @@ class HealthReporter:
             return
         self._reported_problem = problem
         self.next_report_s = now_s + REPORT_INTERVAL_S
+        if not self.is_enabled:
+            return
         report = health_reports.make_report(
             time_us=self._clock.time_us(),
             backlog_batches=self._spool.batches,

@@ -58,6 +58,10 @@ class StatusFile:
             self.path.parent.mkdir(parents=True, exist_ok=True)
             self._file = _link_to_shared_memory(self.path)
 
+    def keep_next(self) -> None:
+        """Save the next status to disk without waiting for the interval, as before a shutdown."""
+        self._saved_at_s = float("-inf")
+
     def write(self, **fields: Any) -> None:
         """Write the name, pid, start time, current time and `fields` as JSON. Do nothing without a run directory."""
         if self.path is None:

@@ -62,7 +62,10 @@ def collect_device_stats(observation: StackObservation) -> DeviceSection:
 
 
 def read_presence_list(observation: StackObservation) -> PresenceList:
-    """Merge the services' complete device lists. `at` is the time of the oldest of these lists."""
+    """Merge the services' complete device lists. `at` is the time of the oldest of these lists.
+
+    Devices that are known only from imports or availability messages are left out.
+    """
     from stream_jobs.presence.files import ALL_BYTES_MAX, ALL_DEVICES
 
     folder = Path(observation.directory, "run", ALL_DEVICES)
@@ -91,7 +94,7 @@ def read_presence_list(observation: StackObservation) -> PresenceList:
 
 def _parse_presence(entry: StatusFields) -> DevicePresence | None:
     seen_at = as_number(entry.get("seen_at"))
-    if seen_at is None:
+    if seen_at is None or entry.get("indirect"):
         return None
     return {
         "device": as_string(entry.get("device")),

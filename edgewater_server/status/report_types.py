@@ -173,7 +173,7 @@ class AlertEntry(TypedDict):
 
 
 class WarningEntry(TypedDict):
-    """A setting that names something that does not exist, or a saved file that is not in effect."""
+    """A setting that names something that does not exist, a saved file that is not in effect, or a wrong clock."""
 
     part: str
     setting: str

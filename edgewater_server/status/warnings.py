@@ -1,7 +1,7 @@
 """Collect the warnings of all services, and print each one once in `edgewater up`.
 
-The warnings are about settings that match nothing (see `edgewater.settings.unmatched_names`), and about tables of jobs
-that are far behind or incomplete.
+The warnings are about settings that match nothing (see `edgewater.settings.unmatched_names`), about tables of jobs
+that are far behind or incomplete, and about devices whose clock is far off.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from dataclasses import dataclass, fields, replace
 
 from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest
+from edgewater.text.units import format_duration
 
-from .raw_values import StackObservation, as_mappings, as_string, as_strings
+from .raw_values import DEVICES_SUFFIX, StackObservation, StatusFields, as_mappings, as_number, as_string, as_strings
 from .report_types import StatusReport, TableEntry, WarningEntry
 
 __all__ = ["WarningWatch", "collect_warnings", "list_table_warnings"]
@@ -65,7 +66,26 @@ def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
         }
         for entry in as_mappings(files.get("up", {}).get("saved_files"))
     ]
-    return [*saved_files, *warnings.values()]
+    clocks = {
+        as_string(entry.get("device")): _describe_wrong_clock(service, entry)
+        for service, file in files.items()
+        for entry in as_mappings(file.get("wrong_clocks"))[:WARNINGS_MAX]
+    }
+    return [*saved_files, *warnings.values(), *clocks.values()]
+
+
+def _describe_wrong_clock(service: str, entry: StatusFields) -> WarningEntry:
+    device, offset_s = as_string(entry.get("device")), as_number(entry.get("offset_s")) or 0.0
+    offset = f"{format_duration(abs(offset_s))} {'ahead of' if offset_s > 0 else 'behind'}"
+    return {
+        "part": service.removesuffix(DEVICES_SUFFIX),
+        "setting": "clock",
+        "kind": "device",
+        "name": device,
+        "nearest": "",
+        "job": "",
+        "text": f"the clock of device {quote_value(device)} is {offset} the server's; check its time and time zone",
+    }
 
 
 def list_table_warnings(tables: list[TableEntry]) -> list[WarningEntry]:

@@ -1,7 +1,7 @@
 """Handle the MQTT messages that a bridge receives: append batches, queue hellos and record health reports.
 
 A message that cannot be decoded, or that names a different device than its topic, becomes a dead letter as long as its
-sender is within its quota.
+sender is within its quota. An import uses a device's name, but is no sign that the device is online.
 """
 
 from __future__ import annotations
@@ -12,10 +12,18 @@ from functools import lru_cache
 
 from edgewater import limits
 from edgewater.errors import DecodeError, quote_value
-from edgewater.protocol.acknowledgements import INVITATION, Hello, SpooledEpoch, decode_hello, make_hello
+from edgewater.protocol.acknowledgements import (
+    INVITATION,
+    VISITOR_NONCE_PREFIX,
+    Hello,
+    SpooledEpoch,
+    decode_hello,
+    make_hello,
+)
 from edgewater.protocol.dead_letter_records import TokenBucket, encode_dead_letter, partition_for
 from edgewater.protocol.health_reports import decode_report
 from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.topics import LOG_BATCHES, split_device_topic
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, parse_message_header
 from edgewater.system.clock import Clock
@@ -110,7 +118,8 @@ class BridgeMessageHandler:
 
     def _handle_hello(self, device: str, hello: Hello) -> None:
         self._counters.hellos += 1
-        self._devices.record_message(device, self._clock.time_us())
+        if not hello.nonce.startswith(VISITOR_NONCE_PREFIX):
+            self._devices.record_message(device, self._clock.time_us())
         self._acknowledgements.record_hello(device, hello.nonce, self._source())
         self._hellos.add(device, hello)
 
@@ -131,12 +140,17 @@ class BridgeMessageHandler:
             self._counters.refused += 1
             return
         decision = state.receive(header)
+        is_live = header.function != IMPORTED
         if isinstance(decision, AppendTicket):
             rows = header.rows if header.kind is _BATCH else 0
-            self._devices.record_batch(device, self._clock.time_us(), rows, header.seq_last)
+            if is_live:
+                self._devices.record_batch(device, self._clock.time_us(), rows, header.seq_last)
+            else:
+                self._devices.record_indirect_rows(device, self._clock.time_us(), rows)
             self._bridge_log.append_message(partition, payload, decision)
             return
-        self._devices.record_message(device, self._clock.time_us())
+        if is_live:
+            self._devices.record_message(device, self._clock.time_us())
         if decision is RejectReason.DUPLICATE:
             self._counters.duplicates += 1
         elif decision is RejectReason.GAP:

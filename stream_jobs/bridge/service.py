@@ -118,6 +118,7 @@ class BridgeService:
             while not self._stopping:
                 self._run_once()
             self._shut_down()
+            self._device_files.write_last(self._clock.time_us())
         finally:
             self._assignment.close()
             self._mqtt.close()

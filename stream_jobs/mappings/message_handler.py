@@ -4,6 +4,9 @@ An undecodable message is encoded as a dead letter, a record with its payload an
 to the log. Problems are reported through the `alarm` callback. It raises a service alert, which is a warning in the
 service's status and has nothing to do with users' alarm rules.
 
+A retained message, a last will and an availability message give rows like any other, but they come from the broker or a
+gateway. They therefore do not count as signs that the device is online.
+
 Guarantees: each message yields decoded items, a dead letter, or nothing; it is counted in every case.
 
 Limits: all mappings together encode at most RATE_MAX dead letters per second, and raise at most one alert per minute
@@ -12,9 +15,10 @@ about those that are dropped. Each mapping raises at most one alert per minute a
 
 from __future__ import annotations
 
+import operator
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
@@ -23,9 +27,25 @@ from edgewater.system.clock import Clock
 from .decode import DecodedItem, MessageDecoder, UniformItems
 from .rules import Mapping
 
-__all__ = ["DeadLetterEncoder", "MappingCounters", "MappingMessageHandler"]
+__all__ = ["DeadLetterEncoder", "DeviceActivity", "MappingCounters", "MappingMessageHandler"]
 
 _ALARM_INTERVAL_S = 60.0
+_AVAILABILITY_TOPICS = ("/availability", "/LWT", "/lwt", "/will", "/online")
+_AVAILABILITY_PAYLOADS = frozenset((b"online", b"offline", b"Online", b"Offline", b"ONLINE", b"OFFLINE"))
+
+
+def _is_availability_topic(topic: str) -> bool:
+    return topic.endswith(_AVAILABILITY_TOPICS) or "DEATH/" in topic  # Sparkplug has NDEATH and DDEATH.
+
+
+@dataclass(slots=True)
+class DeviceActivity:
+    """The number of new rows of each device, and by how much its latest timestamp was ahead of the time of receipt."""
+
+    rows: Counter[str] = field(default_factory=Counter)
+    indirect_rows: Counter[str] = field(default_factory=Counter)
+    """The rows that are no sign of life. They are not included in `rows`."""
+    clock_offsets_us: dict[str, int] = field(default_factory=dict)
 
 
 @dataclass
@@ -81,9 +101,9 @@ class MappingMessageHandler:
         clock: Clock,
         alarm: Callable[[str], None],
         dead_letters: DeadLetterEncoder,
-        on_devices_seen: Callable[[dict[str, int]], None],
+        on_devices_seen: Callable[[DeviceActivity], None],
     ) -> None:
-        """`on_devices_seen` is called with the number of new rows for each device that has sent data."""
+        """`on_devices_seen` is called with the devices that have sent data since its last call."""
         self.mapping = mapping
         self.counts = MappingCounters()
         self._decoder = MessageDecoder(mapping, payload_bytes_max)
@@ -91,11 +111,13 @@ class MappingMessageHandler:
         self._alarm = alarm
         self._dead_letters = dead_letters
         self._on_devices_seen = on_devices_seen
-        self._unreported_rows: Counter[str] = Counter()
+        self._activity = DeviceActivity()
         self._reported_messages = 0
         self._left_out_alarm_at_s = 0.0
 
-    def handle(self, topic: str, payload: bytes, received_us: int) -> tuple[list[DecodedItem], bytes | None]:
+    def handle(
+        self, topic: str, payload: bytes, received_us: int, *, retained: bool = False
+    ) -> tuple[list[DecodedItem], bytes | None]:
         """Return the message's items and, if it is undecodable, its dead letter. Call `report_activity()` regularly."""
         counts = self.counts
         counts.messages += 1
@@ -108,12 +130,17 @@ class MappingMessageHandler:
             return [], dead_letter
         if not items:
             counts.ignored += 1
+        is_live = not (retained or payload in _AVAILABILITY_PAYLOADS or _is_availability_topic(topic))
+        activity = self._activity
+        rows_by_device = activity.rows if is_live else activity.indirect_rows
         for item in items:
             rows = item.rows
             counts.rows += rows
-            self._unreported_rows[item.device] = self._unreported_rows.get(item.device, 0) + rows
+            rows_by_device[item.device] = rows_by_device.get(item.device, 0) + rows
             if item.time_received:
                 counts.times_of_receipt += rows
+            elif is_live:
+                activity.clock_offsets_us[item.device] = item.time_us - received_us
             if item.left_out:
                 self._report_skipped_values(topic, item.left_out)
         if self._decoder.name_collisions:
@@ -122,9 +149,11 @@ class MappingMessageHandler:
 
     def handle_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
         """Decode an array of objects with the same layout. For any other message, return None; call `handle()` then."""
-        items = self._decoder.decode_array(topic, payload, received_us) if payload[:1] == b"[" else None
+        if payload[:1] != b"[" or _is_availability_topic(topic):
+            return None
+        items = self._decoder.decode_array(topic, payload, received_us)
         if items is not None:
-            self._count_uniform(items, 1)
+            self._count_uniform(items, 1, [received_us] * len(items.devices))
         return items
 
     def handle_uniform(
@@ -138,19 +167,27 @@ class MappingMessageHandler:
 
         Return that number, or 0 if their layouts differ. The caller must call `handle()` for the others.
         """
+        if any(map(_is_availability_topic, {*topics})) or not _AVAILABILITY_PAYLOADS.isdisjoint(payloads):
+            return 0
         items = self._decoder.decode_uniform(topics, payloads, received_us)
         if items is None:
             return 0
         added = add(items)
-        self._count_uniform(items if added == len(topics) else items.select(range(added)), added)
+        self._count_uniform(items if added == len(topics) else items.select(range(added)), added, received_us)
         return added
 
-    def _count_uniform(self, items: UniformItems, messages: int) -> None:
+    def _count_uniform(self, items: UniformItems, messages: int, received_us: Sequence[int]) -> None:
         rows = len(items.readings)
         self.counts.messages += messages
         self.counts.rows += rows * len(items.devices)
         self.counts.times_of_receipt += rows * len(items.untimed)
-        self._unreported_rows.update(items.devices * rows)
+        self._activity.rows.update(items.devices * rows)
+        if len(items.untimed) < len(items.devices):
+            offsets = zip(items.devices, map(operator.sub, items.times_us, received_us), strict=True)
+            untimed = {*items.untimed}
+            self._activity.clock_offsets_us.update(
+                (offset for index, offset in enumerate(offsets) if index not in untimed) if untimed else offsets
+            )
         self._report_name_collisions()
 
     def report_activity(self) -> None:
@@ -158,8 +195,8 @@ class MappingMessageHandler:
         if self.counts.messages != self._reported_messages:
             self._reported_messages = self.counts.messages
             self.counts.last_message_at = self._clock.time_us() / 1e6
-            self._on_devices_seen(self._unreported_rows)
-            self._unreported_rows = Counter()
+            self._on_devices_seen(self._activity)
+            self._activity = DeviceActivity()
 
     def _report_skipped_values(self, topic: str, reasons: tuple[str, ...]) -> None:
         """Count the invalid values that were left out of a message, and raise an alert at most once a minute."""

@@ -43,7 +43,7 @@ from .collector import BatchCollector, BatchNumbering, MappedBatch
 from .flush_schedule import FlushSchedule
 from .kafka_source import KafkaMapping
 from .log_writer import EncodedRecord, LogEntry, MappingLogWriter
-from .message_handler import DeadLetterEncoder, MappingMessageHandler
+from .message_handler import DeadLetterEncoder, DeviceActivity, MappingMessageHandler
 from .pubacks import PendingMessage, PubackQueue
 from .rules import Mapping
 from .settings import MappingSettings
@@ -164,6 +164,8 @@ class MappingService:
             while not self._stopping:
                 self._run_once()
             self._shut_down()
+            with self._devices_lock:
+                self._device_files.write_last(self._clock.time_us())
         finally:
             for kafka_mapping in self._kafka_mappings:
                 kafka_mapping.stop()
@@ -273,10 +275,11 @@ class MappingService:
     def _collect(self, session: _BrokerSession, message: SessionMessage, pending: PendingMessage) -> bool:
         """Decode the message, and queue its rows or its dead letter. Return True if it has rows."""
         time_us = self._clock.time_us()
-        if (array := session.handler.handle_array(message.topic, message.payload, time_us)) is not None:
+        array = None if message.retained else session.handler.handle_array(message.topic, message.payload, time_us)
+        if array is not None:
             self._collector.add_array(session.mapping, array, pending)
             return True
-        items, dead_letter = session.handler.handle(message.topic, message.payload, time_us)
+        items, dead_letter = session.handler.handle(message.topic, message.payload, time_us, retained=message.retained)
         if dead_letter is not None:
             pending.left += 1
             self._log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))
@@ -284,12 +287,16 @@ class MappingService:
             self._collector.add(session.mapping, item, pending)
         return bool(items)
 
-    def _record_devices(self, devices: dict[str, int]) -> None:
+    def _record_devices(self, activity: DeviceActivity) -> None:
         """Update the presence tracker. The threads of Kafka mappings call this too."""
         time_us = self._clock.time_us()
         with self._devices_lock:
-            for device, rows in devices.items():
+            for device, rows in activity.rows.items():
                 self._devices.record_batch(device, time_us, rows, 0)
+            for device, rows in activity.indirect_rows.items():
+                self._devices.record_indirect_rows(device, time_us, rows)
+            for device, offset_us in activity.clock_offsets_us.items():
+                self._devices.record_clock(device, time_us, offset_us)
 
     def _flush_due_s(self) -> float:
         return min(

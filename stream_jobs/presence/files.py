@@ -38,6 +38,14 @@ class PresenceFiles:
             complete = read_status(self._folder, self._name, ALL_BYTES_MAX)
             devices.load_previous(complete if complete and complete["pid"] == summary.get("pid") else summary, now_us)
 
+    def write_last(self, now_us: int) -> None:
+        """Write the lists and save them to disk, so that the next process knows every device, also after a reboot."""
+        self._all_at_s = 0.0
+        self._summary_file.keep_next()
+        if self._complete_file is not None:
+            self._complete_file.keep_next()
+        self.write(now_us)
+
     def write(self, now_us: int) -> None:
         """Write the summary and, if it is requested and due, the complete list."""
         started_s = time.monotonic()

@@ -4,6 +4,9 @@ A device is silent once it has missed SILENT_TIMES of its usual intervals. An ag
 device that sends on events rather than on a schedule is silent only after IRREGULAR_US. A device is never silent if it
 reported a clean shutdown, was seen only once, or sent everything in one burst, as a replayed file does.
 
+A device's clock is reported as wrong if it is off by about the same amount in two successive transmissions. Rows of a
+backlog do not look like that, because they catch up.
+
 This is informational, and no row depends on it. Health reports may be lost, duplicated or late.
 
 Limits: at most `devices_max` devices are tracked, and the least recently seen one is evicted. Each takes about 400
@@ -24,6 +27,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from edgewater.protocol.health_reports import HealthReport
+from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
 __all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "PresenceTracker"]
@@ -39,6 +43,8 @@ GONE_US = 7 * 86_400_000_000
 _BURST_US = 1_000_000
 """Messages that are closer together than this count as one transmission."""
 _REPORT_INTERVAL_US = 10_000_000
+_CLOCK_OFFSET_MAX_US = 120_000_000
+_CLOCK_JITTER_US = 10_000_000
 
 
 @dataclass(slots=True)
@@ -55,13 +61,21 @@ class _DevicePresence:
     """The moving average of the deviation from `usual_us`."""
     recalled_us: int = 0
     """When the device was loaded from the previous process's status. Silence is measured from then at the earliest."""
+    ended: bool = False
+    """Whether its last report was that of a clean shutdown."""
+    indirect: bool = False
+    """Whether the device is known only from rows that it did not send itself."""
+    far_clock: tuple[int, int] | None = None
+    """When its clock was last found far off, and by how much."""
     watched: bool = False
     forgotten: bool = False
 
     def record_message(self, time_us: int) -> None:
         """Update the last-seen time and the estimate of the device's interval."""
-        gap_us = time_us - self.seen_us
-        self.seen_us = time_us
+        gap_us = 0 if self.indirect else time_us - self.seen_us
+        self.seen_us, self.indirect = time_us, False
+        if self.report is None:
+            self.ended = False  # The shutdown was reported to the previous process.
         if gap_us < _BURST_US:
             return
         if not self.usual_us:
@@ -85,7 +99,7 @@ class _DevicePresence:
     @property
     def silent_at_us(self) -> float:
         """The time at which the device counts as silent unless another message arrives."""
-        if not self.interval_us or (self.report is not None and self.report.ended):
+        if not self.interval_us or self.ended:
             return math.inf
         least_us = SILENT_MIN_US if self.regular else IRREGULAR_US
         return max(self.seen_us, self.recalled_us) + max(SILENT_TIMES * self.interval_us, least_us)
@@ -112,8 +126,10 @@ class _DevicePresence:
                 "rows_dropped": self.report.rows_dropped,
                 "problem": self.report.problem,
             }
-            if self.report.ended:
-                fields["ended"] = True
+        if self.ended:
+            fields["ended"] = True
+        if self.indirect:
+            fields["indirect"] = True
         return fields
 
 
@@ -131,6 +147,7 @@ class PresenceTracker:
         """A heap of the times at which to check devices for silence. Each device occurs at most once."""
         self._watches = itertools.count()
         self._silent: dict[str, _DevicePresence] = {}
+        self._wrong_clocks_us: dict[str, int] = {}
 
     def load_previous(self, fields: Mapping[str, Any], now_us: int) -> None:
         """Load the devices from the previous process's status, so that a device that never returns is reported as
@@ -140,10 +157,11 @@ class PresenceTracker:
         for entry in reversed(devices) if isinstance(devices, list) else ():
             try:
                 seen_us, usual_us = int(entry["seen_at"] * 1e6), float(entry["usual_s"] * 1e6)
-                if entry.get("ended") or not usual_us > 0 or seen_us < now_us - GONE_US:
+                if not usual_us >= 0 or seen_us < now_us - GONE_US:
                     continue
                 device = _DevicePresence(str(entry["device"]), seen_us, usual_us=usual_us, recalled_us=now_us)
                 device.spread_us = 0 if entry["regular"] else usual_us
+                device.ended, device.indirect = entry.get("ended") is True, entry.get("indirect") is True
             except (KeyError, TypeError, ValueError, OverflowError, AttributeError):
                 continue  # The entry is corrupt or was written by another version.
             self._devices[device.name] = device
@@ -160,6 +178,7 @@ class PresenceTracker:
                 _, evicted = self._devices.popitem(last=False)
                 evicted.forgotten = True
                 self._silent.pop(evicted.name, None)
+                self._wrong_clocks_us.pop(evicted.name, None)
                 self._count_report(evicted, -1)
         else:
             device.record_message(time_us)
@@ -217,13 +236,38 @@ class PresenceTracker:
         device.rows += rows
         device.last_seq = seq
 
+    def record_indirect_rows(self, name: str, time_us: int, rows: int) -> None:
+        """Count rows that are no sign of life, such as those of an import. A new device is listed as `indirect`."""
+        device = self._devices.get(name)
+        if device is None or device.indirect:
+            device = self._touch_device(name, time_us)
+            device.indirect = True
+        device.rows += rows
+
     def record_report(self, name: str, time_us: int, report: HealthReport) -> None:
         """Record the device's health report."""
         device = self._touch_device(name, time_us)
         self._count_report(device, -1)
-        device.report, device.reported_us = report, time_us
+        device.report, device.reported_us, device.ended = report, time_us, report.ended
         self._count_report(device, 1)
         self._schedule_silence_check(device, time_us)
+        self.record_clock(name, time_us, 0 if report.ended else report.time_us - time_us)
+
+    def record_clock(self, name: str, time_us: int, offset_us: int) -> None:
+        """Record that the device's latest timestamp was `offset_us` ahead of the server's clock."""
+        if (device := self._devices.get(name)) is None:
+            return
+        previous = device.far_clock
+        if abs(offset_us) <= _CLOCK_OFFSET_MAX_US:
+            if previous is not None:
+                device.far_clock = None
+                self._wrong_clocks_us.pop(name, None)
+        elif previous is None or abs(time_us - previous[0]) >= _BURST_US:
+            device.far_clock = time_us, offset_us
+            if previous is not None and abs(offset_us - previous[1]) <= _CLOCK_JITTER_US:
+                self._wrong_clocks_us[name] = offset_us
+            else:
+                self._wrong_clocks_us.pop(name, None)
 
     def status_fields(self, now_us: int = 0) -> dict[str, Any]:
         """Return the totals and the most relevant devices for the status file, with silence evaluated at `now_us`."""
@@ -235,6 +279,10 @@ class PresenceTracker:
             "with_problem": len(self._with_problem),
             "backlog_batches": self._backlog_batches,
             "backlog_bytes": self._backlog_bytes,
+            "wrong_clocks": [
+                {"device": name, "offset_s": round(offset_us / 1e6)}
+                for name, offset_us in itertools.islice(self._wrong_clocks_us.items(), WARNINGS_MAX)
+            ],
             "devices": self._list_most_relevant(),
         }
 

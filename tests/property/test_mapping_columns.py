@@ -118,7 +118,7 @@ def test_arrays_over_mqtt_give_the_batches_and_dead_letters_of_the_general_path(
         entries.sort(key=lambda entry: entry.device)
         written = [(one.body, [m.packet_id for m in one.taken]) if one.device else one.value for one in entries]
         waiting = [message.left for message in session.acknowledgements._order]
-        return written, waiting, sizes, alerts, session.counts, session.handler._unreported_rows
+        return written, waiting, sizes, alerts, session.counts, session.handler._activity
 
     expected = run(general=True)
     assert not as_columns
