@@ -32,6 +32,7 @@ _EXTRAS = {
     "pyarrow": "lake",
     "deltalake": "lake",
     "duckdb": "lake",
+    "urllib3": "lake",
     "kafka": "stream",
     "aiokafka": "stream",
     "faust": "stream",

@@ -1,6 +1,7 @@
 """Evaluate alarm rules, notify their receivers, and export rows from the lake.
 
 config.py           parses the settings file into the types of `config_types.py` and `schedules.py`
+receiver_config.py  parses its receivers
 threshold_rules.py  finds readings beyond a threshold; `threshold_series.py` evaluates them value by value
 no_data_rules.py    finds silent devices and sites, from the status that bridges report
 ingest_status.py    reads that status

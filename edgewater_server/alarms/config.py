@@ -13,16 +13,14 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import SettingsError, quote_value
-from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
-from edgewater.text.durations import parse_duration_seconds
 from lake.query.saved_queries import parse_query
-from stream_jobs.jobs.loader import load_module
 
-from .config_types import FIELD, SECRET_PREFIXES, AlarmRule, DeviceFilter, Receiver, ResultExport
+from .config_types import FIELD, AlarmRule, DeviceFilter, Receiver, ResultExport, parse_seconds
 from .query_rules import build_change_query, build_recent_rows_query
+from .receiver_config import BROKER_KEYS, ReceiverParser
 from .schedules import WeeklySchedule
 
 __all__ = ["HOME_ASSISTANT", "AlarmConfig"]
@@ -31,8 +29,6 @@ ALARMS_MAX = 10_000
 RECEIVERS_MAX = 1000
 HOME_ASSISTANT = "[home_assistant]"
 """The receiver name under which Home Assistant's messages are queued."""
-_RECEIVER_KINDS = ("mail", "chat", "http", "mqtt", "kafka", "file", "python")
-_RECEIVER_KEYS = (*_RECEIVER_KINDS, "server", "text", "over", "json", "per_hour", "quiet", "keep", "secret")
 _DEVICE_FILTER_KEYS = ("device", "site", "label")
 _COMMON_KEYS = ("name", *_DEVICE_FILTER_KEYS, "hours", "severity", "text", "to")
 _THRESHOLD_KEYS = ("reading", "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
@@ -67,15 +63,9 @@ class AlarmConfig:
             raise SettingsError(f"{file} has no [[alarms]] table; see docs/alarms.md for an example")
         if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
-        self._folder = file.parent
         self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
-        mail = top.table("mail", ("server", "from", "user", "password"))
-        _parse_secret_reference(mail, "password")
-        self.mail = {key: mail.text(key) for key in mail.values}
-        self.receivers = {
-            name: self._parse_receiver(name, receiver_tables.table(name, _RECEIVER_KEYS))
-            for name in receiver_tables.values
-        }
+        receivers = ReceiverParser(top, file.parent, self._parse_schedule)
+        self.receivers = receivers.parse_receivers()
         self.alarms: dict[str, AlarmRule] = {}
         for table in alarms:
             alarm = self._parse_rule(table)
@@ -86,11 +76,11 @@ class AlarmConfig:
         ]
         self.home_assistant: DeviceFilter | None = None
         if "home_assistant" in top:
-            table = top.table("home_assistant", ("server", "prefix", *_DEVICE_FILTER_KEYS))
+            table = top.table("home_assistant", (*BROKER_KEYS, "prefix", *_DEVICE_FILTER_KEYS))
             self.home_assistant = _parse_device_filter(table)
             prefix = table.text("prefix") or "homeassistant"
             self.receivers[HOME_ASSISTANT] = Receiver(
-                HOME_ASSISTANT, "mqtt", (prefix,), server=_parse_broker_url(table)
+                HOME_ASSISTANT, "mqtt", (prefix,), **receivers.parse_broker(table)
             )
 
     def _parse_schedule(self, table: TomlTable, key: str) -> WeeklySchedule | None:
@@ -100,52 +90,6 @@ class AlarmConfig:
             table.fail(f'{key} needs a time zone; write a section [alarm] with timezone = "Europe/Vienna"', key)
         with table.errors_at(key):
             return WeeklySchedule(texts, self.zone)
-
-    def _parse_receiver(self, name: str, table: TomlTable) -> Receiver:
-        kinds = [kind for kind in _RECEIVER_KINDS if kind in table]
-        if len(kinds) != 1:
-            table.fail(f"[to.{name}] needs one of {', '.join(_RECEIVER_KINDS)}")
-        kind = kinds[0]
-        is_person = kind in ("mail", "chat")
-        if kind == "mail" and not {"server", "from"} <= self.mail.keys():
-            table.fail("mail needs a section [mail] with server and from", "mail")
-        per_hour = table.values.get("per_hour", 6 if is_person else 0)
-        if not isinstance(per_hour, int) or per_hour < 0:
-            table.fail(f"per_hour is {quote_value(per_hour)}; write a whole number", "per_hour")
-        server, text, over = map(table.text, ("server", "text", "over"))
-        if (kind in ("mqtt", "kafka")) != bool(server):
-            table.fail("mqtt and kafka need server = ..., and other receivers must not have it")
-        if bool(text) != bool(over) or (over and kind != "mqtt"):
-            table.fail("text and over must be set together, and only with mqtt")
-        if (key := "json" if is_person else "quiet") in table:
-            table.fail(f"{key} cannot be used with {kind}", key)
-        return Receiver(
-            name,
-            kind,
-            table.texts(kind),
-            per_hour,
-            _parse_secret_reference(table, "secret"),
-            _parse_broker_url(table) if kind == "mqtt" else server,
-            text,
-            over,
-            table.table("json").values or None,
-            self._parse_schedule(table, "quiet"),
-            _parse_seconds(table, "keep") or 86_400.0,
-            self.mail if kind == "mail" else {},
-            str(self._folder.absolute()) if kind == "python" else "",
-            self._load_function(table) if kind == "python" else None,
-        )
-
-    def _load_function(self, table: TomlTable) -> Any:
-        targets = table.texts("python")
-        file, _, function = targets[0].rpartition(":") if len(targets) == 1 else ("", "", "")
-        if not file:
-            table.fail('write the file and its function: python = "to_postgres.py:store"', "python")
-        with table.errors_at("python"):
-            loaded = getattr(load_module(self._folder / file), function, None)
-        if not callable(loaded):
-            table.fail(f"{file} has no function {function}", "python")
-        return loaded
 
     def _parse_receiver_names(self, table: TomlTable, name: str) -> tuple[str, ...]:
         if "to" not in table:
@@ -202,8 +146,8 @@ class AlarmConfig:
             "watches": _parse_device_filter(table),
             "reading": table.text("reading"),
             "hours": self._parse_schedule(table, "hours"),
-            "hold_s": _parse_seconds(table, "for"),
-            "ends_after_s": _parse_seconds(table, "ends_after"),
+            "hold_s": parse_seconds(table, "for"),
+            "ends_after_s": parse_seconds(table, "ends_after"),
             "text": table.text("text"),
         }
         return AlarmRule(**common | specific)
@@ -237,7 +181,7 @@ def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
 
 
 def _parse_no_data_condition(table: TomlTable) -> dict[str, Any]:
-    silent_s = None if table.values["silent"] == "usual" else _parse_seconds(table, "silent")
+    silent_s = None if table.values["silent"] == "usual" else parse_seconds(table, "silent")
     together = table.text("together") or "site"
     if together not in ("site", "none") and not together.startswith("label."):
         table.fail(f'together is {quote_value(together)}; write "site", "label.NAME" or "none"', "together")
@@ -252,7 +196,7 @@ def _parse_query_condition(table: TomlTable) -> dict[str, Any]:
             parse_query("the query", sql)
         return {"kind": "asked", "sql": sql, "condition": "a query"}
     if "table" in table:
-        if not (duration_s := _parse_seconds(table, "ends_after")):
+        if not (duration_s := parse_seconds(table, "ends_after")):
             table.fail('specify how long a row keeps the alarm open: ends_after = "1d"', "table")
         sql = build_recent_rows_query(table.text("table"), duration_s)
         description = f"a row in {table.text('table')}"
@@ -265,7 +209,7 @@ def _parse_query_condition(table: TomlTable) -> dict[str, Any]:
         }
     direction = "rises" if "rises" in table else "falls"
     by = table.number(direction) or 0.0
-    within_s = _parse_seconds(table, "within")
+    within_s = parse_seconds(table, "within")
     if not (0 < within_s <= _WITHIN_S_MAX and 0 <= by < float("inf")):
         table.fail(f'write {direction} = 5 and within = "10m" (at most one hour)', direction)
     description = f"{direction} by more than {by:g} within {table.text('within')}"
@@ -285,37 +229,9 @@ def _parse_device_filter(table: TomlTable) -> DeviceFilter:
     return DeviceFilter(tuple(pattern for pattern in patterns if pattern[1]))
 
 
-def _parse_seconds(table: TomlTable, key: str) -> float:
-    value = table.values.get(key, "0s")
-    if isinstance(value, (int, float)):
-        table.fail(f'{key} = {value} has no unit: "{value}s"?', key)
-    with table.errors_at(key):
-        return parse_duration_seconds(str(value))
-
-
 def _parse_time_zone(table: TomlTable) -> ZoneInfo | None:
     name = table.text("timezone")
     try:
         return ZoneInfo(name) if name else None
     except (KeyError, ValueError, OSError):
         table.fail(f'there is no time zone {quote_value(name)}; write it like "Europe/Vienna"', "timezone")
-
-
-_PLAIN_TEXT_ERROR = 'is in plain text, but this file gets copied and displayed; use "file:PATH" or "env:NAME"'
-
-
-def _parse_secret_reference(table: TomlTable, key: str) -> str:
-    value = str(table.values.get(key, ""))
-    if value and not value.startswith(SECRET_PREFIXES):
-        table.fail(f"{key} {_PLAIN_TEXT_ERROR}", key)
-    return value
-
-
-def _parse_broker_url(table: TomlTable) -> str:
-    server = table.text("server")
-    if not server.startswith(SECRET_PREFIXES):
-        with table.errors_at("server"):
-            address = parse_mqtt_url(server)
-        if address.password:
-            table.fail(f"server's password {_PLAIN_TEXT_ERROR}", "server")
-    return server

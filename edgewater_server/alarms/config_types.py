@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any, Literal
 
 from edgewater.errors import StopError
+from edgewater.settings.toml_table import TomlTable
+from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.tables import escape_text
 
 from .schedules import WeeklySchedule
@@ -26,6 +28,7 @@ __all__ = [
     "Receiver",
     "ResultExport",
     "fill_template",
+    "parse_seconds",
     "resolve_secret",
     "sanitize_field",
 ]
@@ -36,6 +39,15 @@ _FIELD_CHARACTERS_MAX = 200
 
 DeviceDetails = Callable[[str], Mapping[str, str]]
 """A function that returns the values that the device registry has for a device."""
+
+
+def parse_seconds(table: TomlTable, key: str) -> float:
+    """Return a duration such as "30s" in seconds, or 0 if the key is absent."""
+    value = table.values.get(key, "0s")
+    if isinstance(value, (int, float)):
+        table.fail(f'{key} = {value} has no unit: "{value}s"?', key)
+    with table.errors_at(key):
+        return parse_duration_seconds(str(value))
 
 
 def resolve_secret(reference: str) -> str:
@@ -172,11 +184,19 @@ class Receiver:
     json: Mapping[str, Any] | None = None
     quiet: WeeklySchedule | None = None
     keep_s: float = 86_400.0
+    headers: Mapping[str, str] = field(default_factory=dict)
+    user: str = ""
+    password: str = ""
+    ca_file: str = ""
+    identity: str = ""
+    tls: bool = False
+    """Whether a Kafka receiver uses TLS. The others tell by their URL."""
+    sasl: str = ""
     mail: Mapping[str, str] = field(default_factory=dict)
     """The section `[mail]`, if this is a mail receiver."""
     folder: str = ""
     """For a Python receiver, the folder of the settings file."""
-    function: Any = None
+    function: Any = field(default=None, compare=False)
     """For a Python receiver, the loaded function."""
 
     @property

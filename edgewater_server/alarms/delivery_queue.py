@@ -23,7 +23,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
@@ -81,7 +81,7 @@ def _run_in_thread(attempt: DeliveryAttempt) -> None:
 class _Retry:
     """The consecutive failures of a destination, or the refusals of a message."""
 
-    since: datetime
+    since_s: float
     reason: str = ""
     count: int = 0
     due_s: float = float("-inf")
@@ -100,8 +100,6 @@ class _Queue:
     failure: _Retry | None = None
     refusals: dict[str, _Retry] = field(default_factory=dict)
     """The refused messages, by id."""
-    first_seen_s: dict[str, float] = field(default_factory=dict)
-    """When each message for a person was first seen here, by id."""
     sent_s: dict[bool, deque[float]] = field(default_factory=lambda: {False: deque(), True: deque()})
     """The send times, keyed by whether the message was critical. Minor alarms cannot use up the critical allowance."""
 
@@ -119,7 +117,7 @@ class _Queue:
         return not per_hour or len(sent_s) < per_hour
 
     def get_problem(self) -> _Retry | None:
-        return self.failure or min(self.refusals.values(), key=lambda retry: retry.since, default=None)
+        return self.failure or min(self.refusals.values(), key=lambda retry: retry.since_s, default=None)
 
 
 class NotificationSender:
@@ -149,7 +147,7 @@ class NotificationSender:
     def collect_outcomes(self, outbox: NotificationOutbox, now: datetime) -> None:
         """Record the outcomes of the attempts in the outbox, schedule retries, and update `problems`."""
         for destination in {**self._queues, **outbox.waiting}:
-            queue = self._get_queue(destination, outbox)
+            queue = self._get_queue(destination, outbox, now)
             if queue.attempt is not None:
                 self._collect_attempt(destination, queue, queue.attempt, outbox, now)
             waiting = outbox.waiting[destination]
@@ -158,21 +156,31 @@ class NotificationSender:
                 if not waiting:
                     del self._queues[destination], outbox.waiting[destination]
             queue.refusals = {key: retry for key, retry in queue.refusals.items() if key in waiting}
+        self._update_problems(outbox, now)
+
+    def _update_problems(self, outbox: NotificationOutbox, now: datetime) -> None:
         self.problems = {}
         for destination, queue in self._queues.items():
-            if (problem := queue.get_problem()) is not None:
-                since, others = self.problems.get(destination.receiver, (problem.since, ""))
-                reason = ": ".join(filter(None, (outbox.book.describe(destination), problem.reason)))
-                self.problems[destination.receiver] = (
-                    min(since, problem.since),
-                    f"{others}; {reason}" if others else reason,
-                )
+            if (problem := queue.get_problem()) is None:
+                continue
+            since = now - timedelta(seconds=self._clock.monotonic_s() - problem.since_s)
+            reason = ": ".join(filter(None, (outbox.book.describe(destination), problem.reason)))
+            if (other := self.problems.get(destination.receiver)) is not None:
+                since, reason = min(since, other[0]), f"{other[1]}; {reason}"
+            self.problems[destination.receiver] = since, reason
 
-    def _get_queue(self, destination: Destination, outbox: NotificationOutbox) -> _Queue:
+    def _to_monotonic(self, at: datetime, now: datetime) -> float:
+        """Convert a stored time. Durations are measured from the result, so that setting the clock has no effect."""
+        return self._clock.monotonic_s() - max(0.0, (now - at).total_seconds())
+
+    def _get_queue(self, destination: Destination, outbox: NotificationOutbox, now: datetime) -> _Queue:
         if destination not in self._queues:
             # A destination that was failing before a restart still is, until an attempt shows otherwise.
-            waiting = outbox.waiting[destination].values()
-            failures = (_Retry(message.failed_at, message.failure) for message in waiting if message.failed_at)
+            failures = (
+                _Retry(self._to_monotonic(message.failed_at, now), message.failure)
+                for message in outbox.waiting[destination].values()
+                if message.failed_at
+            )
             self._queues[destination] = _Queue(failure=next(failures, None))
         return self._queues[destination]
 
@@ -190,7 +198,9 @@ class NotificationSender:
             message, outcome = attempt.outcomes.popleft()
             queue.failure = None
             if outcome.is_refusal and message.through is None:
-                refusal = queue.refusals.setdefault(message.id, _Retry(message.failed_at or now))
+                refusal = queue.refusals.setdefault(
+                    message.id, _Retry(self._to_monotonic(message.failed_at or now, now))
+                )
                 refusal.postpone(now_s)
                 _set_reason(destination, refusal, outcome.answer)
                 outbox.record_failure(message, outcome.answer, now)
@@ -199,10 +209,12 @@ class NotificationSender:
         if is_finished:
             queue.attempt = None
             if attempt.is_any_accepted and attempt.error is None:
-                queue.sent_s[attempt.receiver.is_person and any(map(_is_critical, attempt.messages))].append(now_s)
+                queue.sent_s[
+                    attempt.receiver.is_person and any(message.is_critical for message in attempt.messages)
+                ].append(now_s)
         error = attempt.error if is_finished else None
         if error is not None or (not is_finished and now_s > attempt.last_progress_s + _STALLED_AFTER_S):
-            failure = queue.failure = queue.failure or _Retry(now)
+            failure = queue.failure = queue.failure or _Retry(now_s)
             _set_reason(destination, failure, "no response" if error is None else describe_delivery_error(error))
             for message in attempt.messages:
                 outbox.record_failure(message, failure.reason, now)
@@ -218,7 +230,10 @@ class NotificationSender:
         # Messages that are about to be moved, after a receiver was renamed, must not be overtaken.
         blocked = {key for old in pending if book.resolve(old) != [old] for key in (old, *book.resolve(old))}
         for destination in pending:
-            queue = self._get_queue(destination, outbox)
+            queue = self._get_queue(destination, outbox, now)
+            for message in outbox.waiting[destination].values():
+                if message.made_s is None:
+                    message.made_s = self._to_monotonic(message.made_at, now)
             if destination in blocked or queue.attempt is not None:
                 continue
             receiver, waiting = book[destination], outbox.waiting[destination]
@@ -226,10 +241,10 @@ class NotificationSender:
             if queue.failure is not None and now_s < queue.failure.due_s:
                 continue
             # Alarms go before exported rows, because there may be many rows.
-            messages = sorted(waiting.values(), key=lambda message: (message.through is not None, message.made_at))
+            messages = sorted(waiting.values(), key=lambda message: (message.through is not None, message.position))
             due = _select_due(receiver, queue, messages, tracker, now, now_s)
             is_removed = not book.is_current(destination)
-            for message, reason in _find_obsolete(receiver, queue, due, list_lit_topics, now, is_removed=is_removed):
+            for message, reason in _find_obsolete(receiver, queue, due, list_lit_topics, now_s, is_removed=is_removed):
                 outbox.record_outcome(message, reason, now)
             if due := _hold_back_refused(receiver, queue, [message for message in due if message.id in waiting], now_s):
                 queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
@@ -251,20 +266,19 @@ def _select_due(
     }
     if not receiver.is_person:
         return waiting if has_allowance[False] else []
-    queue.first_seen_s = {message.id: queue.first_seen_s.get(message.id, now_s) for message in waiting}
     is_quiet = receiver.quiet is not None and now in receiver.quiet
     due = [
         message
         for message in waiting
-        if has_allowance[_is_critical(message)]
-        and (_is_critical(message) or not is_quiet)
+        if has_allowance[message.is_critical]
+        and (message.is_critical or not is_quiet)
         and tracker.muted.get(message.key, now) <= now
     ]
-    if not due:
-        return []
-    # The wall clock covers the time before a restart, and the monotonic clock covers a wall clock that was set back.
-    waited_s = max((now - due[0].made_at).total_seconds(), now_s - queue.first_seen_s[due[0].id])
-    return due if waited_s >= BATCH_DELAY_S else []
+    return due if due and _get_age_s(due[0], now_s) >= BATCH_DELAY_S else []
+
+
+def _get_age_s(message: Notification, now_s: float) -> float:
+    return 0.0 if message.made_s is None else now_s - message.made_s
 
 
 def _find_obsolete(
@@ -272,7 +286,7 @@ def _find_obsolete(
     queue: _Queue,
     due: list[Notification],
     list_lit_topics: Callable[[], set[tuple[str, str]]],
-    now: datetime,
+    now_s: float,
     *,
     is_removed: bool,
 ) -> list[tuple[Notification, str]]:
@@ -283,7 +297,7 @@ def _find_obsolete(
     ends = {message.number: message for message in alarms if message.number and message.is_end}
 
     def is_old(message: Notification) -> bool:
-        return (now - message.made_at).total_seconds() > receiver.keep_s
+        return _get_age_s(message, now_s) > receiver.keep_s
 
     for message in alarms:
         start, end = starts.get(message.number), ends.get(message.number)
@@ -317,15 +331,11 @@ def _hold_back_refused(receiver: Receiver, queue: _Queue, due: list[Notification
             fresh.append(message)
         elif now_s >= refusal.due_s:
             retried.append(message)
-        # A webhook may refuse a start and accept its end, so it gets one message of an alarm in each attempt.
-        if message.number and (refusal is not None or receiver.kind == "http"):
+        # These may refuse a start and accept its end, so they get one message of an alarm in each attempt.
+        if message.number and (refusal is not None or receiver.kind in ("http", "mqtt", "kafka")):
             busy_numbers.add(message.number)
     # A combined message is refused as a whole, so a text that was refused is not combined with new ones.
     return (fresh or retried) if receiver.is_person else [*retried, *fresh]
-
-
-def _is_critical(message: Notification) -> bool:
-    return message.fields.get("severity") == "critical"
 
 
 def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:

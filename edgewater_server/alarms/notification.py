@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from .destinations import Destination
 from .occurrence import AlarmKey
 
-__all__ = ["FIELDS", "SENT", "Notification", "Outcome"]
+__all__ = ["COUNTED", "FIELDS", "SENT", "Notification", "Outcome"]
 
 FIELDS = (
     "alarm",
@@ -39,6 +39,7 @@ class Outcome(NamedTuple):
 
 
 SENT = Outcome("sent")
+COUNTED = Outcome("counted in a shortened message")
 
 
 @dataclass(slots=True)
@@ -58,6 +59,10 @@ class Notification:
     failure: str = ""
     """Why the last attempt failed. `failed_at` is the time of the first failure."""
     failed_at: datetime | None = None
+    position: int = 0
+    """The place of an alarm's message in the order of sending. `made_at` goes back when the clock is set back."""
+    made_s: float | None = None
+    """`made_at` on the sender's monotonic clock."""
 
     @property
     def key(self) -> AlarmKey:
@@ -69,6 +74,11 @@ class Notification:
     def number(self) -> str:
         """The number of the alarm that this message is about, or "" if there is none."""
         return self.fields["number"] if self.through is None else ""
+
+    @property
+    def is_critical(self) -> bool:
+        """True if the message is about a critical alarm."""
+        return self.fields.get("severity") == "critical"
 
     @property
     def is_end(self) -> bool:

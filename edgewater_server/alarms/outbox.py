@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -23,7 +23,7 @@ from lake.snapshot import Snapshot
 
 from .config_types import DeviceDetails, Receiver
 from .destinations import Destination, DestinationBook
-from .notification import FIELDS, SENT, Notification
+from .notification import COUNTED, FIELDS, SENT, Notification
 from .table import ALARMS, MESSAGES, MOVED, TIME, merged_column
 from .tracker import AlarmRecord
 
@@ -37,6 +37,7 @@ _SCHEMA = pa.schema(
             for name, fold in (("changed_at", "max"), ("made_at", "min"), ("sent_at", "max"), ("failed_at", "min"))
         ),
         *map(merged_column, (*FIELDS, "answer", "failure")),
+        merged_column("position", pa.int64(), "min"),
     ]
 )
 _WAITING = "(sent_at IS NULL OR answer = '')"
@@ -62,7 +63,7 @@ class _AlarmRoutes:
 
 
 class NotificationOutbox:
-    """The undelivered messages of one lake. `waiting` holds them in order, by destination and then by id."""
+    """The undelivered messages of one lake. `waiting` holds them by destination and then by id."""
 
     def __init__(self, snapshot: Snapshot, book: DestinationBook, receivers: Mapping[str, Receiver]) -> None:
         self.book = book
@@ -71,14 +72,17 @@ class NotificationOutbox:
         self._closed_numbers: set[str] = set()
         self._rows: dict[tuple[str, Destination], dict[str, Any]] = {}
         book.set_receivers(receivers)
-        rows = _query_relevant_messages(snapshot)
+        rows = sorted(_query_relevant_messages(snapshot), key=_get_position)
+        self._last_position = max(map(_get_position, rows), default=0)
         for row in rows:
             self._load_message(row)
         book.forget_removed({_get_destination(row) for row in rows})
 
     def _load_message(self, row: dict[str, Any]) -> None:
         fields = {name: row.get(name) or "" for name in FIELDS}
-        message = Notification(row["message"], _get_destination(row), row["made_at"], fields)
+        message = Notification(
+            row["message"], _get_destination(row), row["made_at"], fields, position=_get_position(row)
+        )
         if row["is_waiting"]:
             message.failure, message.failed_at = row.get("failure") or "", row.get("failed_at")
             self.add(message)
@@ -93,7 +97,7 @@ class NotificationOutbox:
             self._closed_numbers.add(message.number)
         for destination in self.book.resolve(message.destination):
             route = alarm.routes[destination]
-            route.is_reached |= answer == SENT.answer
+            route.is_reached |= answer in (SENT.answer, COUNTED.answer)
             if answer not in ("", MOVED):
                 route.finished_ids.add(message.id)
 
@@ -120,8 +124,10 @@ class NotificationOutbox:
             digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
             message_id = f"{digest}-{event.split()[-1]}-{entry.alarm}"
             fields = {**self._get_fields(entry, device_details(entry.device)), "event": event, "text": text}
+            made_at = now + timedelta(microseconds=order)
+            self._last_position += 1
             for destination in self._list_destinations(entry):
-                self._store(Notification(message_id, destination, now + timedelta(microseconds=order), fields))
+                self._store(Notification(message_id, destination, made_at, fields, position=self._last_position))
 
     def _list_destinations(self, entry: AlarmRecord) -> list[Destination]:
         if (alarm := self._alarms.get(str(entry.alarm))) is not None:
@@ -146,7 +152,7 @@ class NotificationOutbox:
             return
         self.add(message)
         self._update_routes(message, "")
-        self._write(message, made_at=message.made_at, **message.fields, **columns)
+        self._write(message, made_at=message.made_at, position=message.position, **message.fields, **columns)
 
     def _write(self, message: Notification, **columns: Any) -> None:
         self._rows.setdefault((message.id, message.destination), {}).update(columns)
@@ -208,7 +214,7 @@ class NotificationOutbox:
                 alarm is not None and target in alarm.routes and message.id in alarm.routes[target].finished_ids
             )
             if not is_finished and message.id not in self.waiting[target]:
-                self._store(Notification(message.id, target, message.made_at, message.fields), answer="")
+                self._store(replace(message, destination=target, failure="", failed_at=None), answer="")
 
     def take_changes(self, now: datetime) -> dict[str, pa.Table]:
         """Return the rows to store that have accumulated since the last call, by table."""
@@ -237,6 +243,10 @@ def _query_relevant_messages(snapshot: Snapshot) -> list[dict[str, Any]]:
     sql = f"""WITH messages AS (SELECT *, {_WAITING} AS is_waiting FROM {MESSAGES})
         FROM messages WHERE {condition} ORDER BY made_at"""  # noqa: S608 - constants
     return snapshot.query(sql).dicts()
+
+
+def _get_position(row: Mapping[str, Any]) -> int:
+    return row.get("position") or 0
 
 
 def _get_destination(row: Mapping[str, Any]) -> Destination:

@@ -142,7 +142,7 @@ def create_client(
     identity: str = "",
     **configs: Any,
 ) -> Any:
-    """Create and connect a kafka-python client, using TLS if `identity` names a folder.
+    """Create and connect a kafka-python client, using TLS if `identity` names a folder or `ssl_context` is given.
 
     `on_connection` is called in the client's thread for each new connection to a node. A client that cannot reach the
     log would leak its thread and sockets, so they are closed here.
@@ -151,6 +151,7 @@ def create_client(
     servers, context = configs["bootstrap_servers"], get_service_context(identity)
     if context is not None:
         configs |= {"security_protocol": "SSL", "ssl_context": context}
+    context = configs.get("ssl_context")
 
     def create_net_client(**kwargs: Any) -> Any:
         net = NetworkSelector(**kwargs)

@@ -31,6 +31,8 @@ IMPORTERS_MAX = {
     # The codec of the embedded log, and the one client.
     "kafka": {"stream_jobs": 1, "edgewater_server": 1},
     "paho": {"edgewater": 1, "edge_agent": 1, "stream_jobs": 1},
+    # Webhooks of alarms.
+    "urllib3": {"edgewater_server": 1},
     # The extra `console`: its pages, and its addresses for other programs.
     "starlette": {"edgewater_server": 2},
     "uvicorn": {"edgewater_server": 1},

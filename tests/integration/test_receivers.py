@@ -3,27 +3,29 @@
 from __future__ import annotations
 
 import json
-from datetime import UTC, datetime
+import subprocess
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from kafka.admin import UserScramCredentialUpsertion
 
 from edgewater.errors import EdgewaterError
-from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.destinations import Destination
-from edgewater_server.alarms.notification import Notification
-from edgewater_server.alarms.receivers import deliver
+from edgewater_server.alarms.config_types import Receiver
+from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka.server_properties import KafkaNode
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaConsumer
+from tests.kit.certificates import Authority
+from tests.kit.mosquitto import Mosquitto
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.pages import blocks_of
 from tests.kit.ports import free_port
 from tests.kit.postgres import Postgres
 from tests.kit.processes import ROOT
+from tests.kit.receivers import load_receiver, message, send, trial
 from tests.kit.required import requires
 from tests.kit.wait import DEADLINE_S, until
-
-ALARM = '[[alarms]]\nname = "silent"\nsilent = "10m"\nto = "me"\n'
 
 
 def fenced(title: str) -> str:
@@ -32,28 +34,10 @@ def fenced(title: str) -> str:
     return next(block.text for block in blocks_of(page) if block.title == title)
 
 
-def rules(folder: Path, receiver: str) -> AlarmConfig:
-    """Return alarm rules with one receiver, named `me`."""
-    file = folder / "edgewater.toml"
-    file.write_text(f"{ALARM}[to.me]\n{receiver}\n")
-    return AlarmConfig(file)
-
-
-def messages(*events: str) -> list[Notification]:
-    """Return one message per event, for a device whose name contains a slash."""
-    fields = {
-        "alarm": "silent", "device": "hall/2", "site": "", "reading": "", "since": "2026-01-01T00:00:00+00:00",
-        "severity": "warning", "text": "it's silent; DROP TABLE alarms", "answer": "",
-    }  # fmt: skip
-    return [
-        Notification(f"1-{event}", Destination("me", ""), datetime.now(UTC), {**fields, "event": event})
-        for event in events
-    ]
-
-
-def sent(found: AlarmConfig, *events: str) -> list[str]:
-    """Deliver one message per event and return the outcomes."""
-    return [outcome.answer for outcome in deliver(found.receivers["me"], messages(*events))]
+def sent(receiver: Receiver, *events: str) -> list[str]:
+    """Deliver one message per event, for a device whose name contains a slash, and return the outcomes."""
+    messages = [message(event=event, device="hall/2", text="it's silent; DROP TABLE alarms") for event in events]
+    return [outcome.answer for outcome in send(receiver, *messages)]
 
 
 @pytest.mark.story
@@ -61,14 +45,15 @@ def test_mqtt_receiver_publishes_json_or_retained_state_text(mosquitto: Any, tmp
     with MqttClient(mosquitto.host, mosquitto.port, "home") as client:
         client.subscribe("plant/#")
         server = f'server = "{mosquitto.url}"'
-        assert sent(rules(tmp_path, f'mqtt = "plant/{{device}}/alarm"\n{server}'), "raised") == ["sent"]
-        lamp = rules(tmp_path, f'mqtt = "plant/{{device}}/lamp"\n{server}\ntext = "ON"\nover = "OFF"')
+        assert sent(load_receiver(tmp_path, f'mqtt = "plant/{{device}}/alarm"\n{server}'), "raised") == ["sent"]
+        lamp = load_receiver(tmp_path, f'mqtt = "plant/{{device}}/lamp"\n{server}\ntext = "ON"\nover = "OFF"')
         assert sent(lamp, "raised", "ended") == ["sent", "sent"]
-        until(lambda: len(client.received) == 3, what="the messages")
+        assert sent(lamp, "try") == ["sent"]
+        until(lambda: len(client.received) == 4, what="the messages")
     (topic, content), *lamps = client.received
     assert topic == "plant/hall-2/alarm"
     assert json.loads(content)["device"] == "hall/2"
-    assert lamps == [("plant/hall-2/lamp", b"ON"), ("plant/hall-2/lamp", b"OFF")]
+    assert lamps == [("plant/hall-2/lamp", b"ON"), ("plant/hall-2/lamp", b"OFF"), ("plant/hall-2/lamp", b"ON")]
     with MqttClient(mosquitto.host, mosquitto.port, "late") as late:
         late.subscribe("plant/#")
         until(lambda: late.received, what="the lamp's state")
@@ -81,7 +66,7 @@ def test_kafka_receiver_sends_device_as_key_and_message_id_as_header(embedded_lo
     admin = KafkaAdminClient(bootstrap_servers=servers)
     admin.create_topics({"plant.alarms": {"num_partitions": 1, "replication_factor": 1}})
     admin.close()
-    found = rules(tmp_path, f'kafka = "plant.alarms"\nserver = "{servers}"')
+    found = load_receiver(tmp_path, f'kafka = "plant.alarms"\nserver = "{servers}"')
     assert sent(found, "raised", "ended") == ["sent", "sent"]
     consumer = KafkaConsumer(
         "plant.alarms", bootstrap_servers=servers, auto_offset_reset="earliest", consumer_timeout_ms=DEADLINE_S * 1000
@@ -93,9 +78,94 @@ def test_kafka_receiver_sends_device_as_key_and_message_id_as_header(embedded_lo
     ]  # fmt: skip
 
 
+@pytest.mark.story
+def test_mqtt_receiver_logs_in_over_tls_and_reports_each_refusal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requires("mosquitto")
+    authority = Authority()
+    identity = authority.identity(tmp_path / "server", "broker")
+    authority.identity(tmp_path / "client", "anna")
+    passwords, acl = tmp_path / "passwords", tmp_path / "acl"
+    subprocess.run(["mosquitto_passwd", "-b", "-c", passwords, "anna", "grün/42"], check=True, capture_output=True)
+    acl.write_text("user anna\ntopic write plant/#\n")
+    files = {"cert_file": identity / "certificate.pem", "key_file": identity / "key.pem", "acl_file": acl}
+    settings: dict[str, Any] = {"allow_anonymous": False, **{name: str(path) for name, path in files.items()}}
+    with Mosquitto(tmp_path / "broker", password_file=str(passwords), **settings) as broker:
+        login = f'mqtt = "plant/a"\nserver = "{broker.url}"\nuser = "anna"\npassword = "env:PASSWORD"\n'
+        trusting = login + 'ca_file = "server/authorities.pem"'
+        monkeypatch.setenv("PASSWORD", "wrong")
+        assert trial(tmp_path, login).startswith("the server's certificate is not accepted")
+        assert trial(tmp_path, trusting) == "the broker refuses the connection: Not authorized"
+        monkeypatch.setenv("PASSWORD", "grün/42")
+        assert trial(tmp_path, trusting) == ""
+        assert trial(tmp_path, trusting.replace("plant/", "other/")) == "the broker refuses the message: Not authorized"
+    ca_file = str(identity / "authorities.pem")
+    with Mosquitto(tmp_path / "mutual", ca_file=ca_file, require_certificate=True, **settings) as broker:
+        to = f'mqtt = "plant/a"\nserver = "{broker.url}"\n'
+        assert "did not accept the connection" in trial(tmp_path, f'{to}ca_file = "{ca_file}"')
+        assert trial(tmp_path, to + 'identity = "client"') == ""
+
+
+class _SecuredKafka(KafkaCluster):
+    """One node with two more listeners: one for logins over TLS, and one for client certificates."""
+
+    def __init__(self, folder: Path, identity: Path) -> None:
+        super().__init__(folder, KafkaSettings())
+        self.login, self.mutual = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+        self._identity = identity
+
+    def _configure_and_format(self, node: KafkaNode) -> None:
+        super()._configure_and_format(node)
+        store = self._identity / "store.pem"
+        store.write_text((self._identity / "key.pem").read_text() + (self._identity / "certificate.pem").read_text())
+        listeners = f"PLAINTEXT://127.0.0.1:{node.port},SASL_SSL://{self.login},SSL://{self.mutual}"
+        login = "listener.name.sasl_ssl.{}.sasl.jaas.config=org.apache.kafka.common.security.{} required {};"
+        lines = [
+            f"listeners={listeners},CONTROLLER://127.0.0.1:{node.controller_port}",
+            f"advertised.listeners={listeners}",
+            "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL,SSL:SSL",
+            "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512",
+            login.format("plain", "plain.PlainLoginModule", 'user_anna="hush"'),
+            login.format("scram-sha-512", "scram.ScramLoginModule", ""),
+            "listener.name.ssl.ssl.client.auth=required",
+            f"ssl.keystore.type=PEM\nssl.keystore.location={store}",
+            f"ssl.truststore.type=PEM\nssl.truststore.location={self._identity / 'authorities.pem'}",
+        ]
+        with (self._node_folder(node.number) / "server.properties").open("a") as properties:
+            properties.write("\n".join(lines))
+
+
+@pytest.mark.long
+@pytest.mark.real
+def test_kafka_receiver_logs_in_over_tls_or_shows_a_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requires("kafka")
+    authority = Authority()
+    authority.identity(tmp_path / "client", "anna")
+    kafka = _SecuredKafka(tmp_path / "kafka", authority.identity(tmp_path / "server", "kafka"))
+    login = f'kafka = "alarms"\nserver = "{kafka.login}"\nuser = "anna"\npassword = "env:PASSWORD"\n'
+    trusting = login + 'ca_file = "server/authorities.pem"\n'
+    try:
+        kafka.start()
+        with closing(KafkaAdminClient(bootstrap_servers=kafka.bootstrap_servers)) as admin:
+            admin.create_topics({"alarms": {"num_partitions": 1, "replication_factor": 1}})
+            admin.alter_user_scram_credentials([UserScramCredentialUpsertion("anna", "SCRAM-SHA-512", "hush")])
+        monkeypatch.setenv("PASSWORD", "wrong")
+        assert "the server's certificate is not accepted" in trial(tmp_path, login)
+        assert "check tls, user, password and sasl" in trial(tmp_path, trusting)
+        monkeypatch.setenv("PASSWORD", "hush")
+        assert trial(tmp_path, trusting) == ""
+        assert trial(tmp_path, trusting + 'sasl = "SCRAM-SHA-512"') == ""
+        assert trial(tmp_path, f'kafka = "alarms"\nserver = "{kafka.mutual}"\nidentity = "client"') == ""
+    finally:
+        kafka.stop()
+
+
 @pytest.mark.parametrize("receiver", ["mqtt = 'x'\nserver = 'mqtt://{}'", "kafka = 'x'\nserver = '{}'"])
 def test_delivery_to_an_unreachable_server_raises(tmp_path: Path, receiver: str) -> None:
-    found = rules(tmp_path, receiver.format(f"127.0.0.1:{free_port()}"))
+    found = load_receiver(tmp_path, receiver.format(f"127.0.0.1:{free_port()}"))
     with pytest.raises((EdgewaterError, OSError)):
         sent(found, "raised")
 
@@ -111,7 +181,7 @@ def test_documented_postgresql_receiver_stores_a_repeated_message_once(
     (tmp_path / "to_postgres.py").write_text(fenced("to_postgres.py"))
     with Postgres() as server:
         monkeypatch.setenv("PLANT_DB", server.url)
-        found = rules(tmp_path, 'python = "to_postgres.py:store"')
+        found = load_receiver(tmp_path, 'python = "to_postgres.py:store"')
         with pytest.raises(EdgewaterError, match='relation "alarms" does not exist'):
             sent(found, "raised")
         with psycopg.connect(server.url) as database:

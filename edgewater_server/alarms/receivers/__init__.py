@@ -6,6 +6,8 @@ mqtt.py, kafka.py   publish each message
 file.py             appends each message as a line
 python.py           calls a user's function with the list of messages
 payloads.py         builds the JSON, texts and topics
+addresses.py        parses the URLs of web and mail servers
+tls.py              builds the TLS context
 failures.py         describes errors without their secrets
 
 Guarantees: each message carries an id that the receiver can use to drop duplicates. Redirects are never followed.

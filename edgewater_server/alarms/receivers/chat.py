@@ -1,34 +1,68 @@
-"""Send messages to a chat service, through apprise."""
+"""Send messages to a chat service, through apprise. A text that is too long for the service is shortened."""
 
 from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Iterator, Sequence
+import string
+from collections.abc import Callable, Iterator, Sequence
 
 from edgewater.errors import StopError
 from edgewater_server.alarms.config_types import Receiver, resolve_secret
-from edgewater_server.alarms.notification import SENT, Notification, Outcome
-
-_CHAT_MARKUP = re.compile(r"[@<]|\](?=\()")
-"""Characters that start mentions and links in chat services, even in plain text. A zero-width space disarms them."""
-
+from edgewater_server.alarms.notification import COUNTED, SENT, Notification, Outcome
 
 __all__ = ["send"]
+
+_MARKUP = re.compile(r"[@<]|\](?=\()")
+"""Characters that start mentions and links in chat services, even in plain text. A zero-width space disarms them."""
+_BYTES_MAX = 4000
+"""The limit for all services. ntfy takes 4096 bytes, which is less than apprise assumes."""
+_ESCAPED = frozenset(string.punctuation + "\n")
 
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
     """Send all messages as one text."""
-    text = "\n".join(message.fields["text"] for message in messages)
     try:
         import apprise  # an optional dependency
     except ModuleNotFoundError:
         raise StopError("chat services need apprise; install it: pip install 'edgewater[chat]'") from None
-    logging.getLogger("apprise").disabled = True  # It would log the URLs, which contain secrets.
-    service = apprise.Apprise(asset=apprise.AppriseAsset(http_redirects=False))
-    for url in receiver.places:
-        if not service.add(resolve_secret(url)):
-            raise StopError("apprise does not support this URL")
-    if not service.notify(body=_CHAT_MARKUP.sub("\\g<0>\u200b", text), body_format=apprise.NotifyFormat.TEXT):
+    # They would log the URLs, which contain secrets.
+    logging.getLogger("apprise").disabled = True
+    logging.getLogger("urllib3").setLevel(logging.CRITICAL)
+    services = apprise.Apprise(asset=apprise.AppriseAsset(http_redirects=False))
+    if not services.add(resolve_secret(receiver.places[0])):
+        raise StopError("apprise does not support this URL")
+    size_max = min(_BYTES_MAX, *(service.body_maxlen or _BYTES_MAX for service in services))
+    lines_max = min(service.body_max_line_count or _BYTES_MAX for service in services)
+    is_escaped = any(service.notify_format != apprise.NotifyFormat.TEXT for service in services)
+
+    def fits(text: str) -> bool:
+        # Some services count bytes, and apprise escapes punctuation for those that take Markdown.
+        size = len(text.encode()) + (sum(map(_ESCAPED.__contains__, text)) if is_escaped else 0)
+        return size <= size_max and text.count("\n") < lines_max
+
+    text, shown = _shorten(messages, fits)
+    if not services.notify(body=text, body_format=apprise.NotifyFormat.TEXT):
         raise StopError("the chat service did not accept the message")
-    yield from [SENT] * len(messages)
+    yield from (SENT if index in shown else COUNTED for index in range(len(messages)))
+
+
+def _shorten(messages: Sequence[Notification], fits: Callable[[str], bool]) -> tuple[str, set[int]]:
+    """Return a text that fits, and the indexes of the messages in it. Critical alarms and starts are kept first."""
+    texts = [_MARKUP.sub("\\g<0>\u200b", message.fields["text"]) for message in messages]
+    if fits(whole := "\n".join(texts)):
+        return whole, set(range(len(texts)))
+    ranked = sorted(range(len(texts)), key=lambda index: (messages[index].is_end, not messages[index].is_critical))
+
+    def join(lines: list[str]) -> str:
+        return "\n".join(lines) + (f" ... and {len(texts) - len(lines)} more" if len(lines) < len(texts) else "")
+
+    count = 0
+    while fits(join([texts[index] for index in ranked[: count + 1]])):
+        count += 1
+    if count:
+        return join([texts[index] for index in sorted(ranked[:count])]), set(ranked[:count])
+    first = texts[ranked[0]][:_BYTES_MAX]
+    while first and not fits(join([f"{first}..."])):
+        first = first[:-1]
+    return join([f"{first}..."]), {ranked[0]}

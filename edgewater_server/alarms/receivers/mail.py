@@ -1,46 +1,132 @@
-"""Send messages by mail."""
+"""Send messages by mail. Each recipient gets a mail of its own, so that the server accepts or refuses it as a whole."""
 
 from __future__ import annotations
 
-import functools
+import base64
+import contextlib
+import email.policy
 import smtplib
 import ssl
+import threading
 from collections.abc import Iterator, Sequence
+from email.header import Header
 from email.message import EmailMessage
 from email.utils import format_datetime
-from typing import Any
 
+from edgewater.errors import StopError
 from edgewater.system.listen_addresses import is_loopback
-from edgewater_server.alarms.config_types import Receiver, resolve_secret
+from edgewater_server.alarms.config_types import Receiver, resolve_secret, sanitize_field
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 
+from .addresses import MailServer, parse_mail_server
 from .failures import TIMEOUT_S
+from .tls import make_tls_context
 
 __all__ = ["send"]
+
+_SUBJECT_CHARACTERS_MAX = 200
+_LOGGED_IN, _CONTINUE_LOGIN, _PERMANENT_FAILURE = 235, 334, 500
+_connections = threading.BoundedSemaphore(3)
+"""Mail services limit the concurrent connections of an account; Microsoft 365 allows three."""
+
+
+class _Subject(str):
+    """A header that keeps its text. The email package would decode the parts that look like RFC 2047 encoded words."""
+
+    __slots__ = ()
+    name = "Subject"
+
+    def fold(self, *, policy: email.policy.Policy) -> str:
+        charset = "us-ascii" if self.isascii() and "=?" not in self else "utf-8"
+        encoded = Header(str(self), charset, header_name=self.name).encode(linesep=policy.linesep)
+        return f"{self.name}: {encoded}{policy.linesep}"
 
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
     """Send all messages as one mail."""
-    settings = receiver.mail
-    text = "\n".join(message.fields["text"] for message in messages)
-    mail = EmailMessage()
-    mail["From"] = settings["from"]
-    mail["To"] = ", ".join(receiver.places)
-    first = " ".join(messages[0].fields["text"].split())
+    mail = _build_mail(receiver, messages)
+    outcome = SENT
+    try:
+        with _connections, _connect(receiver) as client:
+            client.send_message(mail)
+    except smtplib.SMTPRecipientsRefused as error:
+        (response,) = error.recipients.values()
+        raise StopError(f"the mail server refuses the address: {_format_response(*response)}") from None
+    except smtplib.SMTPAuthenticationError as error:
+        # The server's text may repeat the command, which has the password.
+        raise StopError(f"the mail server refuses the user or password ({error.smtp_code})") from None
+    except smtplib.SMTPResponseException as error:
+        response_text = _format_response(error.smtp_code, error.smtp_error)
+        if not isinstance(error, smtplib.SMTPDataError) or error.smtp_code < _PERMANENT_FAILURE:
+            raise StopError(f"the mail server answers {response_text}") from None
+        outcome = Outcome(f"refused with {response_text}", is_refusal=True)
+    except smtplib.SMTPNotSupportedError as error:
+        raise StopError(f"the mail server cannot be used: {error}") from None
+    yield from [outcome] * len(messages)
+
+
+def _build_mail(receiver: Receiver, messages: Sequence[Notification]) -> EmailMessage:
+    mail = EmailMessage(email.policy.default.clone(cte_type="7bit"))
+    mail["From"] = receiver.mail["from"]
+    mail["To"] = receiver.places[0]
     mail["Date"] = format_datetime(messages[-1].made_at)
-    mail["Subject"] = first if len(messages) == 1 else f"{len(messages)} alarms: {first}"
+    first = " ".join(messages[0].fields["text"].split())[:_SUBJECT_CHARACTERS_MAX]
+    mail["Subject"] = _Subject(first if len(messages) == 1 else f"{len(messages)} alarms: {first}")
     mail["Message-ID"] = f"<{messages[0].id}-{len(messages)}@edgewater>"
-    mail.set_content(text)
-    host, _, port = settings["server"].partition(":")
+    mail["Auto-Submitted"] = "auto-generated"  # RFC 3834: this prevents out-of-office replies.
+    mail.set_content("\n".join(message.fields["text"] for message in messages))
+    return mail
+
+
+@contextlib.contextmanager
+def _connect(receiver: Receiver) -> Iterator[smtplib.SMTP]:
+    url = resolve_secret(receiver.mail["server"])
+    server = parse_mail_server(url)
+    user = resolve_secret(receiver.mail.get("user", "")) or server.user
     # Verify the server's certificate before sending it a password. Without a password, unverified encryption is better
     # than none.
-    context = ssl.create_default_context() if "user" in settings and not is_loopback(host) else None
-    connect: Any = functools.partial(smtplib.SMTP_SSL, context=context) if port == "465" else smtplib.SMTP
-    with connect(host, int(port or 587), timeout=TIMEOUT_S) as server:
-        server.ehlo()
-        if port != "465" and (context is not None or server.has_extn("starttls")):
-            server.starttls(context=context)
-        if "user" in settings:
-            server.login(settings["user"], resolve_secret(settings.get("password", "")))
-        server.send_message(mail)
-    yield from [SENT] * len(messages)
+    is_verified = receiver.ca_file or ((user or url.lower().startswith("smtps:")) and not is_loopback(server.host))
+    context = make_tls_context(receiver) if is_verified else None
+    with contextlib.closing(_open(server, context)) as client:
+        client.ehlo_or_helo_if_needed()
+        if not server.is_tls and (context is not None or client.has_extn("starttls")):
+            client.starttls(context=context)
+            client.ehlo_or_helo_if_needed()
+        if user:
+            _log_in(client, user, resolve_secret(receiver.mail.get("password", "")) or server.password)
+        yield client
+        with contextlib.suppress(OSError):  # The mail is accepted, so a failure now must not cause a duplicate.
+            client.quit()
+
+
+def _open(server: MailServer, context: ssl.SSLContext | None) -> smtplib.SMTP:
+    if server.is_tls:
+        return smtplib.SMTP_SSL(server.host, server.port, timeout=TIMEOUT_S, context=context)
+    return smtplib.SMTP(server.host, server.port, timeout=TIMEOUT_S)
+
+
+def _log_in(client: smtplib.SMTP, user: str, password: str) -> None:
+    """Log in. smtplib can send only ASCII, whereas RFC 4616 specifies UTF-8."""
+
+    def encode(text: str) -> str:
+        return base64.b64encode(text.encode(errors="surrogateescape")).decode()
+
+    mechanisms = client.esmtp_features.get("auth", "").upper().split()
+    if (user + password).isascii() and {"PLAIN", "LOGIN", "CRAM-MD5"}.intersection(mechanisms):
+        client.login(user, password)
+        return
+    if "PLAIN" in mechanisms:
+        code, text = client.docmd("AUTH", "PLAIN " + encode(f"\0{user}\0{password}"))
+    elif "LOGIN" in mechanisms:
+        code, text = client.docmd("AUTH", "LOGIN")
+        for answer in (user, password):
+            if code == _CONTINUE_LOGIN:
+                code, text = client.docmd(encode(answer))
+    else:
+        raise StopError("the mail server offers no login with a password (AUTH PLAIN or LOGIN); check its port")
+    if code != _LOGGED_IN:
+        raise smtplib.SMTPAuthenticationError(code, text)
+
+
+def _format_response(code: int, text: bytes | str) -> str:
+    return f"{code} {sanitize_field(text.decode(errors='replace') if isinstance(text, bytes) else text)}"

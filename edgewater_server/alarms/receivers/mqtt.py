@@ -1,43 +1,113 @@
-"""Publish messages to an MQTT broker."""
+"""Publish messages to an MQTT broker.
+
+MQTT 5 is tried first, because only there can a broker say that it has refused a message. With 3.1.1, a broker
+acknowledges a message that its access rules discard.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import ssl
+import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
 
 from edgewater.errors import StopError
-from edgewater.protocol.mqtt_url import parse_mqtt_url
+from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
 from edgewater_server.alarms.config_types import Receiver, resolve_secret
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 
 from .failures import TIMEOUT_S
 from .payloads import build_payload, format_topic
+from .tls import make_tls_context
 
 __all__ = ["send"]
+
+_UNSUPPORTED_VERSION, _PACKET_TOO_LARGE, _PAYLOAD_INVALID = 0x84, 0x95, 0x99
+_without_version_5: set[str] = set()
+"""The brokers that have said that they do not support MQTT 5."""
 
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
     """Publish each message with QoS 1."""
-    address = parse_mqtt_url(resolve_secret(receiver.server))
-    client = OneShotMqttClient("edgewater-alarms", ssl.create_default_context() if address.tls else None, TIMEOUT_S)
-    if address.user is not None:
-        client.username_pw_set(address.user, address.password)
-    client.connect(address.host, address.port)
-    client.loop_start()
-    try:
+    with _connect(receiver) as connection:
         for message in messages:
             topic = message.topic or format_topic(receiver.places[0], message.fields)
-            # States are retained for later subscribers. Events are not.
-            sent = client.publish(
-                topic, build_payload(receiver, message), qos=1, retain=bool(receiver.over or message.topic)
-            )
-            with contextlib.suppress(RuntimeError, ValueError):  # A lost connection is reported below.
-                sent.wait_for_publish(TIMEOUT_S)
-            if not sent.is_published():
-                raise StopError("the broker did not acknowledge the message")
-            yield SENT
-    finally:
-        client.disconnect()
-        client.loop_stop()
+            # States are retained for later subscribers. Events are not, and a test must not replace the true state.
+            is_state = bool(message.topic or (receiver.over and message.fields["event"] != "try"))
+            reason = connection.publish(topic, build_payload(receiver, message), retain=is_state)
+            if not reason.is_failure:
+                yield SENT
+            elif message.through is None or reason.value in (_PACKET_TOO_LARGE, _PAYLOAD_INVALID):
+                yield Outcome(f"the broker refuses the message: {reason}", is_refusal=True)
+            else:
+                raise StopError(f"the broker refuses the message: {reason}")
+
+
+class _Connection:
+    """A connection that waits for the response to each packet."""
+
+    def __init__(self, receiver: Receiver, address: MqttAddress, *, version_5: bool) -> None:
+        context = make_tls_context(receiver) if address.tls else None
+        self.client = OneShotMqttClient("edgewater-alarms", context, TIMEOUT_S, version_5=version_5)
+        self._address = address
+        self._reason: Any = None
+        self.client.on_connect = self.client.on_publish = self._keep_reason
+
+    def _keep_reason(self, _client: Any, _userdata: Any, _flags_or_id: Any, reason: Any, _properties: Any) -> None:
+        self._reason = reason
+
+    def connect(self) -> Any:
+        """Return the reason code of CONNACK, or None if there is no response."""
+        if self._address.user is not None:
+            self.client.username_pw_set(self._address.user, self._address.password)
+        self.client.connect(self._address.host, self._address.port)
+        return self._wait()
+
+    def publish(self, topic: str, payload: bytes, *, retain: bool) -> Any:
+        """Return the reason code of PUBACK."""
+        self.client.publish(topic, payload, qos=1, retain=retain)
+        if (reason := self._wait()) is None:
+            raise StopError("the broker did not acknowledge the message")
+        return reason
+
+    def _wait(self) -> Any:
+        until_s = time.monotonic() + TIMEOUT_S
+        while self._reason is None and (left_s := until_s - time.monotonic()) > 0:
+            if self.client.loop(left_s):
+                break
+        reason, self._reason = self._reason, None
+        return reason
+
+    def close(self) -> None:
+        """Disconnect."""
+        self.client.disconnect()
+        if (sock := self.client.socket()) is not None:
+            sock.close()
+
+
+@contextlib.contextmanager
+def _connect(receiver: Receiver) -> Iterator[_Connection]:
+    address = parse_mqtt_url(resolve_secret(receiver.server))
+    if (receiver.ca_file or receiver.identity) and not address.tls:
+        raise StopError("ca_file and identity need TLS; write mqtts://")
+    if receiver.user:
+        address = replace(address, user=resolve_secret(receiver.user))
+    if receiver.password:
+        address = replace(address, password=resolve_secret(receiver.password))
+    for version_5 in (False,) if str(address) in _without_version_5 else (True, False):
+        with contextlib.closing(_Connection(receiver, address, version_5=version_5)) as connection:
+            reason = connection.connect()
+            if reason is None:
+                continue  # Some brokers without MQTT 5 just close the connection.
+            if version_5 and reason.value == _UNSUPPORTED_VERSION:
+                _without_version_5.add(str(address))
+                continue
+            if reason.is_failure:
+                raise StopError(f"the broker refuses the connection: {reason}")
+            yield connection
+            return
+    _without_version_5.discard(str(address))
+    problem = connection.client.tls_error or "check its port, and whether it needs mqtts://"
+    raise StopError(f"the broker did not accept the connection: {problem}")

@@ -10,29 +10,37 @@ from typing import Any
 from edgewater_server.alarms.config_types import Receiver, fill_template
 from edgewater_server.alarms.notification import Notification
 
-__all__ = ["build_document", "build_payload", "format_topic"]
+__all__ = ["build_document", "build_payload", "fill_json_template", "format_topic", "get_template_fields"]
 
 _UNSAFE_IN_TOPIC = re.compile(r"[/+#\x00-\x1f]")
 
 
+def get_template_fields(message: Notification) -> dict[str, str]:
+    """Return the values that a placeholder can refer to."""
+    return {"id": message.id, "time": message.made_at.isoformat(), **message.fields}
+
+
 def build_document(receiver: Receiver, message: Notification) -> Any:
     """Return the JSON value of a message, in the receiver's own form if it has one."""
-    fields = {"id": message.id, "time": message.made_at.isoformat(), **message.fields}
+    fields = get_template_fields(message)
     if receiver.json is not None:
-        return _fill_json_template(receiver.json, fields)
+        return fill_json_template(receiver.json, fields)
     return fields if message.document is None else message.document
 
 
-def _fill_json_template(value: Any, fields: Mapping[str, str]) -> Any:
+def fill_json_template(value: Any, fields: Mapping[str, str]) -> Any:
+    """Fill the fields into each string of a JSON value."""
     if isinstance(value, Mapping):
-        return {key: _fill_json_template(item, fields) for key, item in value.items()}
+        return {key: fill_json_template(item, fields) for key, item in value.items()}
     if isinstance(value, list):
-        return [_fill_json_template(item, fields) for item in value]
+        return [fill_json_template(item, fields) for item in value]
     return fill_template(value, fields, str) if isinstance(value, str) else value
 
 
 def build_payload(receiver: Receiver, message: Notification) -> bytes:
     """Return the message as JSON, or the receiver's `text` or `over` value if it has those."""
+    if message.topic and isinstance(message.document, str):
+        return message.document.encode()
     if receiver.text or receiver.over:
         return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
     return json.dumps(build_document(receiver, message), default=str, ensure_ascii=False).encode()

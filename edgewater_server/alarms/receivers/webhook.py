@@ -1,63 +1,150 @@
-"""Post messages as webhooks."""
+"""Post messages as webhooks, following Standard Webhooks 1.0. This is the only module that imports urllib3.
+
+The proxy is taken from the usual environment variables: `https_proxy`, `http_proxy` and `no_proxy`.
+"""
 
 from __future__ import annotations
 
 import base64
+import binascii
 import hashlib
 import hmac
+import logging
 import time
-import urllib.error
 import urllib.request
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Iterator, Mapping, Sequence
+from email.utils import mktime_tz, parsedate_tz
+from http import HTTPStatus
+from importlib.metadata import version
 
-from edgewater.errors import RejectError, StopError
+from edgewater.errors import SettingsError, StopError
 from edgewater_server.alarms.config_types import Receiver, resolve_secret
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 
-from .failures import TIMEOUT_S, RetryLaterError
-from .payloads import build_payload
+from .addresses import WebAddress, parse_web_address
+from .failures import TIMEOUT_S, RetryLaterError, describe_delivery_error
+from .payloads import build_payload, get_template_fields
+from .tls import make_tls_context
 
-_PERMANENT_FAILURE_STATUSES = (400, 413, 422)
-
+try:
+    import urllib3
+except ModuleNotFoundError:
+    raise StopError("webhooks need urllib3; install it: pip install 'edgewater[lake]'") from None
 
 __all__ = ["send"]
 
+_CONTENT_REFUSED = (400, 413, 422)
+_TARGET_REFUSED = (403, 404, 409, 410, 414)
+"""With a placeholder in the URL, these may concern one device only, so they must not hold back the other alarms."""
+_DRAINED_BYTES_MAX = 65_536
+_USER_AGENT = f"Edgewater/{version('edgewater')}"
+
+logging.getLogger("urllib3").setLevel(logging.CRITICAL)  # It would log the URLs, which may contain secrets.
+
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
-    """POST each message as specified by Standard Webhooks 1.0."""
-    url, key = resolve_secret(receiver.places[0]), resolve_secret(receiver.secret)
-    for message in messages:
-        try:
-            _post_webhook(url, message.id, build_payload(receiver, message), key)
-            yield SENT
-        except RejectError as error:
-            yield Outcome(str(error), is_refusal=True)
+    """POST each message, over one connection if the server allows that."""
+    address = parse_web_address(resolve_secret(receiver.places[0]))
+    headers = _build_headers(receiver, address)
+    key = _decode_key(resolve_secret(receiver.secret))
+    with _create_pool(receiver, address) as pool:
+        for message in messages:
+            url, content = address.format_url(get_template_fields(message)), build_payload(receiver, message)
+            response = _post(pool, url, content, headers | _sign(message.id, content, key))
+            status, after_s = response.status, _parse_retry_after(response.headers)
+            is_own_target = message.through is None and url != address.format_url({}) and not after_s
+            if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
+                yield SENT
+            elif status in _CONTENT_REFUSED or (is_own_target and status in _TARGET_REFUSED):
+                yield Outcome(f"refused with {status}", is_refusal=True)
+            else:
+                advice = (
+                    "; redirects are not followed, so write the final address"
+                    if status < HTTPStatus.BAD_REQUEST
+                    else ""
+                )
+                raise RetryLaterError(f"HTTP status {status}{advice}", after_s)
 
 
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    def redirect_request(self, *_: Any) -> None:
-        """Ignore the redirect, so that messages go only to the configured address."""
-
-
-_opener = urllib.request.build_opener(_NoRedirects)
-
-
-def _post_webhook(url: str, identifier: str, content: bytes, key: str) -> None:
-    at = str(int(time.time()))
-    headers = {"Content-Type": "application/json", "webhook-id": identifier, "webhook-timestamp": at}
-    if key:
-        raw = base64.b64decode(key.removeprefix("whsec_") + "==") if key.startswith("whsec_") else key.encode()
-        signed = hmac.digest(raw, f"{identifier}.{at}.".encode() + content, hashlib.sha256)
-        headers["webhook-signature"] = f"v1,{base64.b64encode(signed).decode()}"
-    if not url.startswith(("http://", "https://")):
-        raise StopError("the address is not an http:// or https:// URL")
-    request = urllib.request.Request(url, content, headers)  # noqa: S310 - the scheme is checked above
+def _post(
+    pool: urllib3.PoolManager, url: str, content: bytes, headers: urllib3.HTTPHeaderDict
+) -> urllib3.BaseHTTPResponse:
     try:
-        with _opener.open(request, timeout=TIMEOUT_S):
-            return
-    except urllib.error.HTTPError as error:
-        error.close()
-        if error.code in _PERMANENT_FAILURE_STATUSES:
-            raise RejectError(f"refused with {error.code}") from None
-        raise RetryLaterError(error.code, error.headers.get("Retry-After", "")) from None
+        response = pool.urlopen(
+            "POST", url, body=content, headers=headers, redirect=False, preload_content=False, decode_content=False
+        )
+    except urllib3.exceptions.ProxyError as error:
+        raise StopError(f"the proxy does not forward the request: {describe_delivery_error(error)}") from None
+    # Only the status matters. Reading a short body keeps the connection open for the next message.
+    if response.length_remaining is not None and response.length_remaining <= _DRAINED_BYTES_MAX:
+        response.drain_conn()
+    else:
+        response.close()
+    response.release_conn()
+    return response
+
+
+def _create_pool(receiver: Receiver, address: WebAddress) -> urllib3.PoolManager:
+    scheme, _, host = address.origin.partition("://")
+    context = make_tls_context(receiver) if scheme == "https" else None
+    proxy_url = urllib.request.getproxies().get(scheme)
+    if not proxy_url or urllib.request.proxy_bypass(host):
+        return urllib3.PoolManager(timeout=TIMEOUT_S, retries=False, ssl_context=context)
+    try:
+        proxy = parse_web_address(proxy_url if "://" in proxy_url else f"http://{proxy_url}")
+    except SettingsError as error:
+        raise StopError(f"{scheme}_proxy: {error}") from None
+    login = {"Proxy-Authorization": _format_basic_login(proxy)} if proxy.credentials else {}
+    return urllib3.ProxyManager(
+        proxy.origin, proxy_headers=login, timeout=TIMEOUT_S, retries=False, ssl_context=context
+    )
+
+
+def _build_headers(receiver: Receiver, address: WebAddress) -> urllib3.HTTPHeaderDict:
+    headers = urllib3.HTTPHeaderDict({"Content-Type": "application/json", "User-Agent": _USER_AGENT})
+    if address.credentials:
+        headers["Authorization"] = _format_basic_login(address)
+    for name, reference in receiver.headers.items():
+        headers[name] = value = resolve_secret(reference).strip()
+        if not (value.isascii() and value.isprintable()):
+            raise StopError(f"the header {name} may contain only printable ASCII characters")
+    return headers
+
+
+def _format_basic_login(address: WebAddress) -> str:
+    return f"Basic {base64.b64encode(address.credentials.encode()).decode()}"
+
+
+def _decode_key(secret: str) -> bytes:
+    try:
+        return (
+            base64.b64decode(secret.removeprefix("whsec_") + "==") if secret.startswith("whsec_") else secret.encode()
+        )
+    except binascii.Error:
+        raise StopError("the secret starts with whsec_, but the rest is not Base64; copy it again") from None
+
+
+def _sign(message_id: str, content: bytes, key: bytes) -> dict[str, str]:
+    at = str(int(time.time()))
+    headers = {"webhook-id": message_id, "webhook-timestamp": at}
+    if key:
+        signature = hmac.digest(key, f"{message_id}.{at}.".encode() + content, hashlib.sha256)
+        headers["webhook-signature"] = f"v1,{base64.b64encode(signature).decode()}"
+    return headers
+
+
+def _parse_retry_after(headers: Mapping[str, str]) -> float:
+    """Return the seconds that the server asks to wait, or 0. A date is compared with the server's own clock."""
+    value = headers.get("Retry-After", "").strip()
+    if value.isdecimal():
+        return float(value)
+    until_s = _parse_date(value)
+    return max(0.0, until_s - (_parse_date(headers.get("Date", "")) or time.time())) if until_s else 0.0
+
+
+def _parse_date(text: str) -> float:
+    try:
+        parts = parsedate_tz(text)
+        return float(mktime_tz(parts)) if parts else 0.0
+    except (ValueError, OverflowError):
+        return 0.0  # A date that does not exist is ignored like any other invalid value.

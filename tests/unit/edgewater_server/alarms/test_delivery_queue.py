@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import base64
-import email
-import email.policy
 import hmac
 import json
 import socket
@@ -15,7 +13,6 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pyarrow as pa
 import pytest
-from aiosmtpd.controller import Controller
 
 from edgewater import Job
 from edgewater.cli.main import main
@@ -25,7 +22,7 @@ from edgewater_server.alarms.table import mute_alarm
 from lake.devices.registry import update_registry
 from stream_jobs.engine.registration import register_job
 from tests.kit.mqtt_client import MqttClient
-from tests.kit.ports import free_port
+from tests.kit.receivers import mail_server
 from tests.kit.wait import DEADLINE_S, until
 from tests.unit.edgewater_server.alarms.test_service import AlarmSetup, readings
 
@@ -42,17 +39,8 @@ def _no_pauses(monkeypatch):
 @pytest.fixture
 def mail():
     """Provide the settings of a local mail server, and the list of mails that it has received."""
-    mails = []
-
-    class Keeper:
-        async def handle_DATA(self, server, session, envelope):  # noqa: N802 - as aiosmtpd calls it
-            mails.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
-            return "250 OK"
-
-    server = Controller(Keeper(), hostname="127.0.0.1", port=free_port(), ready_timeout=DEADLINE_S)
-    server.start()
-    yield f'[mail]\nserver = "127.0.0.1:{server.port}"\nfrom = "a@b.example"\n[to.them]\nmail = "me@b.example"\n', mails
-    server.stop()
+    with mail_server() as box:
+        yield f'[mail]\nserver = "{box.address}"\nfrom = "a@b.example"\n[to.them]\nmail = "me@b.example"\n', box.mails
 
 
 @pytest.fixture
