@@ -21,14 +21,15 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 
-from .config_types import Receiver
+from .config import AlarmConfig
+from .config_types import AlarmRule, Receiver
 from .destinations import Destination
 from .notification import Notification, Outcome
 from .outbox import NotificationOutbox
@@ -37,7 +38,7 @@ from .receivers.failures import RetryLaterError, describe_delivery_error
 from .receivers.payloads import format_topic
 from .tracker import AlarmTracker
 
-__all__ = ["DeliveryAttempt", "NotificationSender"]
+__all__ = ["DeliveryAttempt", "NotificationSender", "choose_substitutes"]
 
 _log = logging.getLogger("edgewater.alarms")
 
@@ -249,6 +250,23 @@ class NotificationSender:
             if due := _hold_back_refused(receiver, queue, [message for message in due if message.id in waiting], now_s):
                 queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
                 self._start(queue.attempt)
+
+
+def choose_substitutes(rules: AlarmConfig, name: str) -> set[str]:
+    """Return the receivers to notify when the receiver `name` keeps failing.
+
+    They are the other receivers of its rules, or those of all rules if there are none. A mail or chat receiver with
+    several addresses is notified itself too, because the other addresses may work.
+    """
+
+    def list_others(alarms: Iterable[AlarmRule]) -> set[str]:
+        names = {other for alarm in alarms for other in alarm.to} & rules.receivers.keys()
+        return {other for other in names - {name} if not rules.receivers[other].over}
+
+    alarms = rules.alarms.values()
+    others = list_others(alarm for alarm in alarms if name in alarm.to) or list_others(alarms)
+    receiver = rules.receivers.get(name)
+    return others | {name} if receiver is not None and receiver.is_person and len(receiver.places) > 1 else others
 
 
 def _set_reason(destination: Destination, retry: _Retry, reason: str) -> None:

@@ -1,5 +1,8 @@
 """Publish each reading as a sensor in Home Assistant, using its MQTT discovery (`[home_assistant]`).
 
+The sensors of a device are unavailable while it is silent, as `edgewater status` or a no-data alarm sees it. A device
+that the bridges do not watch, such as one that was shut down, is silent _UNWATCHED_SILENCE after its last value.
+
 Guarantees: only the latest values are published, as retained messages. Values that were superseded while the broker was
 unavailable are skipped.
 
@@ -9,10 +12,12 @@ Limits: one message per reading every PUBLISH_INTERVAL_S.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
 from edgewater.system.clock import Clock
+from edgewater_server.status.device_stats import PresenceList
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
 
@@ -25,9 +30,30 @@ from .outbox import NotificationOutbox
 __all__ = ["HomeAssistantPublisher"]
 
 PUBLISH_INTERVAL_S = 2.0
-_LATEST_VALUE_COLUMNS = (
-    "r.device, r.name, r.epoch, max(r.seq) AS seq, epoch_us(max(r.ts)) AS at_us, arg_max(r.value, r.ts) AS value"
-)
+_UNWATCHED_SILENCE = timedelta(minutes=10)
+_LATEST_VALUE_COLUMNS = """r.device, r.name, r.epoch, max(r.seq) AS seq, epoch_us(max(r.ts)) AS at_us,
+    arg_max(r.value, r.ts) AS value, epoch(max(r.received_at)) AS received_s"""
+_UNITS_BY_DEVICE_CLASS = {
+    "apparent_power": "VA",
+    "current": "A mA",
+    "distance": "km m cm",
+    "energy": "Wh kWh MWh",
+    "frequency": "Hz kHz MHz GHz",
+    "illuminance": "lx",
+    "irradiance": "W/m²",
+    "power": "W kW",
+    "pressure": "Pa hPa kPa bar mbar psi",
+    "reactive_power": "var",
+    "signal_strength": "dBm",
+    "sound_pressure": "dBA",
+    "speed": "m/s km/h mph",
+    "temperature": "°C °F",
+    "voltage": "V mV",
+    "volume_flow_rate": "m³/h L/min",
+    "weight": "kg g",
+}
+"""Units as Home Assistant spells them. Those that fit several classes, such as %, ppm, K and m³, are left out."""
+_DEVICE_CLASSES = {unit: name for name, units in _UNITS_BY_DEVICE_CLASS.items() for unit in units.split()}
 
 
 class HomeAssistantPublisher:
@@ -40,45 +66,87 @@ class HomeAssistantPublisher:
         self._rows = IncrementalReader("readings", {})
         self._start = quote_literal((now - timedelta(days=1)).isoformat())
         self._published_us: dict[str, int] = {}
+        self._received_s: dict[str, float] = {}
+        self._availability: dict[str, str] = {}
         self._due_s = 0.0
 
     def enqueue_updates(
-        self, snapshot: Snapshot, device_details: DeviceDetails, messages: NotificationOutbox, now: datetime
+        self,
+        snapshot: Snapshot,
+        device_details: DeviceDetails,
+        messages: NotificationOutbox,
+        now: datetime,
+        *,
+        presence: PresenceList,
+        silent_devices: Collection[str],
     ) -> None:
-        """Queue the new values, unless earlier ones are still waiting to be delivered."""
+        """Queue the new values and changes of availability, unless earlier ones are still waiting to be delivered.
+
+        `silent_devices` are those with an open no-data alarm.
+        """
         (destination,) = messages.book.list_current(HOME_ASSISTANT)
         if messages.waiting[destination] or self._clock.monotonic_s() < self._due_s:
             return
         self._due_s = self._clock.monotonic_s() + PUBLISH_INTERVAL_S
-
-        def enqueue(topic: str, document: Any) -> None:
+        updates = [*self._list_values(snapshot, device_details)]
+        updates += self._list_availability(presence, silent_devices, device_details, now)
+        for topic, document in updates:
             messages.add(Notification(topic, destination, now, {}, document, lambda *_: None, topic))
 
+    def _list_values(self, snapshot: Snapshot, device_details: DeviceDetails) -> Iterator[tuple[str, Any]]:
+        """Yield the topic and payload of each new value, preceded by the configuration if its sensor is new."""
         clauses = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND r.ts < r.received_at + INTERVAL 1 DAY
             AND isfinite(r.value) AND r.device IS NOT NULL GROUP BY ALL"""
         for batch in self._rows.select_new(snapshot, _LATEST_VALUE_COLUMNS, clauses):
             self._rows.mark_read(batch)
             for row in batch.to_pylist():
-                device, reading = row["device"], row["name"]
-                # Home Assistant's ids may contain only letters, digits and underscores.
-                sensor = f"edgewater_{hashlib.sha256(repr((device, reading)).encode()).hexdigest()[:16]}"
-                topic = f"{self._prefix}/sensor/{sensor}"
-                details = device_details(device)
-                if not self._device_filter(device, details) or row["at_us"] < self._published_us.get(
-                    sensor, row["at_us"]
-                ):
+                device, reading, at_us = row["device"], row["name"], row["at_us"]
+                topic, details = self._get_topic(device, reading), device_details(device)
+                if not self._device_filter(device, details) or at_us < self._published_us.get(topic, at_us):
                     continue
-                if sensor not in self._published_us:
-                    device_info = {"identifiers": [f"edgewater_{device}"], "name": details.get("name", device)}
-                    unit = details.get(f"{reading}.unit")
-                    config = {
-                        "name": reading,
-                        "unique_id": sensor,
-                        "state_topic": f"{topic}/state",
-                        "device": device_info,
-                        "state_class": "measurement",
-                        "origin": {"name": "Edgewater"},
-                    }
-                    enqueue(f"{topic}/config", config | ({"unit_of_measurement": unit} if unit else {}))
-                self._published_us[sensor] = row["at_us"]
-                enqueue(f"{topic}/state", row["value"])
+                if topic not in self._published_us:
+                    yield f"{topic}/config", self._build_config(device, reading, details)
+                self._published_us[topic] = at_us
+                self._received_s[device] = max(row["received_s"], self._received_s.get(device, 0.0))
+                yield f"{topic}/state", row["value"]
+
+    def _list_availability(
+        self, presence: PresenceList, silent_devices: Collection[str], device_details: DeviceDetails, now: datetime
+    ) -> Iterator[tuple[str, str]]:
+        """Yield the topic and payload for each device whose availability has changed."""
+        oldest_s = (now - _UNWATCHED_SILENCE).timestamp()
+        is_silent = {device: at_s < oldest_s for device, at_s in self._received_s.items()}
+        for entry in presence["devices"]:
+            # A silent device may have no recent values, but still have sensors from an earlier run.
+            if entry["silent"] or (entry["device"] in is_silent and not entry["ended"]):
+                is_silent[entry["device"]] = entry["silent"]
+        for device, is_offline in (is_silent | dict.fromkeys(silent_devices, True)).items():
+            state = "offline" if is_offline else "online"
+            if self._availability.get(device) != state and self._device_filter(device, device_details(device)):
+                self._availability[device] = state
+                yield f"{self._get_topic(device)}/availability", state
+
+    def _build_config(self, device: str, reading: str, details: Mapping[str, str]) -> dict[str, Any]:
+        unit = details.get(f"{reading}.unit", "")
+        device_class = _DEVICE_CLASSES.get(unit)
+        config = {
+            "name": reading,
+            "unique_id": _make_id(device, reading),
+            "state_topic": f"{self._get_topic(device, reading)}/state",
+            "availability_topic": f"{self._get_topic(device)}/availability",
+            "device": {"identifiers": [f"edgewater_{device}"], "name": details.get("name", device)},
+            "unit_of_measurement": unit,
+            "device_class": device_class,
+            # Home Assistant accepts energy only as a total.
+            "state_class": "total_increasing" if device_class == "energy" else "measurement",
+            "origin": {"name": "Edgewater"},
+        }
+        return {key: value for key, value in config.items() if value}
+
+    def _get_topic(self, *names: str) -> str:
+        return f"{self._prefix}/sensor/{_make_id(*names)}"
+
+
+def _make_id(*names: str) -> str:
+    """Return the id of a device or a reading. Home Assistant's ids may contain only letters, digits and underscores."""
+    return f"edgewater_{hashlib.sha256(repr(names).encode()).hexdigest()[:16]}"

@@ -36,7 +36,7 @@ from stream_jobs.worker.threshold_watch import write_thresholds
 
 from .config import HOME_ASSISTANT, AlarmConfig
 from .config_types import AlarmRule
-from .delivery_queue import NotificationSender
+from .delivery_queue import NotificationSender, choose_substitutes
 from .destinations import DESTINATIONS_FILE, DestinationBook
 from .home_assistant import HomeAssistantPublisher
 from .ingest_status import IngestStatus, StatusSource, list_disconnected_services, read_ingest_status
@@ -66,6 +66,7 @@ _FIRST_RUN_LOOKBACK = timedelta(hours=1)
 """On its first start, the service also evaluates readings that are up to this old."""
 _SAVE_INTERVAL_S = 60.0
 _RULES_IN_STATUS_MAX = 100
+_FAILING_IN_STATUS_MAX = 10
 
 
 class AlarmService:
@@ -167,8 +168,11 @@ class AlarmService:
             self._tracker.update_series(evaluation, now)
         for exporter in self._results:
             exporter.enqueue_rows(snapshot, self._outbox, now)
-        if self._home_assistant is not None:
-            self._home_assistant.enqueue_updates(snapshot, self._device_details, self._outbox, now)
+        if self._home_assistant is not None and document is not None:
+            silent = {entry.device for entry in self._tracker.open.values() if entry.kind == "silence"} - {""}
+            self._home_assistant.enqueue_updates(
+                snapshot, self._device_details, self._outbox, now, presence=document["devices"], silent_devices=silent
+            )
         self._commit_changes(everything=self._is_first)
         self._sender.send_due(self._outbox, self._tracker, self._advance_clock())
         self._is_loaded = True
@@ -224,36 +228,22 @@ class AlarmService:
     def _evaluate_builtin_rules(self, disconnected: list[str], now: datetime) -> Iterator[Occurrence]:
         """Yield alarms about Edgewater itself: disconnected services and failing receivers."""
 
-        def raise_after(
-            name: str, since: datetime, after: timedelta, rules: list[AlarmRule], text: str, except_receiver: str = ""
-        ) -> Any:
-            if rules and (now - since >= after or (name, "", "", "") in self._tracker.open):
-                to = tuple(sorted({receiver for rule in rules for receiver in rule.to} - {except_receiver}))
-                to = tuple(receiver for receiver in to if not self.rules.receivers[receiver].over)
-                yield Occurrence(
-                    AlarmRule(name=name, kind="own", to=to, text="{why}"), "", "", since, more={"why": text}
-                )
+        def raise_after(name: str, since: datetime, after: timedelta, to: set[str], text: str) -> Iterator[Occurrence]:
+            if now - since >= after or (name, "", "", "") in self._tracker.open:
+                rule = AlarmRule(name=name, kind="own", to=tuple(sorted(to)), text="{why}")
+                yield Occurrence(rule, "", "", since, more={"why": text})
 
-        alarms = self.rules.alarms.values()
-        if disconnected:
+        alarms, receivers = self.rules.alarms.values(), self.rules.receivers
+        if disconnected and (silence_rules := [alarm for alarm in alarms if alarm.kind == "silence"]):
             text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
+            to = {name for rule in silence_rules for name in rule.to if name in receivers and not receivers[name].over}
             yield from raise_after(
-                "Edgewater hears nothing",
-                self._last_connected_at,
-                DISCONNECTED_ALARM_DELAY,
-                [alarm for alarm in alarms if alarm.kind == "silence"],
-                text,
+                "Edgewater hears nothing", self._last_connected_at, DISCONNECTED_ALARM_DELAY, to, text
             )
         for name, (since, reason) in self._sender.problems.items():
-            text = f"Alarms do not reach {name}: {reason}"
-            yield from raise_after(
-                f"Edgewater cannot tell {name}",
-                since,
-                RECEIVER_ALARM_DELAY,
-                [alarm for alarm in alarms if name in alarm.to],
-                text,
-                name,
-            )
+            if any(name in alarm.to for alarm in alarms):
+                to, text = choose_substitutes(self.rules, name), f"Alarms do not reach {name}: {reason}"
+                yield from raise_after(f"Edgewater cannot tell {name}", since, RECEIVER_ALARM_DELAY, to, text)
 
     def _commit_changes(self, *, everything: bool) -> None:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""
@@ -282,7 +272,8 @@ class AlarmService:
             exporter.delivered.clear()
 
     def _read_stack_status(self) -> IngestStatus:
-        return self._read_status(any(rule.kind == "silence" for rule in self.rules.alarms.values()))
+        has_silence_rules = any(rule.kind == "silence" for rule in self.rules.alarms.values())
+        return self._read_status(has_silence_rules or self.rules.home_assistant is not None)
 
     def _reload_rules(self) -> bool:
         """Reload the settings file if it has changed. Return True if new rules were loaded."""
@@ -309,14 +300,20 @@ class AlarmService:
 
     def get_status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. Call `run_once()` first."""
-        problems = [f"[to.{name}]: {reason}" for name, (_, reason) in self._sender.problems.items()]
-        problems += [self._config_error, *self._queries.problems.values(), *(item.problem for item in self._results)]
+        failing = [f"[to.{name}]: {reason}" for name, (_, reason) in self._sender.problems.items()]
+        problems = [
+            *failing,
+            self._config_error,
+            *self._queries.problems.values(),
+            *(item.problem for item in self._results),
+        ]
         rules = [*self.rules.alarms.values()][:_RULES_IN_STATUS_MAX]
         return {
             "alarms_watched": len(self.rules.alarms),
             "alarms_open": len(self._tracker.open),
             "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
+            "failing_receivers": [text[:500] for text in failing[:_FAILING_IN_STATUS_MAX]],
             "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }
 

@@ -7,7 +7,7 @@
     GET  /api/values            the latest numeric readings of the same devices
     GET  /api/device            one device; ?id=
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
-    GET  /api/alarms            open alarms, those of the last 30 days, and the rules
+    GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail
     GET  /api/calls             the gateway's latest calls, and the devices that serve each function
     GET  /api/jobs              jobs, the plan and state of their tables, and dead letters grouped by reason
     GET  /api/letter            the reason and payload of a dead letter; ?id=
@@ -187,7 +187,8 @@ class ConsoleApp:
         files, alive = read_status_files(self._poller.directory)
         alarms = list_alarms(self._get_snapshot(), datetime.now(UTC) - timedelta(days=30))
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": alive.get("alarms", False)}
-        content = msgspec.json.encode({**document, "rules": files.get("alarms", {}).get("rules", [])})
+        lists = {key: files.get("alarms", {}).get(key, []) for key in ("rules", "failing_receivers")}
+        content = msgspec.json.encode({**document, **lists})
         return Response(content, media_type="application/json")
 
     def _get_calls(self, _: Request) -> Response:

@@ -21,6 +21,8 @@ async function draw() {
   try { [response, { role }] = await Promise.all([data("alarms"), me]); } catch (error) { fill("#list", errorNotice(error)); return; }
   const alarmsIn = (key) => response.alarms.filter(TABS[key][1]), open = alarmsIn("open").length;
   fill("#title", !response.judged ? "The alarms service is not running" : open ? count(open, "open alarm") : alarmsIn("confirmed").length ? "All alarms are acknowledged" : "No alarm is open");
+  $("#failing").hidden = !response.judged || !response.failing_receivers.length;
+  fill("#failing", h("div.notice.bad", {}, h("p", {}, "Messages do not reach these receivers, and are being retried:"), response.failing_receivers.map((text) => h("p", {}, safeText(text)))));
   $("#which").hidden = $("#list").hidden = !response.judged && !response.alarms.length;
   fill("#which", Object.entries(TABS).map(([key, [name]]) => h("button", { type: "button", "aria-pressed": String(key === tab), onclick: () => { tab = key; history.replaceState(null, "", "?which=" + key); draw(); } }, `${name} ${num(alarmsIn(key).length)}`)));
   fill("#list", table("Alarms", [

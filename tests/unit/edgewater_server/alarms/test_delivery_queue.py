@@ -8,7 +8,7 @@ import json
 import socket
 import threading
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pyarrow as pa
@@ -16,13 +16,13 @@ import pytest
 
 from edgewater import Job
 from edgewater.cli.main import main
-from edgewater_server.alarms import delivery_queue, result_export
+from edgewater_server.alarms import delivery_queue, result_export, service
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import mute_alarm
 from lake.devices.registry import update_registry
 from stream_jobs.engine.registration import register_job
 from tests.kit.mqtt_client import MqttClient
-from tests.kit.receivers import mail_server
+from tests.kit.receivers import mail_server, web_server
 from tests.kit.wait import DEADLINE_S, until
 from tests.unit.edgewater_server.alarms.test_service import AlarmSetup, readings
 
@@ -139,6 +139,40 @@ def test_long_failing_server_gets_only_relevant_messages_and_retry_after_is_hono
     assert [json.loads(body)["device"] for _, body in web.came] == ["a", "c", "d"]
 
 
+@pytest.mark.slow
+def test_refused_alarm_is_a_problem_and_the_receivers_of_other_rules_are_told(tmp_path, web, monkeypatch) -> None:
+    monkeypatch.setattr(service, "RECEIVER_ALARM_DELAY", timedelta(0))
+    rules = HOT.replace(', "me"', "") + FIRE.replace('"them", ', "")
+    stack = AlarmSetup(tmp_path, f'{rules}[to.them]\nhttp = "http://{web.place}"\n')
+    web.answer = b"HTTP/1.0 400 No"
+    send(stack, a=90)
+    stack.process.run_once()
+    status = stack.process.get_status_fields()
+    assert [status["waiting_for"]] == status["failing_receivers"] == ["[to.them]: refused with 400"]
+    assert stack.texts() == ["Alarms do not reach them: refused with 400"]
+
+
+@pytest.mark.slow
+def test_export_gives_up_a_refused_row_and_each_address_makes_its_own_progress(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(result_export, "ROWS_MAX", 2)
+    with web_server() as good, web_server() as down:
+        to = f'[to.erp]\nhttp = ["http://{good.address}/", "http://{down.address}/"]\n'
+        stack = AlarmSetup(tmp_path, f'[[results]]\ntable = "made"\nto = "erp"\n{to}')
+        stack.lake.write({"made": pa.table({"n": [1, 2, 3]})})
+        good.responses, down.responses = [(422, {})], [(503, {})] * 2
+        for _ in range(2):
+            stack.process.run_once()
+        assert [json.loads(request.body)["row"]["n"] for request in good.requests] == [1, 2, 3]
+        stack.process.close()
+        stack.process = stack.start_service()
+        for _ in range(2):
+            stack.process.run_once()
+        stack.file.write_text(stack.file.read_text().replace(f"{down.address}/", f"{down.address}/moved"))
+        stack.process.run_once()
+    assert len(good.requests) == 3
+    assert [json.loads(request.body)["row"]["n"] for request in down.requests] == [1, 1, 1, 2, 3]
+
+
 def test_hanging_server_does_not_delay_other_receivers(tmp_path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         stack = AlarmSetup(tmp_path, f'{HOT}[to.them]\nhttp = "http://127.0.0.1:{deaf.getsockname()[1]}"\n')
@@ -183,12 +217,13 @@ def test_home_assistant_gets_retained_config_and_state_of_selected_devices(tmp_p
     send(stack, a=71.5, b=3)
     with MqttClient(embedded_mqtt.host, embedded_mqtt.port, "home") as home:
         home.subscribe("homeassistant/sensor/+/+")
-        until(lambda: len(home.received) >= 2, what="a sensor and its state")
-    (topic, content), state = sorted(home.received)
-    config = json.loads(content)
+        until(lambda: len(home.received) >= 3, what="a sensor, its state and its availability")
+    retained = dict(home.received)
+    (topic,) = (topic for topic in retained if topic.endswith("/config"))
+    config = json.loads(retained.pop(topic))
     assert topic == f"homeassistant/sensor/{config['unique_id']}/config"
     assert (config["device"]["name"], config["name"], config["unit_of_measurement"]) == ("Boiler", "temperature", "°C")
-    assert state == (config["state_topic"], b"71.5")
+    assert retained == {config["state_topic"]: b"71.5", config["availability_topic"]: b"online"}
 
 
 def test_query_tables_show_unambiguous_units_and_csv_shows_none(tmp_path, capsys) -> None:
