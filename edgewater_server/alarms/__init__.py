@@ -13,6 +13,8 @@ outbox.py           stores notifications until they are delivered
 notification.py     a message, and the outcome of its delivery
 destinations.py     the addresses of the receivers, including removed ones at which an alarm must still end
 delivery_queue.py   decides when to send and retry; `receivers/` does the sending
+calls/              calls a function on a device when an alarm starts or ends
+worker_thresholds.py  tells the worker which values to write without delay
 result_export.py    sends the rows of any table to a receiver
 home_assistant.py   publishes the latest values to Home Assistant
 rule_names.py       lists the tables and readings that the rules refer to

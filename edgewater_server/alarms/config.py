@@ -16,6 +16,7 @@ from edgewater.errors import SettingsError, quote_value
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
+from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.query.saved_queries import parse_query
 
 from .config_types import FIELD, AlarmRule, DeviceFilter, Receiver, ResultExport, parse_seconds
@@ -66,6 +67,8 @@ class AlarmConfig:
         self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
         receivers = ReceiverParser(top, file.parent, self._parse_schedule)
         self.receivers = receivers.parse_receivers()
+        self.calls = receivers.parse_call_receivers()
+        self.call_rules = parse_call_rules(top) if self.calls else []
         self.alarms: dict[str, AlarmRule] = {}
         for table in alarms:
             alarm = self._parse_rule(table)
@@ -92,14 +95,15 @@ class AlarmConfig:
             return WeeklySchedule(texts, self.zone)
 
     def _parse_receiver_names(self, table: TomlTable, name: str) -> tuple[str, ...]:
+        defined = self.receivers | self.calls
         if "to" not in table:
-            names = ", ".join(self.receivers) or "none yet"
+            names = ", ".join(defined) or "none yet"
             table.fail(
                 f"{quote_value(name)} has no receiver: add to = ... (defined: {names}), or to = [] to only list it"
             )
         for receiver in table.texts("to"):
-            if receiver not in self.receivers:
-                suggestion = suggest_name(receiver, self.receivers, f"write a section [to.{receiver}]; there are")
+            if receiver not in defined:
+                suggestion = suggest_name(receiver, defined, f"write a section [to.{receiver}]; there are")
                 table.fail(f"there is no receiver {quote_value(receiver)}; {suggestion}", "to")
         return tuple(dict.fromkeys(table.texts("to")))
 
@@ -111,7 +115,7 @@ class AlarmConfig:
         with table.errors_at("where"):
             parse_query(name, f"SELECT 1 WHERE ({where}\n)")
         for receiver in self._parse_receiver_names(table, name):
-            if self.receivers[receiver].is_person or self.receivers[receiver].over:
+            if receiver in self.calls or self.receivers[receiver].is_person or self.receivers[receiver].over:
                 table.fail(
                     f"{receiver} accepts alarms, not rows; write an alarm with table = {quote_value(name)}", "to"
                 )

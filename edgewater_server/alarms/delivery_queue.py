@@ -134,9 +134,14 @@ class NotificationSender:
         self._queues: dict[Destination, _Queue] = {}
         self.problems: dict[str, tuple[datetime, str]] = {}
 
-    def has_finished_attempts(self) -> bool:
-        """Return True if an attempt has ended since the last `collect_outcomes()`."""
-        return any(queue.attempt is not None and queue.attempt.finished.is_set() for queue in self._queues.values())
+    def has_unblocked_messages(self, outbox: NotificationOutbox) -> bool:
+        """Return True if an alarm's message was waiting for an attempt that has ended since `collect_outcomes()`."""
+        for destination, queue in self._queues.items():
+            if queue.attempt is not None and queue.attempt.finished.is_set():
+                attempted = {message.id for message in queue.attempt.messages}
+                if any(item.number and item.id not in attempted for item in outbox.waiting[destination].values()):
+                    return True
+        return False
 
     def wait(self, timeout_s: float) -> None:
         """Wait for the running attempts to finish, for at most `timeout_s` in total."""

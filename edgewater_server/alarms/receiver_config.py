@@ -17,6 +17,7 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from stream_jobs.jobs.loader import load_module
 
+from .calls.receiver import CALL_KEYS, CallReceiver, parse_call_receiver
 from .config_types import FIELD, SECRET_PREFIXES, Receiver, parse_seconds
 from .notification import FIELDS
 from .receivers.addresses import parse_mail_server, parse_web_address
@@ -60,9 +61,16 @@ class ReceiverParser:
         _parse_secret_reference(self._mail, "password")
 
     def parse_receivers(self) -> dict[str, Receiver]:
-        """Return the receivers `[to.NAME]`, by name."""
+        """Return the receivers `[to.NAME]`, by name, except those with `call`."""
         tables = self._top.table("to")
-        return {name: self._parse_receiver(name, tables.table(name, _KEYS)) for name in tables.values}
+        names = [name for name in tables.values if "call" not in tables.table(name)]
+        return {name: self._parse_receiver(name, tables.table(name, (*_KEYS, "call"))) for name in names}
+
+    def parse_call_receivers(self) -> dict[str, CallReceiver]:
+        """Return the receivers that call a function on a device, by name."""
+        tables = self._top.table("to")
+        names = [name for name in tables.values if "call" in tables.table(name)]
+        return {name: parse_call_receiver(name, tables.table(name, CALL_KEYS)) for name in names}
 
     def parse_broker(self, table: TomlTable) -> dict[str, Any]:
         """Return the fields of a Receiver for the MQTT broker that `table` describes with BROKER_KEYS."""
@@ -82,7 +90,7 @@ class ReceiverParser:
     def _parse_receiver(self, name: str, table: TomlTable) -> Receiver:
         kinds = [kind for kind in _KEYS_BY_KIND if kind in table]
         if len(kinds) != 1:
-            table.fail(f"[to.{name}] needs one of {', '.join(_KEYS_BY_KIND)}")
+            table.fail(f"[to.{name}] needs one of {', '.join(_KEYS_BY_KIND)}, call")
         kind = kinds[0]
         if (kind in ("mqtt", "kafka")) != bool(table.text("server")):
             table.fail("mqtt and kafka need server = ..., and other receivers must not have it")

@@ -11,6 +11,7 @@ from lake.commits import Commits
 from lake.names.references import Kind, Reference, list_query_references
 from lake.names.watch import NameWatch
 
+from .calls.table import CALLS
 from .config import AlarmConfig
 from .outbox import MESSAGES
 from .result_export import SENT_ROWS, build_export_query
@@ -49,4 +50,4 @@ class RuleNameWatch(NameWatch):
 
     def fields(self) -> dict[str, Any]:
         """Add the tables that this service writes: other settings may name them before they have rows."""
-        return {**super().fields(), "declared_tables": [ALARMS, MESSAGES, SENT_ROWS]}
+        return {**super().fields(), "declared_tables": [ALARMS, CALLS, MESSAGES, SENT_ROWS]}

@@ -34,6 +34,7 @@ from lake.snapshot import Snapshot
 from stream_jobs.jobs.state_store import ALARMS_JOB, StateStore
 from stream_jobs.worker.threshold_watch import write_thresholds
 
+from .calls.queue import CallQueue
 from .config import HOME_ASSISTANT, AlarmConfig
 from .config_types import AlarmRule
 from .delivery_queue import NotificationSender, choose_substitutes
@@ -92,6 +93,7 @@ class AlarmService:
         self._lake = lake
         self._state_store = StateStore(lake, ALARMS_JOB)
         self._sender = sender or NotificationSender(self._clock)
+        self._calls = CallQueue(directory, self._clock)
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._no_data = NoDataEvaluator()
         self._file_version = file_version(locate(file))
@@ -113,6 +115,7 @@ class AlarmService:
         self._thresholds = ThresholdEvaluator(stored, now - _FIRST_RUN_LOOKBACK)
         self._tracker = AlarmTracker(snapshot, self._first_run_at, now)
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers)
+        self._calls.load(snapshot, self.rules, now)
         self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
         self._registry_version: object = None
         self._alarms_table_version: int | None = None
@@ -173,7 +176,9 @@ class AlarmService:
             self._home_assistant.enqueue_updates(
                 snapshot, self._device_details, self._outbox, now, presence=document["devices"], silent_devices=silent
             )
+        self._calls.update(self.rules, self._tracker.events, snapshot, now)
         self._commit_changes(everything=self._is_first)
+        self._calls.start_attempts()
         self._sender.send_due(self._outbox, self._tracker, self._advance_clock())
         self._is_loaded = True
 
@@ -244,13 +249,16 @@ class AlarmService:
             if any(name in alarm.to for alarm in alarms):
                 to, text = choose_substitutes(self.rules, name), f"Alarms do not reach {name}: {reason}"
                 yield from raise_after(f"Edgewater cannot tell {name}", since, RECEIVER_ALARM_DELAY, to, text)
+        for name, reason in self._calls.describe_failures().items():
+            to, text = choose_substitutes(self.rules, name), f"A call of {name} failed within the last hour: {reason}"
+            yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
 
     def _commit_changes(self, *, everything: bool) -> None:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""
         now = self._advance_clock()
         self._outbox.add_events(self._tracker.events, self._device_details, now)
         self._tracker.events.clear()
-        appends = self._tracker.take_changes(now) | self._outbox.take_changes(now)
+        appends = self._tracker.take_changes(now) | self._outbox.take_changes(now) | self._calls.take_changes(now)
         delivered = [row for exporter in self._results for row in exporter.delivered]
         is_due = len(delivered) >= ROWS_MAX or (
             delivered and self._clock.monotonic_s() > self._saved_at_s + _SAVE_INTERVAL_S
@@ -293,14 +301,17 @@ class AlarmService:
         _log.info("%s was changed: %s", self._file, count_of(len(self.rules.alarms), "alarm"))
         return True
 
-    def has_new_readings(self) -> bool:
-        """Return True if readings have arrived since the last `run_once()`."""
+    def has_work(self) -> bool:
+        """Return True if readings have arrived since the last `run_once()`, or a message or call can now follow."""
+        if self._calls.has_finished_attempts() or self._sender.has_unblocked_messages(self._outbox):
+            return True
         snapshot = self._lake.snapshot()
         return self._readings_version != (snapshot.versions.get("readings"), snapshot.uncommitted_file_names)
 
     def get_status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. Call `run_once()` first."""
         failing = [f"[to.{name}]: {reason}" for name, (_, reason) in self._sender.problems.items()]
+        failing += [f"[to.{name}]: {reason}" for name, reason in self._calls.describe_problems().items()]
         problems = [
             *failing,
             self._config_error,
@@ -322,6 +333,8 @@ class AlarmService:
         if self._is_loaded:
             self._is_loaded = False
             self._sender.wait(timeout_s)
+            self._calls.wait(timeout_s)
+            self._calls.collect_results(self._advance_clock())
             self._sender.collect_outcomes(self._outbox, self._advance_clock())
             self._commit_changes(everything=True)
 
@@ -350,7 +363,7 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:
                 fields = service.get_status_fields() | names.fields()
                 status.write(**fields, state="waiting" if fields["waiting_for"] else "running")
                 for _ in range(_POLLS_PER_INTERVAL):
-                    if stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_new_readings():
+                    if stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_work():
                         break
             except RetryError as error:
                 # A brief failure is normal while another process publishes this one's commit.

@@ -77,23 +77,13 @@ def fetch_from_gateway(arguments: argparse.Namespace, path: str) -> Any:
     """Return the gateway's JSON response for `path`. Raise StopError with the reason if the request fails."""
     import http.client
 
-    from edgewater.tls.identity import client_context
-    from edgewater_server.status.raw_values import as_string
-    from edgewater_server.status.reader import read_status_files
+    from edgewater_server.gateway.client import create_connection, find_gateway_url
 
-    files, alive = read_status_files(arguments.dir)
-    url = arguments.gateway or (as_string(files["gateway"].get("url")) if alive.get("gateway") else "")
+    url = arguments.gateway or find_gateway_url(arguments.dir)
     if not url:
         raise StopError(f"no gateway runs in {arguments.dir}; start `edgewater up`, or name one with --gateway")
-    scheme, _, address = url.rstrip("/").rpartition("://")
-    if scheme == "https" and not arguments.identity:
-        raise StopError(f"the gateway {redact_url(url)} requires a client certificate; name its folder with --identity")
     try:
-        connection = (
-            http.client.HTTPSConnection(address, timeout=_TIMEOUT_S, context=client_context(arguments.identity))
-            if scheme == "https"
-            else http.client.HTTPConnection(address, timeout=_TIMEOUT_S)
-        )
+        connection = create_connection(url, arguments.identity, _TIMEOUT_S, "--identity")
         connection.request("GET", path, headers={"Connection": "close"})
         with connection.getresponse() as response:
             document = json.load(response)

@@ -12,7 +12,7 @@ from edgewater.protocol.load_balancing import CALL_STRATEGIES
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 
-__all__ = ["LOCAL", "CallRule", "find_call_rule", "matches_any_pattern", "read_call_rules"]
+__all__ = ["LOCAL", "CallRule", "find_call_rule", "matches_any_pattern", "parse_call_rules", "read_call_rules"]
 
 LOCAL = "@local"
 """The caller's name when the gateway runs without TLS. No certificate can have this name."""
@@ -40,9 +40,12 @@ def read_call_rules(path: Path | None) -> list[CallRule]:
     if path is None:
         return []
     document = TomlFile.read(path)
-    return [
-        _parse_rule(table) for table in TomlTable(document, document.tables, None).tables("calls", CallRule.__slots__)
-    ]
+    return parse_call_rules(TomlTable(document, document.tables, None))
+
+
+def parse_call_rules(top: TomlTable) -> list[CallRule]:
+    """Return the rules in the root table of a settings file. Raise SettingsError, with the line, if one is invalid."""
+    return [_parse_rule(table) for table in top.tables("calls", CallRule.__slots__)]
 
 
 def _parse_rule(table: TomlTable) -> CallRule:

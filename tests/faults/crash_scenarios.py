@@ -31,6 +31,7 @@ COVERED_BY = {
     "agent.clock.": "tests/integration/test_unset_clock.py",
     "agent.mend.": "tests/power/test_spool_points.py",
     "agent.skip.": "tests/power/test_spool_points.py",
+    "alarms.call.": "tests/integration/test_alarm_calls.py",
     "bridge.move.": "tests/integration/test_shards.py",
     "bridge.replace.": "tests/integration/test_bridge_points.py",
     "import.": "tests/integration/test_import.py",

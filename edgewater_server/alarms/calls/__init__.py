@@ -1,0 +1,9 @@
+"""Call a function on a device when an alarm starts or ends.
+
+Calls do not use the outbox. A notification is repeated until it arrives, but a call must be neither repeated nor late.
+
+receiver.py  parses a receiver with `call`
+table.py     the table of calls and their outcomes
+queue.py     decides when a call is made, repeated or abandoned
+attempt.py   makes one request to the gateway
+"""

@@ -1,0 +1,94 @@
+"""The settings of a receiver that calls a function on a device."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import quote_value
+from edgewater.protocol.names import check_device, check_function
+from edgewater.settings.sections import suggest_name
+from edgewater.settings.toml_table import TomlTable
+from edgewater.text.durations import parse_duration_seconds
+from edgewater.tls.identity import read_certificate_info
+from edgewater_server.alarms.config_types import FIELD
+from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
+
+__all__ = ["ARGUMENT_FIELDS", "CALL_KEYS", "CallReceiver", "parse_call_receiver"]
+
+CALL_KEYS = ("call", "device", "start", "end", "expires", "identity")
+ARGUMENT_FIELDS = ("alarm", "number", "device", "site", "reading", "value", "bound", "severity", "text")
+_EXPIRES_RANGE_S = (5, 86_400)
+_PATH = re.compile(r"[\w.~/-]*", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallReceiver:
+    """A `[to.NAME]` section with `call`. `function` may include a path, and an empty `device` means the alarm's own.
+
+    `identity` is the folder of a client certificate, and `caller` is the name under which the gateway knows the caller.
+    """
+
+    name: str
+    function: str
+    device: str
+    start: dict[str, Any]
+    end: dict[str, Any] | None
+    expires_s: float
+    identity: Path | None
+    caller: str
+
+    def find_rule(self, rules: Sequence[CallRule], device: str) -> CallRule | None:
+        """Return the `[[calls]]` rule for a call on `device`, or None if the gateway refuses the call."""
+        return find_call_rule(rules, self.caller, self.function.partition("/")[0], device)
+
+
+def parse_call_receiver(name: str, table: TomlTable) -> CallReceiver:
+    """Parse the section `[to.NAME]`. Raise SettingsError, with the line, if it is invalid."""
+    function, device, identity = map(table.text, ("call", "device", "identity"))
+    function_name, _, path = function.partition("/")
+    with table.errors_at("call"):
+        check_function(function_name)
+    if not _PATH.fullmatch(path):
+        table.fail(f"the path {quote_value(path)} may have only letters, digits and _ . ~ / -", "call")
+    if "device" in table:
+        with table.errors_at("device"):
+            check_device(device)
+    if "start" not in table:
+        table.fail("the arguments for the start of an alarm are missing; write start = { open = false }, or start = {}")
+    with table.errors_at("identity"):
+        caller = read_certificate_info(Path(identity)).name if identity else LOCAL
+    return CallReceiver(
+        name=name,
+        function=function,
+        device=device,
+        start=_parse_arguments(table, "start"),
+        end=_parse_arguments(table, "end") if "end" in table else None,
+        expires_s=_parse_expiry(table),
+        identity=Path(identity) if identity else None,
+        caller=caller,
+    )
+
+
+def _parse_arguments(table: TomlTable, key: str) -> dict[str, Any]:
+    arguments = table.table(key).values
+    try:
+        text = json.dumps(arguments, allow_nan=False)
+    except (TypeError, ValueError):
+        table.fail(f"{key} is sent as JSON, which has no dates, times, nan or inf; write such a value as a text", key)
+    for field in FIELD.findall(text):
+        if field not in ARGUMENT_FIELDS:
+            table.fail(f"there is no field {{{field}}}; {suggest_name(field, ARGUMENT_FIELDS, 'there are')}", key)
+    return arguments
+
+
+def _parse_expiry(table: TomlTable) -> float:
+    with table.errors_at("expires"):
+        expires_s = parse_duration_seconds(str(table.values.get("expires", "1m")))
+    if not _EXPIRES_RANGE_S[0] <= expires_s <= _EXPIRES_RANGE_S[1]:
+        table.fail(f'expires is {expires_s:g} s; write a time from "{_EXPIRES_RANGE_S[0]}s" to "1d"', "expires")
+    return expires_s

@@ -1,0 +1,92 @@
+"""The table `edgewater_calls`, which has one row for each call that an alarm has asked for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+
+import msgspec
+import pyarrow as pa
+
+from edgewater_server.alarms.table import TIME, merged_column
+from lake.snapshot import Snapshot
+
+__all__ = ["CALLS", "CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
+
+CALLS = "edgewater_calls"
+
+CallTarget = tuple[str, str]
+"""A device and a function. Calls for one target are made one at a time, and a newer one supersedes an older one."""
+
+_SCHEMA = pa.schema(
+    [
+        merged_column("call", pa.int64(), "key"),
+        merged_column("changed_at", TIME, "max"),
+        merged_column("alarm", pa.int64()),
+        *map(merged_column, ("rule", "receiver", "event", "device", "function", "arguments", "outcome", "detail")),
+        *(merged_column(name, pa.int64()) for name in ("status", "attempts")),
+        *map(merged_column, ("trace", "alarm_device", "reading")),
+        *(merged_column(name, TIME) for name in ("measured_at", "made_at", "expires_at", "finished_at")),
+    ]
+)
+_RELEVANT_SQL = f"""SELECT *, count(*) OVER (PARTITION BY alarm, receiver) = 1 AS is_open FROM {CALLS}
+    QUALIFY is_open OR finished_at IS NULL OR finished_at > ? OR call = max(call) OVER ()
+    OR call = max(call) FILTER (outcome = 'done' OR (event = 'start' AND outcome IN ('failed', 'unknown')))
+        OVER (PARTITION BY device, function)
+    ORDER BY call"""  # noqa: S608 - constants
+
+
+class CallRecord(msgspec.Struct, kw_only=True, eq=False):
+    """A row of the table. `call` and `alarm` are numbers, `event` is "start" or "end", and `arguments` is JSON.
+
+    `status` and `trace` belong to the last attempt; `status` is 0 without a response. For a threshold alarm,
+    `measured_at` is the time of the latest known value of `reading` on `alarm_device`.
+    """
+
+    call: int
+    alarm: int
+    rule: str
+    receiver: str
+    event: str
+    device: str
+    function: str
+    arguments: str | None
+    outcome: str = "waiting"
+    detail: str = ""
+    status: int = 0
+    attempts: int = 0
+    trace: str = ""
+    alarm_device: str
+    reading: str
+    measured_at: datetime | None
+    made_at: datetime
+    expires_at: datetime
+    finished_at: datetime | None = None
+
+    @property
+    def target(self) -> CallTarget:
+        """The device and the function."""
+        return self.device, self.function
+
+    @property
+    def may_have_run(self) -> bool:
+        """True unless it is certain that the function has not run for this call."""
+        return self.outcome in ("done", "failed", "unknown")
+
+
+def load_relevant_calls(snapshot: Snapshot, finished_after: datetime) -> tuple[list[CallRecord], list[CallRecord]]:
+    """Return the calls that affect later decisions, in order, and the start calls of the alarms that are still open.
+
+    The former are the unfinished and the recent ones, the last one, and each target's last one that changed its state.
+    """
+    if CALLS not in snapshot.tables:
+        return [], []
+    rows = snapshot.query(_RELEVANT_SQL, [finished_after]).dicts()
+    records = msgspec.convert(rows, list[CallRecord])
+    return records, [record for record, row in zip(records, rows, strict=True) if row["is_open"]]
+
+
+def build_call_rows(records: Iterable[CallRecord], changed_at: datetime) -> pa.Table:
+    """Return the partial rows that store `records`."""
+    rows = [{**msgspec.structs.asdict(record), "changed_at": changed_at} for record in records]
+    return pa.Table.from_pylist(rows, _SCHEMA)

@@ -1,0 +1,32 @@
+"""Find a stack's gateway and connect to it."""
+
+from __future__ import annotations
+
+import http.client
+from pathlib import Path
+
+from edgewater.errors import StopError, redact_url
+from edgewater.tls.identity import client_context
+from edgewater_server.status.raw_values import as_string
+from edgewater_server.status.reader import read_status_files
+
+__all__ = ["create_connection", "find_gateway_url"]
+
+
+def find_gateway_url(directory: Path) -> str:
+    """Return the URL of the gateway that runs in `directory` or waits there for its first client, or ""."""
+    files, alive = read_status_files(directory)
+    return as_string(files["gateway"].get("url")) if alive.get("gateway") else ""
+
+
+def create_connection(url: str, identity: Path | None, timeout_s: float, option: str) -> http.client.HTTPConnection:
+    """Return a connection that opens at its first request.
+
+    Raise StopError if the gateway requires an `identity` and there is none. The message tells the user to set `option`.
+    """
+    scheme, _, address = url.rstrip("/").rpartition("://")
+    if scheme != "https":
+        return http.client.HTTPConnection(address, timeout=timeout_s)
+    if identity is None:
+        raise StopError(f"the gateway {redact_url(url)} requires a client certificate; name its folder with {option}")
+    return http.client.HTTPSConnection(address, timeout=timeout_s, context=client_context(identity))
