@@ -161,6 +161,8 @@ class NotificationSender:
                 outbox.reroute(destination, now)
                 if not waiting:
                     del self._queues[destination], outbox.waiting[destination]
+            elif not waiting and queue.attempt is None and queue.settings != outbox.book[destination]:
+                queue.failure = None  # The edit may have been the remedy, and no message is left to show that.
             queue.refusals = {key: retry for key, retry in queue.refusals.items() if key in waiting}
         self._update_problems(outbox, now)
 
@@ -318,6 +320,8 @@ def _find_obsolete(
     alarms = [message for message in due if message.through is None]
     starts = {message.number: message for message in alarms if message.number and message.fields["event"] == "raised"}
     ends = {message.number: message for message in alarms if message.number and message.is_end}
+    # A failure from before a restart does not count, because the destination may work again.
+    failure = queue.failure if queue.failure is not None and queue.failure.count else None
 
     def is_old(message: Notification) -> bool:
         return _get_age_s(message, now_s) > receiver.keep_s
@@ -325,7 +329,7 @@ def _find_obsolete(
     for message in alarms:
         start, end = starts.get(message.number), ends.get(message.number)
         refusal = queue.refusals.get(message.id)
-        problem = refusal or queue.failure or (start and queue.refusals.get(start.id))
+        problem = refusal or failure or (start and queue.refusals.get(start.id))
         # The end is still owed to a destination that has had the start, and to a lamp that another alarm switched on.
         is_unheard = start is not None and is_old(start) and not (receiver.over and message.is_end)
         if end is not None and problem and (is_unheard or ((refusal or is_removed) and is_old(end))):

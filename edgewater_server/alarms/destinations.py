@@ -20,7 +20,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from edgewater.errors import RetryError
 from edgewater.system.atomic_files import Sync, open_replacement
 
 from .config_types import SECRET_PREFIXES, Receiver
@@ -30,6 +29,7 @@ __all__ = ["DESTINATIONS_FILE", "Destination", "DestinationBook", "split_receive
 _log = logging.getLogger("edgewater.alarms")
 
 DESTINATIONS_FILE = "alarm-destinations.json"
+_WITHOUT_FILE = "without it, open alarms end at the current addresses of their receivers"
 _URL = re.compile(r"(\w+://)([^/?#]*)(.*)", re.DOTALL)
 
 
@@ -86,12 +86,10 @@ class DestinationBook:
         except FileNotFoundError:
             pass
         except (OSError, msgspec.DecodeError) as error:
-            _log.warning(
-                "%s cannot be read, so open alarms will end at their receivers' current addresses: %s", file, error
-            )
+            _log.warning("%s cannot be read: %s; %s", file, error, _WITHOUT_FILE)
 
     def set_receivers(self, receivers: Mapping[str, Receiver]) -> None:
-        """Make the addresses of `receivers` the current destinations. Raise RetryError if they cannot be stored."""
+        """Make the addresses of `receivers` the current destinations."""
         is_new = not self._entries
         known = {(key.receiver, _get_address(entry.settings)): key for key, entry in self._entries.items()}
         self._current, self._by_address = {name: [] for name in receivers}, {}
@@ -108,7 +106,7 @@ class DestinationBook:
         return next(key for key in keys if key not in self._entries)
 
     def forget_removed(self, used: Collection[Destination]) -> None:
-        """Forget the removed destinations that `used` does not refer to. Raise RetryError if that cannot be stored."""
+        """Forget the removed destinations that `used` does not refer to."""
         needed = {known for key in used for known in self._list_known(key)}
         self._entries = {key: entry for key, entry in self._entries.items() if key in needed or self.is_current(key)}
         self._store()
@@ -123,11 +121,14 @@ class DestinationBook:
         if content == self._stored:
             return
         try:
+            self._file.parent.mkdir(parents=True, exist_ok=True)
             with open_replacement(self._file, Sync.FILE_AND_FOLDER, mode=0o600) as file:
                 file.write(content)
         except OSError as error:
-            raise RetryError(f"{self._file} cannot be written: {error.strerror}") from None
-        self._stored = content
+            # Alarms matter more than this file, so they continue without it.
+            _log.warning("%s cannot be written: %s; %s", self._file, error.strerror, _WITHOUT_FILE)
+        else:
+            self._stored = content
 
     def __getitem__(self, destination: Destination) -> Receiver:
         """Return the settings of a destination that `resolve()` or `list_current()` gave. They have one address."""

@@ -102,7 +102,7 @@ class NotificationOutbox:
                 route.finished_ids.add(message.id)
 
     def set_receivers(self, receivers: Mapping[str, Receiver]) -> None:
-        """Switch to the receivers of an edited settings file. Raise RetryError if they cannot be stored."""
+        """Switch to the receivers of an edited settings file."""
         self.book.set_receivers(receivers)
         for alarm in self._alarms.values():
             old_routes, alarm.routes = alarm.routes, defaultdict(_Route)

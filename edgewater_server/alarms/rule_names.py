@@ -13,9 +13,8 @@ from lake.names.watch import NameWatch
 
 from .calls.table import CALLS
 from .config import AlarmConfig
-from .outbox import MESSAGES
 from .result_export import SENT_ROWS, build_export_query
-from .table import ALARMS
+from .table import ALARMS, MESSAGES
 
 __all__ = ["RuleNameWatch", "list_rule_references"]
 

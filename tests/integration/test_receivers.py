@@ -29,8 +29,8 @@ from tests.kit.wait import DEADLINE_S, until
 
 
 def fenced(title: str) -> str:
-    """Return the code block with this title from docs/alarms.md."""
-    page = (ROOT / "docs/alarms.md").read_text("utf-8")
+    """Return the code block with this title from docs/receivers.md."""
+    page = (ROOT / "docs/receivers.md").read_text("utf-8")
     return next(block.text for block in blocks_of(page) if block.title == title)
 
 

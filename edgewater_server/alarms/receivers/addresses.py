@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import SplitResult, quote, unquote, urlsplit
@@ -66,11 +67,8 @@ def parse_mail_server(server: str) -> MailServer:
 
 
 def _split(url: str, schemes: tuple[str, ...], problem: str) -> SplitResult:
-    try:
+    with contextlib.suppress(ValueError):  # Its message may quote a password, so the one below replaces it.
         parts = urlsplit(url.strip())
-        is_valid = parts.scheme in schemes and bool(parts.hostname) and parts.port != 0
-    except ValueError:
-        is_valid = False
-    if not is_valid:
-        raise SettingsError(f"{problem}; {_ENCODING_ADVICE}" if "@" in url else problem)
-    return parts
+        if parts.scheme in schemes and parts.hostname and parts.port != 0:
+            return parts
+    raise SettingsError(f"{problem}; {_ENCODING_ADVICE}" if "@" in url else problem)

@@ -96,10 +96,12 @@ def _connect(receiver: Receiver) -> Iterator[_Connection]:
         address = replace(address, user=resolve_secret(receiver.user))
     if receiver.password:
         address = replace(address, password=resolve_secret(receiver.password))
+    problem = "check its port, and whether it needs mqtts://"
     for version_5 in (False,) if str(address) in _without_version_5 else (True, False):
         with contextlib.closing(_Connection(receiver, address, version_5=version_5)) as connection:
             reason = connection.connect()
             if reason is None:
+                problem = connection.client.tls_error or problem
                 continue  # Some brokers without MQTT 5 just close the connection.
             if version_5 and reason.value == _UNSUPPORTED_VERSION:
                 _without_version_5.add(str(address))
@@ -109,5 +111,4 @@ def _connect(receiver: Receiver) -> Iterator[_Connection]:
             yield connection
             return
     _without_version_5.discard(str(address))
-    problem = connection.client.tls_error or "check its port, and whether it needs mqtts://"
     raise StopError(f"the broker did not accept the connection: {problem}")

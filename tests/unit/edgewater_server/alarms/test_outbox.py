@@ -263,6 +263,39 @@ def test_restart_keeps_each_addresses_state_and_the_lake_has_no_secret(tmp_path)
 
 
 @pytest.mark.slow
+def test_old_alarm_is_tried_after_a_restart_before_it_is_abandoned(tmp_path) -> None:
+    world = World(tmp_path, hook(A))
+    world.down[A] = 0
+    world.start()
+    world.end()
+    world.clock.advance(2 * DAY_S)
+    world.down.clear()
+    world.restart(hook(A))
+    world.run()
+    assert world.events_at(A) == ["raised", "ended"]
+
+
+def test_failure_outlasts_its_abandoned_messages_until_the_receiver_is_edited(tmp_path) -> None:
+    world = World(tmp_path, hook(A))
+    world.down[A] = 0
+    world.start()
+    world.end()
+    world.run(2 * DAY_S)
+    assert (world.problem(), any(world.outbox.waiting.values())) == ("HTTP status 503", False)
+    world.edit(hook(A) + 'secret = "env:KEY"')
+    world.run()
+    assert world.problem() == ""
+
+
+def test_alarms_are_sent_although_the_file_of_destinations_cannot_be_written(tmp_path, caplog) -> None:
+    (tmp_path / "book").mkdir()
+    world = World(tmp_path, hook(A))
+    world.start()
+    assert world.events_at(A) == ["raised"]
+    assert "book cannot be written" in caplog.text
+
+
+@pytest.mark.slow
 def test_message_that_was_moved_away_and_back_survives_a_restart(tmp_path) -> None:
     world = World(tmp_path, hook(A))
     world.down = {A: 0, B: 0}
