@@ -127,6 +127,29 @@ def test_console_acknowledges_an_alarm_and_validates_and_saves_device_attributes
         browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.80 bar'")
 
 
+@pytest.mark.long
+def test_alarms_page_shows_a_failing_receiver_until_it_works(tmp_path: Path) -> None:
+    requires("chromium")
+    (tmp_path / "boiler.py").write_text(FUNCTION)
+    receiver = f'to = "log"\n[to.log]\nfile = "{tmp_path}/missing/alarms.jsonl"'
+    (tmp_path / "edgewater.toml").write_text(ALARM.replace("to = []", receiver))
+    up = Running(tmp_path / "data", tmp_path / "boiler.py", "--config", tmp_path / "edgewater.toml", "--mqtt-port", "0")
+    try:
+        up.start()
+        found = re.search(r"console (http://127\.0\.0\.1:\d+)$", up.said, re.MULTILINE)
+        assert found is not None, up.said
+        with Browser(tmp_path) as browser:
+            browser.open(f"{found[1]}/alarms.html", width=1440, height=900)
+            browser.until("document.querySelector('#failing')?.innerText.includes('[to.log]: No such file')")
+            browser.until("$('#list').textContent.includes('log (failing: No such file')")
+            (tmp_path / "missing").mkdir()
+            browser.until("$('#failing').hidden")
+            assert browser.errors == []
+        assert up.interrupt() == 0
+    finally:
+        up.product.kill()
+
+
 @pytest.mark.slow
 def test_standalone_console_reports_that_nothing_runs_and_exits_0_on_sigterm(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
