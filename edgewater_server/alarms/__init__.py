@@ -3,12 +3,15 @@
 config.py           parses the settings file into the types of `config_types.py` and `schedules.py`
 receiver_config.py  parses its receivers
 threshold_rules.py  finds readings beyond a threshold; `threshold_series.py` evaluates them value by value
+threshold_values.py reads those values from the lake
+threshold_edits.py  finds the threshold rules that an edit has changed
 no_data_rules.py    finds silent devices and sites, from the status that bridges report
 ingest_status.py    reads that status
 query_rules.py      evaluates rules that are SQL queries
+timeline.py         keeps order and durations right when the clock steps
 occurrence.py       an alarm as an evaluator reports it, and its notification text
 tracker.py          numbers the alarms, and turns their changes into events
-table.py            the alarms table, in which users acknowledge and mute alarms
+table.py            the alarms table, in which users acknowledge, mute and close alarms
 outbox.py           stores notifications until they are delivered
 notification.py     a message, and the outcome of its delivery
 destinations.py     the addresses of the receivers, including removed ones at which an alarm must still end

@@ -1,8 +1,8 @@
 """Backtest alarm rules on the rows that are already in the lake (`edgewater alarms test`).
 
-Threshold rules use the same code as the running service. No-data rules look for gaps between the arrival times of rows.
-An outage of the pipeline cannot be recognized here, so it counts as a gap too. Query rules are evaluated once, at the
-current time. Nothing is written and nobody is notified.
+Threshold rules use the same code as the running service, but include imported rows. No-data rules look for gaps between
+the arrival times of rows that were not imported. An outage of the pipeline cannot be recognized here, so it counts as a
+gap too. Query rules are evaluated once, at the current time. Nothing is written and nobody is notified.
 
 Limits: the readings of the requested period are read once for all threshold rules, and once for each no-data rule.
 """
@@ -10,25 +10,29 @@ Limits: the readings of the requested period are read once for all threshold rul
 from __future__ import annotations
 
 from collections import defaultdict
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import TYPE_CHECKING
+
+from edgewater.system.clock import SystemClock
 
 from .config import AlarmConfig
 from .config_types import DeviceDetails
 from .occurrence import Occurrence
 from .query_rules import run_rule_query
 from .threshold_rules import ThresholdEvaluator
+from .threshold_values import IS_LIVE_SQL
+from .timeline import Timeline
 
 if TYPE_CHECKING:
     from lake.commits import Commits
 
 __all__ = ["backtest_rules"]
 
-_ARRIVAL_GAPS_SQL = """SELECT device, came, next_came FROM (
+_ARRIVAL_GAPS_SQL = f"""SELECT device, came, next_came FROM (
     SELECT device, came, lead(came) OVER (PARTITION BY device ORDER BY came) AS next_came, max(came) OVER () AS newest
-    FROM (SELECT DISTINCT device, received_at AS came FROM readings WHERE received_at >= ?))
+    FROM (SELECT DISTINCT device, received_at AS came FROM readings r WHERE received_at >= ? AND {IS_LIVE_SQL}))
     QUALIFY epoch(coalesce(next_came, newest) - came)
-        > coalesce(?::DOUBLE, greatest(30, 4 * median(epoch(next_came - came)) OVER (PARTITION BY device)))"""
+        > coalesce(?::DOUBLE, greatest(30, 4 * median(epoch(next_came - came)) OVER (PARTITION BY device)))"""  # noqa: S608
 
 
 def backtest_rules(
@@ -36,9 +40,10 @@ def backtest_rules(
 ) -> list[Occurrence]:
     """Return the alarms that rows received since `since` would have raised, ordered by their start."""
     snapshot = lake.snapshot()
-    thresholds = ThresholdEvaluator(defaultdict(dict), since)
-    now = datetime.now(UTC)
-    thresholds.set_rules(rules.alarms.values(), device_details)
+    timeline = Timeline(SystemClock())
+    thresholds = ThresholdEvaluator(defaultdict(dict), timeline, since)
+    now = timeline.now
+    thresholds.set_rules(rules.alarms.values(), device_details, ())
     occurrences = [occurrence for evaluation in thresholds.evaluate(snapshot, now) for occurrence in evaluation.found]
     for alarm in rules.alarms.values():
         if alarm.kind == "asked":

@@ -8,7 +8,7 @@ Limits: the reader keeps one number for each (device, epoch).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 import pyarrow as pa
@@ -41,6 +41,11 @@ class IncrementalReader:
         self._changed_sessions: set[_Session] = set()
         self._read_files: set[str] = set()
         self._uncommitted_names: tuple[str, ...] = ()
+
+    @property
+    def last_seqs(self) -> Mapping[_Session, int]:
+        """The last seq that has been read of each device and epoch."""
+        return self._last_seqs
 
     def select_new(self, snapshot: Snapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select `columns` from the new rows, whose alias is `r`. `suffix` is SQL that follows the WHERE condition.

@@ -12,7 +12,13 @@ from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import BridgeStats, PartitionProgress, ProcessStatus
 from stream_jobs.jobs.job import DEFAULT_JOB
 
-__all__ = ["IngestStatus", "StatusSource", "list_disconnected_services", "read_ingest_status"]
+__all__ = [
+    "IngestStatus",
+    "StatusSource",
+    "identify_ingest_processes",
+    "list_disconnected_services",
+    "read_ingest_status",
+]
 
 
 class IngestStatus(TypedDict):
@@ -51,8 +57,7 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
 def list_disconnected_services(document: IngestStatus) -> list[str]:
     """Return the services that should receive data from devices, but are not running or not connected."""
     bridges = {service["name"]: service for service in document["bridges"]}
-    prefixes = ("bridge", "mqtt", "mapping", *bridges)
-    services = [service for service in document["processes"] if service["name"].startswith(prefixes)]
+    services = _list_ingest_processes(document)
     disconnected = {
         service["name"] for service in services if service["state"] != "running" or service["detail"].startswith("MQTT")
     }
@@ -62,3 +67,14 @@ def list_disconnected_services(document: IngestStatus) -> list[str]:
         if any(broker["state"] != "connected" for broker in service["brokers"])
     }
     return sorted(disconnected) if services else ["a bridge"]
+
+
+def identify_ingest_processes(document: IngestStatus) -> str:
+    """Return a string that changes when a service that receives data from devices is restarted."""
+    processes = _list_ingest_processes(document)
+    return ", ".join(sorted(f"{process['name']} {process.get('pid')} {process.get('since')}" for process in processes))
+
+
+def _list_ingest_processes(document: IngestStatus) -> list[ProcessStatus]:
+    prefixes = ("bridge", "mqtt", "mapping", *(service["name"] for service in document["bridges"]))
+    return [service for service in document["processes"] if service["name"].startswith(prefixes)]

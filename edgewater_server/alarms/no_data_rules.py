@@ -1,7 +1,8 @@
 """Evaluate no-data rules: find silent devices from the last-seen times that bridges and mappings report.
 
 Silence is counted only from the time when all brokers, bridges and mappings were up. So neither their outage nor a
-lagging worker makes a device look silent.
+lagging worker makes a device look silent. A restart of the alarm service alone changes nothing. Silence is measured in
+steady time (see `timeline.py`).
 
 The alarm of a device that belongs to a site is delayed until another device there is seen after the first was due,
 which proves that the site is online. If none is seen, one alarm is raised for the whole site. When the site is back,
@@ -16,33 +17,63 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
+
+import msgspec
 
 from edgewater_server.status.device_stats import DevicePresence
+from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
 
 from .config_types import AlarmRule, DeviceDetails
-from .ingest_status import IngestStatus, list_disconnected_services
-from .occurrence import AlarmKey, Occurrence
+from .ingest_status import IngestStatus, identify_ingest_processes, list_disconnected_services
+from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
+from .timeline import Timeline
 
 __all__ = ["NoDataEvaluator"]
 
+_PRECISION_S = 0.001
 _NEVER_SEEN_TIMEOUT_S = 3600.0
 """The usual timeout of a device that has never been seen."""
+
+
+class _Time(NamedTuple):
+    """A moment in seconds. Moments are compared by their steady time."""
+
+    steady_s: float
+    wall_s: float
+
+
+class _Listening(msgspec.Struct):
+    """The period in which every message would have been noticed."""
+
+    since: _Time
+    processes: str
+    """Identifies the processes that receive the messages. One that was restarted may have missed some."""
+    recovered_s: dict[tuple[str, str], float] = {}
+    """The steady time at which a silent site was seen again, by rule name and site."""
 
 
 class NoDataEvaluator:
     """Evaluates the no-data rules of one stack."""
 
-    def __init__(self, open_alarms: Iterable[Occurrence] = ()) -> None:
-        self._connected_since_s: float | None = None
-        self._site_recovered_s: dict[tuple[str, str], float] = {}
-        """The time at which a silent site was seen again, by rule name and site."""
-        self.set_open_alarms(open_alarms)
+    def __init__(self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline) -> None:
+        self._timeline = timeline
+        listening = stored["silence", "listening"].get("listening")
+        self._listening = msgspec.msgpack.decode(listening, type=_Listening | None) if listening else None
+        self._silent: dict[AlarmKey, Occurrence] = {}
+        seen = stored["silence", "seen"].get("seen")
+        self._seen = msgspec.msgpack.decode(seen, type=dict[str, _Time]) if seen else {}
+        self._stored_era = timeline.era
+        self.is_changed = False
+        """Whether there is state that is not stored yet."""
 
-    def set_open_alarms(self, open_alarms: Iterable[Occurrence]) -> None:
-        """Continue from `open_alarms`, for example after the rules have changed."""
-        self._silent: dict[AlarmKey, Occurrence] = {occurrence.key: occurrence for occurrence in open_alarms}
+    def set_alarms(self, holding: Iterable[Occurrence]) -> None:
+        """Continue from the alarms whose condition has not ended, for example after the rules have changed."""
+        self._silent = {occurrence.key: occurrence for occurrence in holding}
+        for occurrence in self._silent.values():
+            self._seen[occurrence.device] = _get_start(occurrence)
 
     def evaluate(
         self,
@@ -55,59 +86,95 @@ class NoDataEvaluator:
 
         `document` is the stack's status. `registered` lists the devices that are expected even if they were never seen.
         """
-        if list_disconnected_services(document):
-            self._connected_since_s = None
-            return [*self._silent.values()]
-        now_s = document["devices"]["at"]
-        since_s = self._connected_since_s = self._connected_since_s or document["at"]
+        rules = [alarm for alarm in alarms if alarm.kind == "silence"]
+        self._update_listening(document, is_needed=bool(rules))
+        if not rules:
+            return []
+        now = self._convert(document["devices"]["at"])
         devices = {item["device"]: item for item in document["devices"]["devices"]}
-        if document["devices"]["known"] > len(document["devices"]["devices"]):
-            since_s = now_s  # A device that is missing from the list may still be online.
-        last_seen = dict.fromkeys(registered, since_s) | {name: item["seen_at"] for name, item in devices.items()}
+        self._update_seen(devices)
+        # A device that is missing from an incomplete list may still be online.
+        listening = self._listening
+        is_complete = listening is not None and document["devices"]["known"] <= len(devices)
+        last_seen = dict.fromkeys(registered, listening.since if listening and is_complete else now)
+        last_seen |= {name: self._seen[name] for name in devices}
         ended = []
-        for alarm in (item for item in alarms if item.kind == "silence"):
-            sites = defaultdict[str, dict[str, float]](dict)
+        for alarm in rules:
+            sites = defaultdict[str, dict[str, _Time]](dict)
             for name, at in last_seen.items():
                 if device_details(name).get("expected") != "no" and not (name in devices and devices[name]["ended"]):
                     sites[device_details(name).get(alarm.together, "")][name] = at
-            ended += self._remove_ended(alarm, devices, sites, device_details)
-            for site in sites if alarm.is_active_at(_to_datetime(now_s)) else ():
-                self._evaluate_site(alarm, site, sites[site], devices, now_s, device_details)
+            for occurrence in [item for item in self._silent.values() if item.alarm.name == alarm.name]:
+                members = sites.get(occurrence.site, {}) if is_complete or occurrence.site in sites else None
+                if end := self._find_end(alarm, occurrence, devices, members, now, device_details):
+                    ended.append(replace(self._silent.pop(occurrence.key), until=_to_datetime(end[0]), reason=end[1]))
+            for site in sites if alarm.is_active_at(_to_datetime(now.wall_s)) else ():
+                self._evaluate_site(alarm, site, sites[site], devices, now.steady_s, device_details)
+        if is_complete:
+            self._seen = {name: self._seen[name] for name in devices}
         return [*self._silent.values(), *ended]
 
-    def _remove_ended(
+    def _update_seen(self, devices: Mapping[str, DevicePresence]) -> None:
+        """Convert each last-seen time while it is new. Later it could belong to either side of a step back."""
+        for name, device in devices.items():
+            if name not in self._seen or abs(self._seen[name].wall_s - device["seen_at"]) > _PRECISION_S:
+                self._seen[name] = self._convert(device["seen_at"])
+
+    def _convert(self, wall_s: float) -> _Time:
+        timeline = self._timeline
+        era = timeline.find_era(_to_datetime(wall_s)) if timeline.has_steps else timeline.era
+        return _Time(wall_s + era.steady_offset.total_seconds(), wall_s)
+
+    def _update_listening(self, document: IngestStatus, *, is_needed: bool) -> None:
+        processes = None if list_disconnected_services(document) else identify_ingest_processes(document)
+        if processes != (self._listening and self._listening.processes):
+            self._listening = None if processes is None else _Listening(self._convert(document["at"]), processes)
+            self.is_changed |= is_needed
+
+    def _find_end(
         self,
         alarm: AlarmRule,
+        occurrence: Occurrence,
         devices: Mapping[str, DevicePresence],
-        sites: Mapping[str, Mapping[str, float]],
+        members: Iterable[str] | None,
+        now: _Time,
         device_details: DeviceDetails,
-    ) -> list[Occurrence]:
-        """Remove and return the alarms whose device or site was seen again. Drop those that are no longer expected."""
-        ended = []
-        for occurrence in [occurrence for occurrence in self._silent.values() if occurrence.alarm.name == alarm.name]:
-            names = [occurrence.device] if occurrence.device else sites.get(occurrence.site, ())
-            at = max((devices[name]["seen_at"] for name in names if name in devices), default=0.0)
-            if not names or device_details(occurrence.device).get("expected") == "no":
-                del self._silent[occurrence.key]
-            elif at > occurrence.since.timestamp() + 1:
-                ended.append(replace(self._silent.pop(occurrence.key), until=_to_datetime(at)))
-                if occurrence.site:
-                    self._site_recovered_s[alarm.name, occurrence.site] = at
-        return ended
+    ) -> tuple[float, str | None] | None:
+        """Return the wall time and the reason if the alarm has ended. `members` are those of its site, if known."""
+        names = [occurrence.device] if occurrence.device else [*(members or ())]
+        since = _get_start(occurrence)
+        seen = max((self._seen[name] for name in names if name in devices), default=since)
+        if seen.steady_s > since.steady_s + 1:
+            if occurrence.site and self._listening is not None:
+                self._listening.recovered_s[alarm.name, occurrence.site] = seen.steady_s
+                self.is_changed = True
+            return seen.wall_s, None
+        if occurrence.device:
+            if device_details(occurrence.device).get("expected") == "no":
+                return now.wall_s, NOT_EXPECTED
+        elif members is not None and not any(alarm.watches(name, device_details(name)) for name in names):
+            return now.wall_s, NOT_WATCHED if names else NOT_EXPECTED
+        if not alarm.is_active_at(_to_datetime(now.wall_s)):
+            return now.wall_s, OUTSIDE_HOURS
+        # The status may be older than the one that raised the alarm, so the timeline's time counts too.
+        silent_s = max(now.steady_s, self._timeline.steady.timestamp()) - since.steady_s
+        return (now.wall_s, RULE_CHANGED) if silent_s < (alarm.silent_s or 0.0) else None
 
     def _evaluate_site(
         self,
         alarm: AlarmRule,
         site: str,
-        last_seen: Mapping[str, float],
+        last_seen: Mapping[str, _Time],
         devices: Mapping[str, DevicePresence],
         now_s: float,
         device_details: DeviceDetails,
     ) -> None:
         """Open an alarm for each overdue device of `site`, or one for the whole site."""
-        from_s = max(self._connected_since_s or now_s, self._site_recovered_s.get((alarm.name, site), 0.0))
+        if self._listening is None:
+            return
+        from_s = max(self._listening.since.steady_s, self._listening.recovered_s.get((alarm.name, site), 0.0))
         due = {
-            name: max(at, from_s) + (alarm.silent_s or _usual_timeout_s(devices.get(name)))
+            name: max(at.steady_s, from_s) + (alarm.silent_s or _usual_timeout_s(devices.get(name)))
             for name, at in last_seen.items()
         }
         late = [name for name, at in due.items() if at < now_s and alarm.watches(name, device_details(name))]
@@ -118,18 +185,36 @@ class NoDataEvaluator:
         # A device that sends only on events has no deadline, so the site's alarm does not wait for it.
         if (
             together
-            and newest <= max(due[name] for name in late)
+            and newest.steady_s <= max(due[name] for name in late)
             and not any(now_s <= at < math.inf for at in due.values())
         ):
-            occurrences = [Occurrence(alarm, "", "", _to_datetime(newest), site=site)]
+            occurrences = [_begin_silence(alarm, "", site, newest)]
         else:
             occurrences = [
-                Occurrence(alarm, name, "", _to_datetime(last_seen[name]))
+                _begin_silence(alarm, name, "", last_seen[name])
                 for name in late
-                if not together or newest > due[name]
+                if not together or newest.steady_s > due[name]
             ]
         for occurrence in occurrences:
             self._silent.setdefault(occurrence.key, occurrence)
+
+    def take_changes(self) -> dict[str, StateEntries]:
+        """Return the state to store, by step name."""
+        self.is_changed = False
+        entries = {"listening": msgspec.msgpack.encode(self._listening)}
+        if self._stored_era.back != self._timeline.era.back:
+            entries["seen"] = msgspec.msgpack.encode(self._seen)  # These times will soon occur a second time.
+        self._stored_era = self._timeline.era
+        return {"silence": entries}
+
+
+def _begin_silence(alarm: AlarmRule, device: str, site: str, since: _Time) -> Occurrence:
+    offset = timedelta(seconds=since.steady_s - since.wall_s)
+    return Occurrence(alarm, device, "", _to_datetime(since.wall_s), site=site, offset=offset)
+
+
+def _get_start(occurrence: Occurrence) -> _Time:
+    return _Time((occurrence.since + occurrence.offset).timestamp(), occurrence.since.timestamp())
 
 
 def _usual_timeout_s(device: DevicePresence | None) -> float:

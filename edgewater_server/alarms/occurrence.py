@@ -4,11 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import datetime, tzinfo
+from datetime import datetime, timedelta, tzinfo
 
 from .config_types import FIELD, AlarmRule, fill_template, sanitize_field
 
-__all__ = ["AlarmKey", "Occurrence", "format_alarm_time"]
+__all__ = [
+    "NOT_EXPECTED",
+    "NOT_WATCHED",
+    "OUTSIDE_HOURS",
+    "RULE_CHANGED",
+    "AlarmKey",
+    "Occurrence",
+    "format_alarm_time",
+]
+
+# The reasons for which an alarm ends although its device has not recovered:
+NOT_EXPECTED = "it is not expected any more"
+NOT_WATCHED = "it is not watched any more"
+OUTSIDE_HOURS = "its hours are over"
+RULE_CHANGED = "its rule was changed"
 
 AlarmKey = tuple[str, str, str, str]
 """The rule, device, site (only if there is no device) and reading. At most one alarm is open for each key."""
@@ -29,6 +43,10 @@ class Occurrence:
     """The name of a site that is completely silent. `device` is empty in that case."""
     more: Mapping[str, str] = field(default_factory=dict)
     """Additional fields for the rule's text template."""
+    offset: timedelta = timedelta(0)
+    """What must be added to `since` and `until` to compare them across steps of the clock (see `timeline.py`)."""
+    reason: str | None = None
+    """Why it has ended, if the device did not end it."""
 
     @property
     def key(self) -> AlarmKey:

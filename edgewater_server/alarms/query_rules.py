@@ -1,43 +1,63 @@
 """Evaluate alarm rules that are SQL queries: `sql`, and the queries generated for `rises`, `falls` and `table`.
 
 Each result row means that the condition currently holds for a device. Queries run only while the lake is up to date,
-and their alarms are never retracted.
+and their alarms are never retracted. `for` and `ends_after` are measured in steady time, from one run of the query to
+another, and are stored so that they continue after a restart.
 
 Limits: a query may run for TIMEOUT_S, and each rule uses at most a tenth of the elapsed time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import zlib
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
+
+import msgspec
 
 from edgewater.errors import RejectError
 from edgewater.system.clock import Clock
 from lake.names.references import is_missing_name_error
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
+from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
 from .config_types import AlarmRule, DeviceDetails
-from .occurrence import AlarmKey, Occurrence
+from .occurrence import OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
+from .threshold_values import IS_LIVE_SQL
+from .timeline import Timeline
 
 __all__ = ["TIMEOUT_S", "QueryEvaluator", "build_change_query", "build_recent_rows_query", "run_rule_query"]
 
 TIMEOUT_S = 10.0
+_NOW = "now() /* of the alarm service */"
+"""Stands for the time of the evaluation in a generated query."""
 
 
 def build_change_query(reading: str, by: float, within_s: float, *, rises: bool) -> str:
-    """Return SQL for the devices whose reading has risen, or fallen, by more than `by` in the last `within_s`."""
+    """Return SQL for the devices whose reading has risen, or fallen, by more than `by` in the last `within_s`.
+
+    The period is moved by the offset of each device's clock, which is taken from its most punctual row.
+    """
     change = "value - min(value) OVER so_far" if rises else "max(value) OVER so_far - value"
-    return f"""SELECT device, arg_max(value, change) AS value FROM (
-        SELECT device, value, {change} AS change FROM readings
-        WHERE name = {quote_literal(reading)} AND NOT isnan(value) AND ts > now() - to_seconds({within_s})
-        WINDOW so_far AS (PARTITION BY device ORDER BY ts)) GROUP BY device HAVING max(change) > {by!r}"""  # noqa: S608
+    start = f"{_NOW} - to_seconds({within_s})"
+    # A row that arrived "after" one with a higher seq is from before the server's clock was set back.
+    return f"""WITH arrived AS (
+            SELECT device, ts, value, received_at FROM readings r
+            WHERE name = {quote_literal(reading)} AND NOT isnan(value) AND {IS_LIVE_SQL} AND received_at > {start}
+            QUALIFY received_at <= min(received_at) OVER (PARTITION BY device, epoch ORDER BY seq DESC)),
+        recent AS (
+            FROM arrived WHERE received_at < {_NOW} + INTERVAL 1 MINUTE
+            QUALIFY epoch(ts) + min(epoch(received_at) - epoch(ts)) OVER (PARTITION BY device) > epoch({start}))
+        SELECT device, arg_max(value, change) AS value FROM (
+            SELECT device, value, {change} AS change FROM recent WINDOW so_far AS (PARTITION BY device ORDER BY ts))
+        GROUP BY device HAVING max(change) > {by!r}"""  # noqa: S608
 
 
 def build_recent_rows_query(table: str, lasts_s: float) -> str:
     """Return SQL for the devices that have a row in `table` from the last `lasts_s` seconds."""
-    return f"SELECT DISTINCT device FROM {quote_identifier(table)} WHERE ts > now() - to_seconds({lasts_s})"  # noqa: S608
+    return f"SELECT DISTINCT device FROM {quote_identifier(table)} WHERE ts > {_NOW} - to_seconds({lasts_s})"  # noqa: S608
 
 
 def run_rule_query(
@@ -47,7 +67,8 @@ def run_rule_query(
 
     Raise RejectError if the query fails or its columns are unusable.
     """
-    rows = snapshot.query(alarm.sql, timeout_s=TIMEOUT_S).arrow()
+    sql = alarm.sql.replace(_NOW, f"{quote_literal(now.isoformat())}::TIMESTAMPTZ")
+    rows = snapshot.query(sql, timeout_s=TIMEOUT_S).arrow()
     if "device" not in rows.column_names:
         raise RejectError("the query has no column named device; add one to its SELECT")
     occurrences = []
@@ -66,27 +87,76 @@ def run_rule_query(
     return occurrences
 
 
-class QueryEvaluator:
-    """Evaluates query rules. `problems` holds the latest error of each failing rule."""
+class _Condition(msgspec.Struct):
+    """A row that a rule's query returns. Except for `since`, the times are steady times."""
 
-    def __init__(self, open_alarms: Iterable[Occurrence], now: datetime, clock: Clock) -> None:
+    query: int
+    """The checksum of the query."""
+    since: datetime
+    first_true: datetime
+    last_true: datetime
+    first_false: datetime | None = None
+
+    def is_raised(self, alarm: AlarmRule) -> bool:
+        return (self.last_true - self.first_true).total_seconds() >= alarm.hold_s
+
+
+class QueryEvaluator:
+    """Evaluates query rules. Call `set_rules()` first. `problems` holds the latest error of each failing rule."""
+
+    def __init__(self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline, clock: Clock) -> None:
+        self._timeline = timeline
         self._clock = clock
-        self._active: dict[AlarmKey, tuple[Occurrence, datetime]] = {
-            occurrence.key: (occurrence, now) for occurrence in open_alarms
+        self._conditions = {
+            msgspec.json.decode(name.removeprefix("row "), type=AlarmKey): msgspec.msgpack.decode(
+                value, type=_Condition
+            )
+            for name, value in stored["queries", "row"].items()
         }
-        """The conditions that hold, each with the last time that a query returned it."""
-        self._due_s: dict[str, float] = {}
+        self._changed: set[AlarmKey] = set()
         self.problems: dict[str, str] = {}
 
-    def evaluate(
-        self, snapshot: Snapshot, alarms: Iterable[AlarmRule], device_details: DeviceDetails, now: datetime
-    ) -> list[Occurrence]:
-        """Run the queries that are due, and return all query alarms that are open now."""
-        for alarm in alarms:
+    @property
+    def is_changed(self) -> bool:
+        """Whether a condition has begun or ended since the last `take_changes()`."""
+        return bool(self._changed)
+
+    def set_rules(
+        self, alarms: Iterable[AlarmRule], device_details: DeviceDetails, holding: Iterable[Occurrence]
+    ) -> None:
+        """Switch to these rules and registry values. `holding` are the alarms whose condition has not ended."""
+        self._rules = {alarm.name: alarm for alarm in alarms if alarm.kind == "asked"}
+        self._device_details = device_details
+        self._raised = {occurrence.key: occurrence for occurrence in holding}
+        self._due_s: dict[str, float] = {}
+        self.problems.clear()
+        for key, condition in [*self._conditions.items()]:
+            rule = self._rules.get(key[0])
+            is_watched = rule is not None and rule.watches(key[1], device_details(key[1]))
+            if key not in self._raised and not (rule and is_watched and condition.query == _checksum(rule)):
+                self._forget(key)
+        now, steady = self._timeline.now, self._timeline.steady
+        for key, occurrence in self._raised.items():
+            if key not in self._conditions:  # An older version raised the alarm.
+                lasted = max(now - occurrence.since, timedelta(seconds=occurrence.alarm.hold_s))
+                self._conditions[key] = _Condition(
+                    _checksum(occurrence.alarm), occurrence.since, steady - lasted, steady
+                )
+
+    def evaluate(self, snapshot: Snapshot) -> list[Occurrence]:
+        """Run the queries that are due. Return all query alarms that are open, and those that have just ended."""
+        ended = []
+        for alarm in self._rules.values():
             started_s = self._clock.monotonic_s()
-            if alarm.kind == "asked" and started_s >= self._due_s.get(alarm.name, 0.0):
+            if not alarm.is_active_at(self._timeline.now):
+                if self._due_s.get(alarm.name) != 0.0:
+                    self._due_s[alarm.name] = 0.0
+                    ended += [self._end(key, OUTSIDE_HOURS) for key in self._list_keys(alarm)]
+            elif started_s >= self._due_s.get(alarm.name, 0.0):
                 try:
-                    self._apply_result(alarm, run_rule_query(snapshot, alarm, device_details, now), now)
+                    ended += self._apply_result(
+                        alarm, run_rule_query(snapshot, alarm, self._device_details, self._timeline.now)
+                    )
                     self.problems.pop(alarm.name, None)
                 except RejectError as error:
                     if is_missing_name_error(snapshot, alarm.sql, error):
@@ -94,24 +164,61 @@ class QueryEvaluator:
                     else:
                         self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
                 self._due_s[alarm.name] = started_s + max(alarm.every_s, 10 * (self._clock.monotonic_s() - started_s))
-        return [occurrence for occurrence, last_seen in self._active.values() if _is_raised(occurrence, last_seen)]
+        return [*self._raised.values(), *filter(None, ended)]
 
-    def _apply_result(self, alarm: AlarmRule, occurrences: list[Occurrence], now: datetime) -> None:
-        for occurrence in occurrences:
-            self._active[occurrence.key] = (
-                replace(occurrence, since=self._active.get(occurrence.key, (occurrence,))[0].since),
-                now,
+    def _apply_result(self, alarm: AlarmRule, occurrences: list[Occurrence]) -> list[Occurrence | None]:
+        steady, query = self._timeline.steady, _checksum(alarm)
+        current = {occurrence.key: occurrence for occurrence in occurrences}
+        ended = []
+        for key, occurrence in current.items():
+            condition = self._conditions.get(key)
+            if condition is None or condition.first_false or condition.query != query:
+                self._changed.add(key)
+            condition = self._conditions[key] = condition or _Condition(query, occurrence.since, steady, steady)
+            condition.query, condition.last_true, condition.first_false = query, steady, None
+            if condition.is_raised(alarm) != (key in self._raised):
+                self._changed.add(key)
+                if key in self._raised:  # `for` has been made longer.
+                    ended.append(replace(self._raised.pop(key), until=self._timeline.now, reason=RULE_CHANGED))
+                else:
+                    self._raised[key] = replace(occurrence, since=condition.since)
+        for key in self._list_keys(alarm):
+            condition = self._conditions[key]
+            if key in current:
+                continue
+            if condition.first_false is None:
+                condition.first_false = steady
+                self._changed.add(key)
+            if condition.query != query:
+                ended.append(self._end(key, RULE_CHANGED))
+            elif key not in self._raised or (steady - condition.first_false).total_seconds() >= alarm.ends_after_s:
+                ended.append(self._end(key))
+        return ended
+
+    def _list_keys(self, alarm: AlarmRule) -> list[AlarmKey]:
+        return [key for key in self._conditions if key[0] == alarm.name]
+
+    def _end(self, key: AlarmKey, reason: str | None = None) -> Occurrence | None:
+        """Drop a condition, and return its ended alarm if it had one."""
+        self._forget(key)
+        occurrence = self._raised.pop(key, None)
+        return occurrence and replace(occurrence, until=self._timeline.now, reason=reason)
+
+    def _forget(self, key: AlarmKey) -> None:
+        del self._conditions[key]
+        self._changed.add(key)
+
+    def take_changes(self) -> dict[str, StateEntries]:
+        """Return the state that has changed since the last call, by step name."""
+        changed, self._changed = self._changed, set()
+        entries = {
+            f"row {msgspec.json.encode(key).decode()}": (
+                msgspec.msgpack.encode(self._conditions[key]) if key in self._conditions else TOMBSTONE
             )
-        current_keys = {occurrence.key for occurrence in occurrences}
-        for key, (occurrence, last_seen) in list(self._active.items()):
-            grace_s = alarm.ends_after_s if _is_raised(occurrence, last_seen) else 0.0
-            if (
-                occurrence.alarm.name == alarm.name
-                and key not in current_keys
-                and (now - last_seen).total_seconds() >= grace_s
-            ):
-                del self._active[key]
+            for key in changed
+        }
+        return {"queries": entries}
 
 
-def _is_raised(occurrence: Occurrence, last_seen: datetime) -> bool:
-    return (last_seen - occurrence.since).total_seconds() >= occurrence.alarm.hold_s
+def _checksum(alarm: AlarmRule) -> int:
+    return zlib.crc32(alarm.sql.encode())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from datetime import datetime, tzinfo
+from datetime import datetime, timedelta, tzinfo
 
 from edgewater.errors import RejectError, quote_value
 
@@ -14,6 +14,7 @@ _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]?\d|2[0-3]):[0-5]\d|24:00)"
 _SCHEDULE_PATTERN = re.compile(f"(?:{_DAY}(?:-{_DAY})?)?(?:{_TIME}-{_TIME})?")
 _DAY_MINUTES = 24 * 60
+_WEEK_MINUTES = 7 * _DAY_MINUTES
 
 
 class WeeklySchedule:
@@ -39,9 +40,36 @@ class WeeklySchedule:
             self._spans += [((first + day) * _DAY_MINUTES + start, minutes) for day in range((last - first) % 7 + 1)]
 
     def __contains__(self, at: datetime) -> bool:
+        minute = self._get_minute_of_week(at)
+        return any((minute - start) % _WEEK_MINUTES < minutes for start, minutes in self._spans)
+
+    def _get_minute_of_week(self, at: datetime) -> int:
         local = at.astimezone(self._zone)
-        minute = local.weekday() * _DAY_MINUTES + local.hour * 60 + local.minute
-        return any((minute - start) % (7 * _DAY_MINUTES) < minutes for start, minutes in self._spans)
+        return local.weekday() * _DAY_MINUTES + local.hour * 60 + local.minute
+
+    def list_changes(self, start: datetime, end: datetime) -> list[tuple[datetime, bool]]:
+        """Return `start`, then each UTC time up to `end` at which the schedule begins or ends, with `time in self`."""
+        changes = [(start, start in self)]
+        at = start.replace(second=0, microsecond=0)
+        while end - at >= timedelta(minutes=1) and (at := self._find_next_edge(at)) <= end:
+            if (at in self) != changes[-1][1]:
+                changes.append((at, at in self))
+        return changes
+
+    def _find_next_edge(self, at: datetime) -> datetime:
+        """Return a later minute before which the schedule does not change."""
+        minute = self._get_minute_of_week(at)
+        edges = (edge for start, minutes in self._spans for edge in (start, start + minutes))
+        step = min((edge - minute - 1) % _WEEK_MINUTES + 1 for edge in edges)
+        # Daylight saving time may begin or end in between.
+        offset = at.astimezone(self._zone).utcoffset()
+        while step > 1 and (at + timedelta(minutes=step)).astimezone(self._zone).utcoffset() != offset:
+            step //= 2
+        return at + timedelta(minutes=step)
+
+    def describe(self) -> str:
+        """Return a string that is equal for equal schedules."""
+        return f"{self._zone} {sorted(self._spans)}"
 
 
 def _parse_minute_of_day(text: str) -> int:

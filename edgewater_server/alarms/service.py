@@ -1,5 +1,7 @@
 """Evaluate alarm rules and send notifications (`edgewater alarms run`).
 
+An alarm's state is what the current rules give for the readings and the current time.
+
 Guarantees: alarms, their notifications and the evaluators' state are stored in one transaction. After a crash at any
 point, the service resumes from the last one. The settings file is reloaded whenever a valid version is saved.
 
@@ -47,8 +49,9 @@ from .outbox import NotificationOutbox
 from .query_rules import QueryEvaluator
 from .result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
 from .rule_names import RuleNameWatch
-from .table import ALARMS
+from .table import ALARMS, get_change_time
 from .threshold_rules import ThresholdEvaluator
+from .timeline import Timeline
 from .tracker import AlarmTracker
 from .worker_thresholds import list_thresholds
 
@@ -63,8 +66,6 @@ RECEIVER_ALARM_DELAY = timedelta(minutes=5)
 """A receiver that fails for this long raises a built-in alarm."""
 _POLLS_PER_INTERVAL = 10
 """How often the service checks for new readings in each INTERVAL_S."""
-_FIRST_RUN_LOOKBACK = timedelta(hours=1)
-"""On its first start, the service also evaluates readings that are up to this old."""
 _SAVE_INTERVAL_S = 60.0
 _RULES_IN_STATUS_MAX = 100
 _FAILING_IN_STATUS_MAX = 10
@@ -95,27 +96,34 @@ class AlarmService:
         self._sender = sender or NotificationSender(self._clock)
         self._calls = CallQueue(directory, self._clock)
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
-        self._no_data = NoDataEvaluator()
+        self._timeline = Timeline(self._clock)
         self._file_version = file_version(locate(file))
         self.rules = AlarmConfig(file)
         self._config_error = ""
         self._is_loaded = False
-        self._now = self._first_run_at = self._last_connected_at = read_utc(self._clock)
+        self._changed_at = self._first_run_at = self._timeline.now
+        self._trouble_since: dict[str, datetime] = {}
+        """The steady time since which the condition of each built-in rule has held."""
         self._readings_version: object = None
         self._catch_up_target: tuple[datetime, dict[int, float]] | None = None
         self._next_status_check_s = self._saved_at_s = 0.0
 
-    def _load_state(self, now: datetime) -> None:
+    def _load_state(self) -> None:
         """Restore all state from the lake."""
         stored = self._state_store.load()
         snapshot = self._state_store.snapshot()
         first_run_at = stored["process", "began"].get("began")
         self._is_first = first_run_at is None
         self._first_run_at = self._first_run_at if first_run_at is None else msgspec.msgpack.decode(first_run_at)
-        self._thresholds = ThresholdEvaluator(stored, now - _FIRST_RUN_LOOKBACK)
-        self._tracker = AlarmTracker(snapshot, self._first_run_at, now)
+        if changed_at := stored["process", "changed"].get("changed"):
+            self._changed_at = max(self._changed_at, msgspec.msgpack.decode(changed_at))
+        self._thresholds = ThresholdEvaluator(stored, self._timeline)
+        self._timeline.load(stored, self._thresholds.last_seqs)
+        self._no_data = NoDataEvaluator(stored, self._timeline)
+        self._queries = QueryEvaluator(stored, self._timeline, self._clock)
+        self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers)
-        self._calls.load(snapshot, self.rules, now)
+        self._calls.load(snapshot, self.rules, read_utc(self._clock))
         self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
         self._registry_version: object = None
         self._alarms_table_version: int | None = None
@@ -130,10 +138,10 @@ class AlarmService:
             *(rule.watches.literal_names for rule in rules.alarms.values())
         )
         self._tracker.set_rules(rules, self._device_details, now)
-        self._thresholds.set_rules(rules.alarms.values(), self._device_details)
+        self._thresholds.set_rules(rules.alarms.values(), self._device_details, entries)
         self._share_thresholds(entries)
-        self._no_data.set_open_alarms(self._tracker.list_open("silence"))
-        self._queries = QueryEvaluator(self._tracker.list_open("asked"), now, self._clock)
+        self._no_data.set_alarms(self._tracker.list_holding("silence"))
+        self._queries.set_rules(rules.alarms.values(), self._device_details, self._tracker.list_holding("asked"))
         self._home_assistant = None
         if rules.home_assistant is not None:
             self._home_assistant = HomeAssistantPublisher(
@@ -154,10 +162,10 @@ class AlarmService:
 
         Raise RetryError if the lake is temporarily unavailable.
         """
-        now = self._advance_clock()
         if self._reload_rules() or not self._is_loaded:
             self.close(0.0)
-            self._load_state(now)
+            self._load_state()
+        now = self._read_clock()
         self._state_store.snapshot()  # Every later snapshot then includes this process's own commits.
         self._is_loaded = False  # After any failure below, the state is reloaded from the lake.
         document = self._read_stack_status() if self._clock.monotonic_s() >= self._next_status_check_s else None
@@ -179,13 +187,14 @@ class AlarmService:
         self._calls.update(self.rules, self._tracker.events, snapshot, now)
         self._commit_changes(everything=self._is_first)
         self._calls.start_attempts()
-        self._sender.send_due(self._outbox, self._tracker, self._advance_clock())
+        self._sender.send_due(self._outbox, self._tracker, now)
         self._is_loaded = True
 
-    def _advance_clock(self) -> datetime:
-        """Return a strictly increasing time. It orders the tables' partial rows, so it must never go back."""
-        self._now = max(read_utc(self._clock), self._now + timedelta.resolution)
-        return self._now
+    def _read_clock(self) -> datetime:
+        if self._timeline.advance(self._thresholds.last_seqs):
+            self._catch_up_target = None
+            self._registry_version = None  # Applying the rules again evaluates all that depend on the time.
+        return self._timeline.now
 
     def _evaluate_periodic_rules(self, document: IngestStatus, snapshot: Snapshot, now: datetime) -> datetime | None:
         """Evaluate the no-data, built-in and query rules, and apply users' acknowledgements and mutes.
@@ -196,7 +205,6 @@ class AlarmService:
         alarms = self.rules.alarms.values()
         tracker = self._tracker
         disconnected = list_disconnected_services(document)
-        self._last_connected_at = self._last_connected_at if disconnected else now
         tracker.update_kind(
             "silence", self._no_data.evaluate(document, alarms, self._device_details, self._expected), now
         )
@@ -207,7 +215,7 @@ class AlarmService:
         self._next_status_check_s = started_s + INTERVAL_S * max(0.9, 10 * (self._clock.monotonic_s() - started_s))
         committed_until = None if disconnected else self._get_committed_until(document, now)
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
-            tracker.update_kind("asked", self._queries.evaluate(snapshot, alarms, self._device_details, now), now)
+            tracker.update_kind("asked", self._queries.evaluate(snapshot), now)
         return committed_until
 
     def _get_committed_until(self, document: IngestStatus, now: datetime) -> datetime | None:
@@ -232,19 +240,21 @@ class AlarmService:
 
     def _evaluate_builtin_rules(self, disconnected: list[str], now: datetime) -> Iterator[Occurrence]:
         """Yield alarms about Edgewater itself: disconnected services and failing receivers."""
+        steady = self._timeline.steady
+        previous, self._trouble_since = self._trouble_since, {}
 
         def raise_after(name: str, since: datetime, after: timedelta, to: set[str], text: str) -> Iterator[Occurrence]:
-            if now - since >= after or (name, "", "", "") in self._tracker.open:
+            started = previous.get(name) or since + self._timeline.find_era(since).steady_offset
+            self._trouble_since[name] = started
+            if steady - started >= after or self._tracker.is_holding((name, "", "", "")):
                 rule = AlarmRule(name=name, kind="own", to=tuple(sorted(to)), text="{why}")
-                yield Occurrence(rule, "", "", since, more={"why": text})
+                yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
 
         alarms, receivers = self.rules.alarms.values(), self.rules.receivers
         if disconnected and (silence_rules := [alarm for alarm in alarms if alarm.kind == "silence"]):
             text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
             to = {name for rule in silence_rules for name in rule.to if name in receivers and not receivers[name].over}
-            yield from raise_after(
-                "Edgewater hears nothing", self._last_connected_at, DISCONNECTED_ALARM_DELAY, to, text
-            )
+            yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
         for name, (since, reason) in self._sender.problems.items():
             if any(name in alarm.to for alarm in alarms):
                 to, text = choose_substitutes(self.rules, name), f"Alarms do not reach {name}: {reason}"
@@ -255,10 +265,14 @@ class AlarmService:
 
     def _commit_changes(self, *, everything: bool) -> None:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""
-        now = self._advance_clock()
-        self._outbox.add_events(self._tracker.events, self._device_details, now)
+        # This time orders the partial rows of messages and calls, so it must not go back with the clock.
+        changed_at = self._changed_at = get_change_time(self._changed_at, self._timeline.now)
+        self._outbox.add_events(self._tracker.events, self._device_details, self._timeline.now)
         self._tracker.events.clear()
-        appends = self._tracker.take_changes(now) | self._outbox.take_changes(now) | self._calls.take_changes(now)
+        appends = self._tracker.take_changes(self._timeline.now)
+        appends |= self._outbox.take_changes(changed_at) | self._calls.take_changes(changed_at)
+        parts = self._timeline, self._thresholds, self._no_data, self._queries
+        everything |= any(part.is_changed for part in parts)
         delivered = [row for exporter in self._results for row in exporter.delivered]
         is_due = len(delivered) >= ROWS_MAX or (
             delivered and self._clock.monotonic_s() > self._saved_at_s + _SAVE_INTERVAL_S
@@ -270,10 +284,10 @@ class AlarmService:
             return
         if delivered:
             appends[SENT_ROWS] = pa.Table.from_pylist(delivered, SENT_SCHEMA)
-        self._state_store.commit(
-            appends,
-            {**self._thresholds.take_changes(), "process": {"began": msgspec.msgpack.encode(self._first_run_at)}},
-        )
+        state = {step: entries for part in parts for step, entries in part.take_changes().items()}
+        encode = msgspec.msgpack.encode
+        state["process"] = {"began": encode(self._first_run_at), "changed": encode(self._changed_at)}
+        self._state_store.commit(appends, state)
         self._saved_at_s = self._clock.monotonic_s()
         self._is_first = False
         for exporter in self._results:
@@ -334,8 +348,8 @@ class AlarmService:
             self._is_loaded = False
             self._sender.wait(timeout_s)
             self._calls.wait(timeout_s)
-            self._calls.collect_results(self._advance_clock())
-            self._sender.collect_outcomes(self._outbox, self._advance_clock())
+            self._calls.collect_results(self._timeline.now)
+            self._sender.collect_outcomes(self._outbox, self._timeline.now)
             self._commit_changes(everything=True)
 
 

@@ -1,4 +1,4 @@
-"""List, acknowledge and mute alarms in the table `edgewater_alarms`, which has one row per alarm number.
+"""List, acknowledge, mute and close alarms in the table `edgewater_alarms`, which has one row per alarm number.
 
 Writers append partial rows, which are merged on read. The service and users set different columns, so acknowledging an
 alarm never conflicts with ending it.
@@ -25,6 +25,8 @@ __all__ = [
     "SCHEMA",
     "TIME",
     "acknowledge_alarm",
+    "close_alarm",
+    "get_change_time",
     "list_alarms",
     "merged_column",
     "mute_alarm",
@@ -50,13 +52,13 @@ SCHEMA = pa.schema(
             merged_column,
             ("state", "rule", "kind", "severity", "device", "site", "reading", "text", "subject", "reason"),
         ),
-        *(merged_column(name, TIME) for name in ("since", "until")),
+        *(merged_column(name, TIME) for name in ("since", "until", "condition_since", "condition_until")),
         *(merged_column(name, pa.float64()) for name in ("value", "bound")),
         merged_column("told"),
         merged_column("confirmation_told", pa.bool_()),
         # The columns that users write:
-        *map(merged_column, ("confirmed_by", "note")),
-        *(merged_column(name, TIME) for name in ("confirmed", "muted_until")),
+        *map(merged_column, ("confirmed_by", "closed_by", "note")),
+        *(merged_column(name, TIME) for name in ("confirmed", "closed", "muted_until")),
     ]
 )
 
@@ -80,6 +82,8 @@ def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
             if key not in latest or latest[key]["answer"] or not latest[key].get("failure"):
                 latest[key] = message
     for number, row in alarms.items():
+        if row["state"] == "raised" and row.get("closed_by"):  # The service has not ended it yet, or is not running.
+            row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")
         row["told"] = _describe_deliveries(deliveries[number]) or ", ".join(row["told"].splitlines())
     return [*alarms.values()]
 
@@ -99,22 +103,44 @@ def _describe_deliveries(latest: dict[tuple[str, str], dict[str, Any]]) -> str:
     return ", ".join(parts)
 
 
-def acknowledge_alarm(lake: Commits, number: int, who: str, note: str = "") -> None:
+def acknowledge_alarm(lake: Commits, number: int, who: str, note: str = "", now: datetime | None = None) -> None:
     """Record that `who` has acknowledged an alarm. Raise RejectError if the alarm does not exist."""
-    _update_alarm(lake, number, confirmed_by=who, confirmed=datetime.now(UTC), note=note or None)
+    now = now or datetime.now(UTC)
+    _update_alarm(lake, _read_alarm(lake, number), now, confirmed_by=who, confirmed=now, note=note or None)
 
 
-def mute_alarm(lake: Commits, number: int, seconds: float) -> None:
+def mute_alarm(lake: Commits, number: int, seconds: float, now: datetime | None = None) -> None:
     """Hold back mail and chat notifications for an alarm's rule and device for `seconds`.
 
     Raise RejectError if the alarm does not exist.
     """
-    _update_alarm(lake, number, muted_until=datetime.now(UTC) + timedelta(seconds=min(seconds, 1e9)))
+    now = now or datetime.now(UTC)
+    _update_alarm(lake, _read_alarm(lake, number), now, muted_until=now + timedelta(seconds=min(seconds, 1e9)))
 
 
-def _update_alarm(lake: Commits, number: int, **values: Any) -> None:
+def close_alarm(lake: Commits, number: int, who: str, note: str = "", now: datetime | None = None) -> None:
+    """Ask the service to end an alarm whose condition still holds. Raise RejectError unless the alarm is open."""
+    now = now or datetime.now(UTC)
+    alarm = _read_alarm(lake, number)
+    if alarm["state"] != "raised" or alarm.get("closed_by"):
+        raise RejectError(f"alarm {number} is not open any more; `edgewater alarms list` shows those that are")
+    _update_alarm(lake, alarm, now, closed_by=who, closed=now, note=note or None)
+
+
+def get_change_time(previous: datetime | None, now: datetime) -> datetime:
+    """Return the `changed_at` of a partial row. It must exceed the previous one even if the clock was set back."""
+    return now if previous is None else max(now, previous + timedelta.resolution)
+
+
+def _read_alarm(lake: Commits, number: int) -> dict[str, Any]:
     publish_all(lake)  # A notification is sent as soon as its alarm is committed, which can be before it is visible.
     snapshot = lake.snapshot()
-    if ALARMS not in snapshot.tables or not len(snapshot.query(f"FROM {ALARMS} WHERE alarm = ?", [number])):
+    rows = snapshot.query(f"FROM {ALARMS} WHERE alarm = ?", [number]).dicts() if ALARMS in snapshot.tables else []
+    if not rows:
         raise RejectError(f"there is no alarm {number}; `edgewater alarms list` shows the numbers")
-    lake.write({ALARMS: pa.Table.from_pylist([{"alarm": number, "changed_at": datetime.now(UTC), **values}], SCHEMA)})
+    return rows[0]
+
+
+def _update_alarm(lake: Commits, alarm: dict[str, Any], now: datetime, **values: Any) -> None:
+    row = {"alarm": alarm["alarm"], "changed_at": get_change_time(alarm["changed_at"], now), **values}
+    lake.write({ALARMS: pa.Table.from_pylist([row], SCHEMA)})

@@ -1,8 +1,12 @@
-"""Evaluate all threshold rules in one pass over the new readings.
+"""Evaluate all threshold rules whenever the readings, the rules or the time change their answer.
 
-One query returns the minimum, maximum and earliest time of the new values in each series (one reading of one device).
-Most series cannot change any alarm and are skipped. The values of the others are read and passed to
+Readings: one query returns the minimum, maximum and earliest time of the new values in each series (one reading of one
+device). Most series cannot change any alarm and are skipped. The values of the others are passed to
 `threshold_series.py`. After a late value, the series is evaluated again from before that value.
+
+Rules: a rule that is new or changed for a series is replayed over its latest values, to find out whether it holds now.
+
+Time: a series whose state can change without a value has a deadline.
 
 Guarantees: the caller stores the evaluator's state in the same transaction as the alarms.
 
@@ -11,201 +15,293 @@ Limits: Python code runs once per series with new rows, and once per value only 
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
 import msgspec
-import pyarrow as pa
 import pyarrow.compute as pc
 
-from lake.query.engine import Relation
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
-from lake.transaction_log.records import Column
 from stream_jobs.jobs.state_store import StateEntries
 
 from .config_types import AlarmRule, DeviceDetails, DeviceFilter
-from .incremental_reader import (
-    IncrementalReader,
-    datetime_from_us,
-    iter_row_dicts,
-    stream_query_batches,
-)
+from .incremental_reader import IncrementalReader, datetime_from_us
 from .occurrence import Occurrence
-from .threshold_series import SeriesState, ThresholdRun
+from .threshold_edits import Edit, EditDetector
+from .threshold_series import Moment, SeriesRules, SeriesState, ThresholdRun
+from .threshold_values import EVENT_TIME_SQL, SeriesKey, SeriesSummary, ValueReader
+from .timeline import Timeline
 
 __all__ = ["SeriesEvaluation", "ThresholdEvaluator"]
 
-_CLOCK_AHEAD_MAX = timedelta(minutes=1)
-_EVENT_TIME_SQL = """CASE WHEN r.unset_clock IS NULL AND r.ts BETWEEN '1970-01-02' AND r.received_at + INTERVAL 1 MINUTE
-    THEN r.ts ELSE r.received_at END"""
-"""The time at which a row is evaluated: its timestamp, or its arrival time if the device's clock is clearly wrong."""
-_SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({_EVENT_TIME_SQL})) AS first, min(r.value) AS low,
+_SUMMARY_COLUMNS = f"""r.device, r.name, epoch_us(min({EVENT_TIME_SQL})) AS first, min(r.value) AS low,
     max(r.value) AS high, r.epoch, max(r.seq) AS seq, max(r.received_at) AS received"""
-_VALUES = f"""SELECT r.device, r.name, {_EVENT_TIME_SQL} AS time, r.value, r.received_at
-    FROM readings r JOIN wanted w USING (device, name)
-    WHERE r.received_at >= ? AND time >= w.start AND NOT isnan(r.value) ORDER BY time, r.epoch, r.seq, r."row" """  # noqa: S608 - constants
-_START_COLUMNS = (Column("device", "string"), Column("name", "string"), Column("start", "timestamp"))
 _PARTITION_LAG_MAX = timedelta(days=1)
 """How much later one partition of the message log may reach the lake than another."""
-
-_Key = tuple[str, str]
+_FIRST_RUN_LOOKBACK = timedelta(hours=1)
+"""On its first start, the service also evaluates readings that are up to this old."""
+_VALUE_AGE_MAX = timedelta(days=1)
+"""A new or changed rule applies to a series' last value if that is at most this old."""
+_HELD_VALUE_AGE_MAX = timedelta(days=30)
+_REPLAY_PERIOD = timedelta(hours=1)
+"""How much of a series is replayed after an edit, in addition to the rule's own delays."""
+_MICROSECOND = timedelta.resolution
 
 
 class SeriesEvaluation(NamedTuple):
-    """The result of evaluating `rules` on a series. `found` has the open alarms and all that started since `start`."""
+    """The result of evaluating `rules` on a series. Times are ordered times.
+
+    `found` has the open alarms, and those that lasted until a rule's time in `starts`, or else `start`, or longer.
+    Alarms that had ended by a rule's time in `settled` must stay as they are.
+    """
 
     device: str
     reading: str
     rules: list[AlarmRule]
-    start: datetime | None
+    start: datetime
+    starts: Mapping[str, datetime]
+    settled: Mapping[str, datetime]
     found: list[Occurrence]
+    is_edit: bool = False
 
 
-class _NormalRange(NamedTuple):
-    """A set of rules, and the range of values in which none of them is triggered."""
-
-    alarms: list[AlarmRule]
-    low: float
-    high: float
-
-    @classmethod
-    def from_rules(cls, alarms: list[AlarmRule]) -> _NormalRange:
-        if any(rule.registered for rule in alarms):
-            return cls(alarms, math.inf, -math.inf)
-        low = max((rule.below for rule in alarms if rule.below is not None), default=-math.inf)
-        return cls(alarms, low, min((rule.above for rule in alarms if rule.above is not None), default=math.inf))
+class _Progress(msgspec.Struct):
+    evaluated_at: datetime
+    """The ordered time of the last evaluation."""
+    present: Moment | None = None
+    """The latest time up to which all received rows are known to be in the lake."""
 
 
 class ThresholdEvaluator:
-    """Evaluates threshold rules. Call `set_rules()` before any other method.
+    """Evaluates threshold rules. Call `set_rules()` before `evaluate()`.
 
-    It resumes from the `stored` state. Without one, it starts with the rows received from `start` on.
+    It resumes from the `stored` state. For a backtest, it starts with the rows received from `backtest_since` on, and
+    includes imported ones.
     """
 
-    def __init__(self, stored: Mapping[tuple[str, str], StateEntries], start: datetime) -> None:
+    def __init__(
+        self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline, backtest_since: datetime | None = None
+    ) -> None:
+        self._timeline = timeline
         self._rows = IncrementalReader("readings", stored["judge", "seq"])
-        self._start: datetime = start
+        self._values = ValueReader(timeline, with_history=backtest_since is not None)
+        self._edits = EditDetector(stored)
+        self._edit: Edit | None = None
+        self._start: datetime = backtest_since or timeline.now - _FIRST_RUN_LOOKBACK
         series = [msgspec.msgpack.decode(value, type=SeriesState) for value in stored["limits", "series"].values()]
         if stored_start := stored["limits", "start"].get("start"):
             self._start = msgspec.msgpack.decode(stored_start)
         else:
             series = [*_load_legacy_series(stored["judge", "key"])]
+        self._is_first = not (backtest_since or stored_start or stored["judge", "seq"])
         self._series = {(item.device, item.reading): item for item in series}
-        self._changed = set[_Key]() if stored_start else {*self._series}
-        self._committed_until: datetime | None = None
+        self._changed = set[SeriesKey]() if stored_start else {*self._series}
+        progress = stored["limits", "progress"].get("progress")
+        self._progress = msgspec.msgpack.decode(progress, type=_Progress) if progress else _Progress(self._start)
+        self._deadlines: dict[SeriesKey, datetime] = {}
 
-    def set_rules(self, alarms: Iterable[AlarmRule], device_details: DeviceDetails) -> None:
+    @property
+    def last_seqs(self) -> Mapping[tuple[str | None, int], int]:
+        """The last seq that has been read of each device and epoch."""
+        return self._rows.last_seqs
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether there is unsaved state that could not be rebuilt from the readings after a crash."""
+        return self._edits.is_changed
+
+    def set_rules(self, alarms: Iterable[AlarmRule], device_details: DeviceDetails, registered: Iterable[str]) -> None:
         """Switch to these rules and registry values, and drop the state of rules that no longer apply."""
         self._device_details = device_details
         self._rules_by_reading = defaultdict[str, dict[DeviceFilter, list[AlarmRule]]](dict)
-        threshold_rules = [alarm for alarm in alarms if alarm.kind == "limit"]
-        for alarm in threshold_rules:
-            self._rules_by_reading[alarm.reading].setdefault(alarm.watches, []).append(alarm)
+        rules = [alarm for alarm in alarms if alarm.kind == "limit"]
+        for rule in rules:
+            self._rules_by_reading[rule.reading].setdefault(rule.watches, []).append(rule)
         self._range_by_reading = {
-            name: _NormalRange.from_rules([rule for group in by_filter.values() for rule in group])
+            name: SeriesRules.from_rules([rule for group in by_filter.values() for rule in group])
             for name, by_filter in self._rules_by_reading.items()
         }
-        self._held_readings = {alarm.reading for alarm in threshold_rules if alarm.holds}
-        self._range_by_series: dict[_Key, _NormalRange] = {}
+        self._rules_by_series: dict[SeriesKey, SeriesRules] = {}
+        self._edit = self._edits.compare(rules, device_details, registered)
+        if self._is_first and (holding := {rule.name: rule for rule in rules if rule.holds}):
+            self._edit = Edit(holding, holding, None, {})  # Their values may be older than the first rows to be read.
+        self._is_first = False
         for key, series in self._series.items():
-            for name in (
-                series.runs.keys() - {alarm.name for alarm in self._get_normal_range(key).alarms} if series.runs else ()
-            ):
-                del series.runs[name]
-                self._changed.add(key)
+            if series.is_active:
+                for name in series.runs.keys() - {rule.name for rule in self._get_rules(key).alarms}:
+                    del series.runs[name]
+                    self._changed.add(key)
+        self._deadlines = {
+            key: datetime_from_us(0)
+            for key, series in self._series.items()
+            if series.is_active and self._get_rules(key).timed
+        }
 
-    def _get_normal_range(self, key: _Key) -> _NormalRange:
-        if key not in self._range_by_series:
+    def _get_rules(self, key: SeriesKey) -> SeriesRules:
+        if key not in self._rules_by_series:
             details = self._device_details(key[0])
             matching = [
                 alarms for watches, alarms in self._rules_by_reading[key[1]].items() if watches(key[0], details)
             ]
-            self._range_by_series[key] = _NormalRange.from_rules(
+            self._rules_by_series[key] = SeriesRules.from_rules(
                 [alarm.with_device_thresholds(details) for alarms in matching for alarm in alarms]
             )
-        return self._range_by_series[key]
+        return self._rules_by_series[key]
 
     def evaluate(self, snapshot: Snapshot, committed_until: datetime | None) -> Iterator[SeriesEvaluation]:
-        """Evaluate the new readings, and yield a result for each series whose alarms may have changed.
+        """Yield a result for each series whose alarms may have changed.
 
         `snapshot` contains every row received before `committed_until`, which is None if that time is unknown.
         """
-        starts = {
-            key: self._series.setdefault(key, SeriesState(*key)).rewind(at)
-            for key, at in self._find_affected_series(snapshot).items()
-        }
-        ended = self._evaluate_series(snapshot, starts) if starts else {}
-        self._committed_until = committed_until or self._committed_until
-        for key, series in self._series.items() if self._held_readings else ():
-            if (
-                series.runs
-                and self._committed_until
-                and series.hold_last_value(self._get_normal_range(key).alarms, self._committed_until)
-            ):
-                ended.setdefault(key, [])
-        self._changed.update(ended)
-        for key, closed in ended.items():
-            alarms = self._get_normal_range(key).alarms
-            yield SeriesEvaluation(
-                *key, alarms, starts.get(key), [*closed, *self._series[key].list_open_alarms(alarms)]
-            )
+        era = self._timeline.era
+        first_times = self._find_affected_series(snapshot)
+        if self._edit is not None:
+            yield from self._apply_edit(snapshot, self._edit, first_times)
+            self._edit = None
+        self._progress.evaluated_at = self._timeline.ordered
+        due = []
+        if committed_until is not None:
+            present = self._progress.present = Moment(committed_until + era.back, era)
+            due = [key for key, at in self._deadlines.items() if at <= present.at and key not in first_times]
+        evaluations = {key: self._begin_evaluation(key, first_times.get(key)) for key in (*first_times, *due)}
+        starts = {key: evaluations[key].start for key in first_times}
+        for key, values in self._values.read(snapshot, {key: at - era.back for key, at in starts.items()}):
+            series, rules, start = self._series[key], self._get_rules(key), starts[key]
+            for time_us, value, received_us, value_era in values:
+                if (series.is_active or not rules.low <= value <= rules.high) and (
+                    at := datetime_from_us(time_us)
+                ) >= start:
+                    evaluations[key].found.extend(
+                        series.evaluate(rules, at, value, datetime_from_us(received_us), value_era)
+                    )
+        for key, evaluation in evaluations.items():
+            evaluation.found.extend(self._project(key))
+            yield evaluation
 
-    def _find_affected_series(self, snapshot: Snapshot) -> dict[_Key, datetime]:
+    def _begin_evaluation(self, key: SeriesKey, first: datetime | None) -> SeriesEvaluation:
+        """Prepare the series for new values from `first` on, if there are any. Return an evaluation without results."""
+        series = self._series.get(key) or self._series.setdefault(key, SeriesState(*key))
+        start = first and series.rewind(first)
+        if start is None or series.is_active:
+            start = series.spans[-1][1] + _MICROSECOND
+        # A projection may have ended a run at a time before the last value.
+        starts = {name: run.since + _MICROSECOND for name, run in series.runs.items()}
+        return SeriesEvaluation(*key, self._get_rules(key).alarms, start, starts, series.settled, [])
+
+    def _project(self, key: SeriesKey) -> list[Occurrence]:
+        self._changed.add(key)
+        found, deadline = self._series[key].project(self._get_rules(key), self._progress.present)
+        if deadline is None:
+            self._deadlines.pop(key, None)
+        else:
+            self._deadlines[key] = deadline
+        return found
+
+    def _find_affected_series(self, snapshot: Snapshot) -> dict[SeriesKey, datetime]:
         """Return the series whose new values may change an alarm, with the earliest new time of each."""
-        first_times: dict[_Key, datetime] = {}
+        first_times: dict[SeriesKey, datetime] = {}
+        timeline = self._timeline
+        if self._start > timeline.now:  # The clock was set back.
+            self._start = timeline.now - _FIRST_RUN_LOOKBACK
         if not self._range_by_reading:
             return first_times
         tail = f"""AND r.name IN ({", ".join(map(quote_literal, self._range_by_reading))})
-            AND r.device IS NOT NULL AND NOT isnan(r.value)
+            AND r.device IS NOT NULL AND {self._values.condition}
             AND r.received_at >= {quote_literal(self._start.isoformat())}::TIMESTAMPTZ GROUP BY ALL"""
         for batch in self._rows.select_new(snapshot, _SUMMARY_COLUMNS, tail):
             self._rows.mark_read(batch)
-            self._start = max(self._start, pc.max(batch["received"]).as_py() - _PARTITION_LAG_MAX)
-            for device, name, first_us, low, high in zip(
-                *(column.to_pylist() for column in batch.columns[:5]), strict=True
-            ):
+            newest = min(pc.max(batch["received"]).as_py(), timeline.now)
+            self._start = max(self._start, newest - _PARTITION_LAG_MAX)
+            columns = (column.to_pylist() for column in batch.columns[:5])
+            for index, (device, name, first_us, low, high) in enumerate(zip(*columns, strict=True)):
                 key = device, name
-                normal = self._range_by_reading[name]
-                if low < normal.low or high > normal.high:
-                    normal = self._get_normal_range(key)
+                rules = self._range_by_reading[name]
+                if low < rules.low or high > rules.high:
+                    rules = self._get_rules(key)
                 series = self._series.get(key)
-                if (
-                    low < normal.low
-                    or high > normal.high
-                    or (series and (series.runs or series.is_late(datetime_from_us(first_us))))
-                ):
-                    first_times[key] = min(datetime_from_us(first_us), first_times.get(key, datetime_from_us(first_us)))
+                is_beyond = low < rules.low or high > rules.high
+                if not is_beyond and series is None:
+                    continue
+                first = datetime_from_us(first_us)
+                if timeline.has_steps:
+                    # The rows may be from both sides of a step. Starting too early does no harm.
+                    first += min(timeline.find_era(at).back for at in (first, batch["received"][index].as_py()))
+                if is_beyond or (series and (series.is_active or series.is_late(first))):
+                    first_times[key] = min(first, first_times.get(key, first))
         return first_times
 
-    def _evaluate_series(self, snapshot: Snapshot, starts: Mapping[_Key, datetime]) -> dict[_Key, list[Occurrence]]:
-        """Feed each series its values from its start time on. Return the alarms that these values end, by series."""
-        start_rows = pa.Table.from_pylist(
-            [{"device": key[0], "name": key[1], "start": at} for key, at in starts.items()]
-        )
-        oldest = min(starts.values()) - _CLOCK_AHEAD_MAX
-        readings = snapshot.relation("readings", [("received_at", ">=", oldest)])
-        relations = [readings, Relation("wanted", _START_COLUMNS, None, rows=start_rows)]
-        ended: dict[_Key, list[Occurrence]] = {key: [] for key in starts}
-        for batch in stream_query_batches(relations, _VALUES, [oldest]):
-            for row in iter_row_dicts(batch):
-                key = row["device"], row["name"]
-                series = self._series[key]
-                normal = self._get_normal_range(key)
-                if series.runs or not normal.low <= row["value"] <= normal.high:
-                    ended[key] += series.evaluate(normal.alarms, row["time"], row["value"])
-                    series.received = row["received_at"]
-        return ended
+    def _apply_edit(
+        self, snapshot: Snapshot, edit: Edit, first_times: dict[SeriesKey, datetime]
+    ) -> Iterator[SeriesEvaluation]:
+        """Replay the changed rules over the values from before the edit. Later ones are noted in `first_times`."""
+        readings = {rule.reading for rule in edit.rules.values()}
+        period = _HELD_VALUE_AGE_MAX if any(rule.holds for rule in edit.rules.values()) else _VALUE_AGE_MAX
+        summaries = self._values.summarize(snapshot, readings, edit.devices, period)
+        changed: dict[SeriesKey, list[AlarmRule]] = {}
+        replays: dict[SeriesKey, SeriesRules] = {}
+        starts: dict[SeriesKey, datetime] = {}
+        for key in dict.fromkeys([*summaries, *(key for key in self._series if key[1] in readings)]):
+            alarms = [rule for rule in self._get_rules(key).alarms if edit.affects(rule, key[0])]
+            if alarms and (plan := self._plan_replay(key, alarms, summaries.get(key))):
+                replays[key], starts[key] = plan
+            if alarms and (key in starts or key in self._series):
+                changed[key] = alarms
+        replayed = {key: SeriesState(*key) for key in changed}
+        last_times: dict[SeriesKey, datetime] = {}
+        for key, values in self._values.read(snapshot, starts):
+            series, rules = replayed[key], replays[key]
+            for time_us, value, received_us, era in values:
+                at, received = datetime_from_us(time_us), datetime_from_us(received_us)
+                if received > self._progress.evaluated_at:
+                    first_times[key] = min(at, first_times.get(key, at))
+                    continue
+                last_times[key] = at
+                if series.is_active or not rules.low <= value <= rules.high:
+                    series.evaluate(rules, at, value, received, era)
+        for key, alarms in changed.items():
+            yield self._finish_replay(key, alarms, replayed[key], last_times.get(key))
+
+    def _plan_replay(
+        self, key: SeriesKey, alarms: list[AlarmRule], summary: SeriesSummary | None
+    ) -> tuple[SeriesRules, datetime] | None:
+        """Return the rules to replay on a series and the wall time to start at, or None if none of them can hold."""
+        series, now = self._series.get(key), self._timeline.now
+        starts = []
+        if series is not None and series.is_active:
+            starts.append(series.spans[-1][0] - self._timeline.era.back)
+        elif summary is not None and summary.received < now - _VALUE_AGE_MAX:
+            alarms = [rule for rule in alarms if rule.holds]
+        rules = SeriesRules.from_rules(alarms)
+        if summary is not None and (summary.low < rules.low or summary.high > rules.high):
+            delay = timedelta(seconds=max(rule.hold_s + rule.ends_after_s for rule in alarms))
+            starts += [summary.recent, min(summary.last, now) - delay - _REPLAY_PERIOD]
+        return (rules, min(starts)) if starts else None
+
+    def _finish_replay(
+        self, key: SeriesKey, alarms: list[AlarmRule], replayed: SeriesState, last: datetime | None
+    ) -> SeriesEvaluation:
+        series = self._series.setdefault(key, SeriesState(*key))
+        series.replace_runs(alarms, replayed)
+        names = {rule.name for rule in alarms}
+        found = [occurrence for occurrence in self._project(key) if occurrence.alarm.name in names]
+        times = [last, series.projected_until, *(end for _, end in series.spans)]
+        settled = max(filter(None, times), default=datetime_from_us(0))
+        watching = {rule.name for rule in self._get_rules(key).alarms}
+        series.settled = {name: at for name, at in series.settled.items() if name in watching}
+        series.settled |= dict.fromkeys(names, settled)
+        opened = [occurrence for occurrence in found if occurrence.until is None]
+        return SeriesEvaluation(*key, alarms, settled, {}, series.settled, opened, is_edit=True)
 
     def take_changes(self) -> dict[str, StateEntries]:
         """Return the state that has changed since the last call, by step name."""
         changed, self._changed = self._changed, set()
         encode = msgspec.msgpack.encode
-        series_entries = {f"series {msgspec.json.encode(key).decode()}": encode(self._series[key]) for key in changed}
-        return {"judge": self._rows.pop_changes(), "limits": {**series_entries, "start": encode(self._start)}}
+        entries = {f"series {msgspec.json.encode(key).decode()}": encode(self._series[key]) for key in changed}
+        entries |= {"start": encode(self._start), "progress": encode(self._progress)}
+        return {"judge": self._rows.pop_changes(), "limits": entries, "edits": self._edits.take_changes()}
 
 
 def _load_legacy_series(entries: StateEntries) -> Iterator[SeriesState]:

@@ -4,6 +4,8 @@ Each evaluation is compared with the stored alarms. Every change (raised, ended,
 alarm's receivers. An alarm is retracted ("taken back") when late rows show that it should not have been raised. An
 alarm that has already ended when it is detected produces a single event.
 
+An alarm that a user has closed keeps following its condition in silence, so that no new one is raised until that ends.
+
 Guarantees: the caller stores `take_changes()` in the same transaction as the notifications for `events`.
 
 Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
@@ -14,16 +16,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
+from typing import Any
 
 import msgspec
 import pyarrow as pa
 
+from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 
 from .config import AlarmConfig
 from .config_types import DeviceDetails, sanitize_field
-from .occurrence import AlarmKey, Occurrence, format_alarm_time
-from .table import ALARMS, MESSAGES, SCHEMA
+from .occurrence import NOT_WATCHED, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
+from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 from .threshold_rules import SeriesEvaluation
 
 __all__ = ["AlarmRecord", "AlarmTracker"]
@@ -39,6 +43,7 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     `subject` names the alarm in later notifications. `told` lists its receivers, one per line.
     `alarm` is its number, `kind` is `AlarmRule.kind`, and `state` is "raised", "ended" or "taken back".
     `confirmation_told` is true once the receivers have been notified that a user acknowledged it.
+    `condition_since` and `condition_until` are the period in which its condition held, with `Occurrence.offset` added.
     """
 
     alarm: int
@@ -58,6 +63,10 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     bound: float | None = None
     reason: str | None = None
     confirmation_told: bool = False
+    condition_since: datetime
+    condition_until: datetime | None = None
+    closed_by: str | None = None
+    changed_at: datetime | None = None
 
     @property
     def key(self) -> AlarmKey:
@@ -73,6 +82,8 @@ class AlarmTracker:
 
     def __init__(self, snapshot: Snapshot, first_run_at: datetime, now: datetime) -> None:
         self.open: dict[AlarmKey, AlarmRecord] = {}
+        self.closed: dict[AlarmKey, AlarmRecord] = {}
+        """The alarms that users have closed, and whose condition still holds."""
         self.muted: dict[AlarmKey, datetime] = {}
         self.events: list[tuple[AlarmRecord, str, str]] = []
         """The changes that need a notification, as tuples of alarm, event name and text."""
@@ -81,10 +92,11 @@ class AlarmTracker:
         self._changed: set[AlarmRecord] = set()
         self._last_number = 0
         if ALARMS in snapshot.tables:
-            sql = f"""FROM {ALARMS} QUALIFY state = 'raised' OR changed_at > ? OR alarm = max(alarm) OVER ()
-                ORDER BY alarm"""
+            is_closed = "closed_by IS NOT NULL AND condition_until IS NULL" if _has_closed_by(snapshot) else "false"
+            sql = f"""FROM {ALARMS} QUALIFY state = 'raised' OR {is_closed} OR changed_at > ?
+                OR alarm = max(alarm) OVER () ORDER BY alarm"""
             for row in snapshot.query(sql, [now - HISTORY_PERIOD]).dicts():
-                self._add(msgspec.convert(row, AlarmRecord))
+                self._add(_to_record(row))
         elif MESSAGES in snapshot.tables:
             self._changed = {self._add(entry) for entry in _load_legacy_alarms(snapshot)}
 
@@ -92,6 +104,8 @@ class AlarmTracker:
         self._last_number = entry.alarm
         if entry.state == "raised":
             self.open[entry.key] = entry
+        elif entry.condition_until is None:
+            self.closed[entry.key] = entry
         if entry.kind == "limit":
             self._by_series[entry.device, entry.reading].append(entry)
         return entry
@@ -100,7 +114,7 @@ class AlarmTracker:
         """Switch to these rules and registry values, and end the open alarms that they no longer cover."""
         self._rules = rules
         self._device_details = device_details
-        for entry in [alarm for alarm in self.open.values() if alarm.kind != "own"]:
+        for entry in [alarm for alarm in self._list_holding() if alarm.kind != "own"]:
             rule = rules.alarms.get(entry.rule)
             same = rule is not None and rule.kind == entry.kind and rule.reading in ("", entry.reading)
             if (
@@ -108,13 +122,27 @@ class AlarmTracker:
                 or not same
                 or (entry.device and not rule.watches(entry.device, device_details(entry.device)))
             ):
-                self._end(entry, now, "it is not watched any more")
+                self._end(entry, now, NOT_WATCHED)
 
-    def list_open(self, kind: str) -> list[Occurrence]:
-        """Return the open alarms of one kind of rule."""
+    def _list_holding(self) -> list[AlarmRecord]:
+        return [*self.open.values(), *self.closed.values()]
+
+    def is_holding(self, key: AlarmKey) -> bool:
+        """Return True if there is an alarm for `key` whose condition has not ended, even if a user has closed it."""
+        return key in self.open or key in self.closed
+
+    def list_holding(self, kind: str) -> list[Occurrence]:
+        """Return the alarms of one kind of rule whose condition has not ended."""
         return [
-            Occurrence(self._rules.alarms[rule], device, reading, entry.since, site=site)
-            for (rule, device, site, reading), entry in self.open.items()
+            Occurrence(
+                self._rules.alarms[entry.rule],
+                entry.device,
+                entry.reading,
+                entry.since,
+                site=entry.key[2],
+                offset=entry.condition_since - entry.since,
+            )
+            for entry in self._list_holding()
             if entry.kind == kind
         ]
 
@@ -122,60 +150,76 @@ class AlarmTracker:
         """Apply the evaluation of a series. An alarm whose start or end has moved keeps its number.
 
         Stored alarms in the evaluated period are matched with the occurrences found. Those without a match are
-        retracted, and occurrences without a match become new alarms.
+        retracted, or ended if the cause is an edit. Occurrences without a match become new alarms.
         """
+
+        def is_settled(rule: str, until: datetime | None) -> bool:
+            return until is not None and rule in evaluation.settled and until <= evaluation.settled[rule]
+
+        def is_past(occurrence: Occurrence) -> bool:
+            return is_settled(occurrence.alarm.name, _get_period(occurrence)[1])
+
         history = self._by_series[evaluation.device, evaluation.reading]
-        rules = {rule.name for rule in evaluation.rules}
         history[:] = [
             record
             for record in history
-            if record.state != "taken back" and now - (record.until or now) < HISTORY_PERIOD
+            if record.state != "taken back" and now - (record.condition_until or now) < HISTORY_PERIOD
         ]
+        rules = {rule.name for rule in evaluation.rules} if history else ()
         unmatched = defaultdict[str, list[AlarmRecord]](list)
-        for record in sorted(history, key=lambda record: record.since):
-            if record.rule in rules and (
-                record.until is None or (evaluation.start is not None and record.since >= evaluation.start)
-            ):
+        for record in sorted(history, key=lambda record: record.condition_since):
+            until, start = record.condition_until, evaluation.starts.get(record.rule, evaluation.start)
+            if record.rule in rules and (until is None or until >= start) and not is_settled(record.rule, until):
                 unmatched[record.rule].append(record)
         new = []
-        for occurrence in evaluation.found:
-            entry = next(
-                (record for record in unmatched[occurrence.alarm.name] if _is_same_alarm(record, occurrence)), None
-            )
-            if entry is None:
+        for occurrence in sorted(evaluation.found, key=is_past):
+            candidates = unmatched[occurrence.alarm.name]
+            if entry := next((record for record in candidates if _is_same_alarm(record, occurrence)), None):
+                candidates.remove(entry)
+                self._move(entry, occurrence)
+            elif not is_past(occurrence):
                 new.append(occurrence)
-                continue
-            unmatched[entry.rule].remove(entry)
-            if (entry.since, entry.until) != (occurrence.since, occurrence.until):
-                self._changed.add(entry)
-                entry.since, entry.until = occurrence.since, occurrence.until
-                if entry.state == "raised" and occurrence.until is not None:
-                    self._end(entry, occurrence.until)
         for entry in (record for entries in unmatched.values() for record in entries):
-            entry.reason = "readings that came late"
-            self._close(entry, "taken back", f"Taken back, by {entry.reason}: {entry.text}")
+            if evaluation.is_edit or entry.closed_by:
+                self._end(entry, now, RULE_CHANGED)
+            else:
+                entry.reason, entry.condition_until = "readings that came late", entry.condition_since
+                self._announce_end(entry, "taken back", f"Taken back, by {entry.reason}: {entry.text}")
         for occurrence in new:
             self._create_alarm(occurrence, now)
 
+    def _move(self, entry: AlarmRecord, occurrence: Occurrence) -> None:
+        """Give an alarm the period of `occurrence`."""
+        if (entry.condition_since, entry.condition_until) == _get_period(occurrence):
+            return
+        self._changed.add(entry)
+        entry.condition_since, entry.condition_until = _get_period(occurrence)
+        if entry.state == "raised" or not entry.closed_by:
+            entry.since, entry.until = occurrence.since, occurrence.until
+        if occurrence.until is not None:
+            self._end(entry, occurrence.until, occurrence.reason)
+
     def update_kind(self, kind: str, current: Iterable[Occurrence], now: datetime) -> None:
         """Apply the evaluation of a kind of rule. `current` must hold all its open alarms and those that just ended."""
-        unmatched = {key: entry for key, entry in self.open.items() if entry.kind == kind}
+        unmatched = {entry.key: entry for entry in self._list_holding() if entry.kind == kind}
         for occurrence in sorted(current, key=lambda item: item.until is None):
             entry = unmatched.pop(occurrence.key, None)
             if entry is None and occurrence.until is None:
                 self._create_alarm(occurrence, now)
             elif entry is not None and occurrence.until is not None:
-                self._end(entry, occurrence.until)
+                self._end(entry, occurrence.until, occurrence.reason)
         for entry in unmatched.values():
-            self._end(entry, now, "it is not expected any more" if kind == "silence" else None)
+            self._end(entry, now)
 
     def _create_alarm(self, occurrence: Occurrence, now: datetime) -> None:
-        if now - (occurrence.until or now) >= HISTORY_PERIOD:
+        age = now - (occurrence.until or now)
+        if age >= HISTORY_PERIOD:
             return  # It may be in the table already, and is too old to be matched.
         rule = occurrence.alarm
         details = self._device_details(occurrence.device)
         text, subject = occurrence.format_texts(details, self._rules.zone)
-        should_notify = occurrence.until is None or occurrence.until >= max(self._first_run_at, now - _NOTIFY_AGE_MAX)
+        condition_since, condition_until = _get_period(occurrence)
+        should_notify = condition_until is None or (condition_until >= self._first_run_at and age <= _NOTIFY_AGE_MAX)
         entry = AlarmRecord(
             alarm=self._last_number + 1,
             state="ended" if occurrence.until else "raised",
@@ -191,19 +235,30 @@ class AlarmTracker:
             value=occurrence.value,
             bound=occurrence.bound,
             told="\n".join(rule.to) if should_notify else "",
+            condition_since=condition_since,
+            condition_until=condition_until,
         )
         self._changed.add(self._add(entry))
         if occurrence.until is None:
             self.events.append((entry, "raised", text))
         else:
-            self._end(entry, occurrence.until)
+            self._announce_over(entry, occurrence.until, occurrence.reason)
 
     def _end(self, entry: AlarmRecord, until: datetime, reason: str | None = None) -> None:
-        entry.until, entry.reason = until, reason
-        period = " to ".join(format_alarm_time(at, self._rules.zone) for at in (entry.since, until))
-        self._close(entry, "ended", f"Over: {entry.subject}, {period}" + (f" ({reason})" if reason else ""))
+        """Record that the alarm's condition no longer holds, and end the alarm if it is open."""
+        entry.condition_until = entry.condition_until or entry.condition_since
+        self._changed.add(entry)
+        if entry.state == "raised":
+            self._announce_over(entry, until, reason)
+        elif self.closed.get(entry.key) is entry:
+            del self.closed[entry.key]
 
-    def _close(self, entry: AlarmRecord, state: str, text: str) -> None:
+    def _announce_over(self, entry: AlarmRecord, until: datetime, reason: str | None) -> None:
+        entry.until, entry.reason = max(until, entry.since), reason
+        period = " to ".join(format_alarm_time(at, self._rules.zone) for at in (entry.since, entry.until))
+        self._announce_end(entry, "ended", f"Over: {entry.subject}, {period}" + (f" ({reason})" if reason else ""))
+
+    def _announce_end(self, entry: AlarmRecord, state: str, text: str) -> None:
         if self.open.get(entry.key) is entry:
             del self.open[entry.key]
         entry.state = state
@@ -211,33 +266,60 @@ class AlarmTracker:
         self.events.append((entry, state, text))
 
     def load_user_actions(self, snapshot: Snapshot, now: datetime) -> None:
-        """Apply the acknowledgements and mutes that users have written to the alarms table."""
-        sql = f"FROM {ALARMS} WHERE muted_until > ? OR (state = 'raised' AND confirmed IS NOT NULL)"
+        """Apply what users have written to the alarms table: acknowledgements, mutes, and requests to close."""
+        is_closed = "closed_by IS NOT NULL" if _has_closed_by(snapshot) else "false"
+        sql = f"FROM {ALARMS} WHERE muted_until > ? OR (state = 'raised' AND (confirmed IS NOT NULL OR {is_closed}))"
         self.muted = {}
-        for row in snapshot.query(sql, [now]).dicts():
-            key = msgspec.convert(row, AlarmRecord).key
+        # This runs after each commit of the service. `snapshot.query()` would start a new DuckDB instance each time.
+        for row in snapshot.query_with([], sql, [ALARMS], QueryLimits(), [now]).dicts():
+            key = _to_record(row).key
             if row["muted_until"] is not None:
-                self.muted[key] = row["muted_until"]
+                self.muted[key] = max(row["muted_until"], self.muted.get(key, row["muted_until"]))
             entry = self.open.get(key)
-            if row["confirmed"] and entry is not None and entry.alarm == row["alarm"] and not entry.confirmation_told:
+            if entry is None or entry.alarm != row["alarm"]:
+                continue
+            if row["confirmed"] and not entry.confirmation_told:
                 entry.confirmation_told = True
                 self._changed.add(entry)
                 self.events.append(
                     (entry, "confirmed", f"Confirmed by {sanitize_field(row['confirmed_by'])}: {entry.subject}")
                 )
+            if row.get("closed_by"):
+                entry.closed_by = row["closed_by"]
+                self.closed[key] = entry
+                self._announce_over(entry, row["closed"], f"closed by {sanitize_field(row['closed_by'])}")
 
     def take_changes(self, now: datetime) -> dict[str, pa.Table]:
         """Return the rows of the alarms that have changed since the last call, by table."""
-        rows = [{**msgspec.structs.asdict(entry), "changed_at": now} for entry in self._changed]
+        for entry in self._changed:
+            entry.changed_at = get_change_time(entry.changed_at, now)
+        rows = [*map(msgspec.structs.asdict, self._changed)]
         self._changed = set()
         return {ALARMS: pa.Table.from_pylist(rows, SCHEMA)} if rows else {}
 
 
+def _has_closed_by(snapshot: Snapshot) -> bool:
+    """Return False for a table that only older versions have written."""
+    return any(column.name == "closed_by" for column in snapshot.columns(ALARMS))
+
+
+def _to_record(row: dict[str, Any]) -> AlarmRecord:
+    if row.get("condition_since") is None:  # An older version wrote the row.
+        until = None if row["state"] == "raised" else row["until"] or row["since"]
+        row = {**row, "condition_since": row["since"], "condition_until": until}
+    return msgspec.convert(row, AlarmRecord)
+
+
+def _get_period(occurrence: Occurrence) -> tuple[datetime, datetime | None]:
+    return occurrence.since + occurrence.offset, occurrence.until and occurrence.until + occurrence.offset
+
+
 def _is_same_alarm(entry: AlarmRecord, occurrence: Occurrence) -> bool:
     """Return True if the two periods overlap. An alarm that has ended is never reopened."""
-    if occurrence.until is None:
-        return entry.until is None
-    return entry.since <= occurrence.until and occurrence.since <= (entry.until or occurrence.since)
+    since, until = _get_period(occurrence)
+    if until is None:
+        return entry.condition_until is None
+    return entry.condition_since <= until and since <= (entry.condition_until or since)
 
 
 def _load_legacy_alarms(snapshot: Snapshot) -> Iterator[AlarmRecord]:
@@ -247,4 +329,6 @@ def _load_legacy_alarms(snapshot: Snapshot) -> Iterator[AlarmRecord]:
             QUALIFY made_at = max(made_at) OVER (PARTITION BY split_part(message, '-', 1), receiver))
         WHERE event = 'raised' GROUP BY ALL ORDER BY since"""  # noqa: S608 - a constant
     for number, row in enumerate(snapshot.query(sql).dicts(), start=1):
-        yield AlarmRecord(alarm=number, kind="limit" if row["reading"] else "silence", **row)
+        yield AlarmRecord(
+            alarm=number, kind="limit" if row["reading"] else "silence", condition_since=row["since"], **row
+        )

@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import threading
+from collections import defaultdict
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -18,6 +19,7 @@ import pytest
 import lake
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
+from edgewater.system.clock import ManualClock
 from edgewater_server.alarms import delivery_queue
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.no_data_rules import NoDataEvaluator
@@ -26,6 +28,7 @@ from edgewater_server.alarms.receivers import mqtt
 from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import MESSAGES
+from edgewater_server.alarms.timeline import Timeline
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
@@ -130,7 +133,7 @@ class SynchronousAlarmService(AlarmService):
                 export._due_s = 0.0
         super().run_once()
         self._sender.wait(DEADLINE_S)
-        self._sender.collect_outcomes(self._outbox, self._advance_clock())
+        self._sender.collect_outcomes(self._outbox, self._timeline.now)
         self._commit_changes(everything=False)
 
 
@@ -201,6 +204,10 @@ class TestThresholdRules:
         assert list(stack.process.rules.alarms) == ["hot"]
 
 
+def make_no_data_evaluator() -> NoDataEvaluator:
+    return NoDataEvaluator(defaultdict(dict), Timeline(ManualClock(0)))
+
+
 class NoDataSetup:
     """A no-data rule with a timeout of ten minutes, evaluated against a fake status document."""
 
@@ -209,7 +216,7 @@ class NoDataSetup:
         file.write_text(SILENT + ME.format("x"))
         self.rules = AlarmConfig(file)
         self.sites = sites or {}
-        self.silences = NoDataEvaluator()
+        self.silences = make_no_data_evaluator()
         self.not_listed = 0
 
     def evaluate(self, at: float, bridge: str = "running", **seen: float) -> list[tuple[str, bool]]:
@@ -263,7 +270,7 @@ class TestNoDataRules:
         watched = NoDataSetup(tmp_path, {"new": ""})
         assert watched.evaluate(1000, a=1000) == []
         assert watched.evaluate(1610, a=1600) == [("new", False)]
-        watched.silences = NoDataEvaluator([])
+        watched.silences = make_no_data_evaluator()
         assert watched.evaluate(1620, a=1600) == []
 
     def test_end_of_an_alarm_is_notified_after_a_restart(

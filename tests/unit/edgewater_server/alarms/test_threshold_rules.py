@@ -15,7 +15,6 @@ import pytest
 from edgewater.cli.main import main
 from edgewater_server.alarms import service
 from edgewater_server.alarms.config import AlarmConfig
-from edgewater_server.alarms.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.schedules import WeeklySchedule
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.reader import observe_stack
@@ -30,6 +29,7 @@ from tests.unit.edgewater_server.alarms.test_service import (
     SILENT,
     AlarmSetup,
     SynchronousAlarmService,
+    make_no_data_evaluator,
     readings,
 )
 
@@ -93,7 +93,7 @@ def test_alarms_match_the_model_for_any_arrival_order_and_restarts(tmp_path, see
         ('above = 80\nfor = "10s"\nholds = true', (90, 0), ["ended"]),
         ('falls = 5\nwithin = "1h"', (10, 20, 14), ["raised"]),
         ('rises = 5\nwithin = "1h"', (20, 10, 14), []),
-        ('rises = 5\nwithin = "1m"', (10, 20), []),
+        ('rises = 5\nwithin = "1m"', (10, *[20] * 7), []),
     ],
 )
 def test_each_condition_produces_the_expected_alarm_states(tmp_path, condition, values, states) -> None:
@@ -147,8 +147,8 @@ def test_query_and_table_rules_raise_once_across_a_restart_and_report_errors(tmp
     stack.start_service().run_once()
     assert [text.partition(",")[0] for text in stack.texts()] == [
         "boiler-1 70 {name}",
-        "new: worn",
         "Over: boiler-1 70 {name}",
+        "new: worn",
     ]
 
 
@@ -189,7 +189,7 @@ def test_no_data_rule_covers_more_devices_than_the_status_lists(tmp_path) -> Non
     """
     file, run_dir, first_s = tmp_path / "edgewater.toml", str(tmp_path / "run"), time.time() - 4000
     file.write_text(RULE + 'silent = "usual"\ntogether = "label.hall"\n' + ME.format("x"))
-    names, silences = [f"{hall}-{number}" for hall in "ab" for number in range(700)], NoDataEvaluator()
+    names, silences = [f"{hall}-{number}" for hall in "ab" for number in range(700)], make_no_data_evaluator()
     (tmp_path / "run/all-devices").mkdir(parents=True)
     for at_s, heard in ((first_s, names), (time.time(), names[701:])):
         devices = PresenceTracker(10_000)

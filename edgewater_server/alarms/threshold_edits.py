@@ -1,0 +1,104 @@
+"""Find the threshold rules whose meaning for a device has changed, by an edit of the settings or of the registry.
+
+The rules and registry values of the last evaluation are stored, so an edit while the service is stopped is found too.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+
+import msgspec
+
+from lake.devices.registry import ALL_DEVICES
+from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
+
+from .config_types import AlarmRule, DeviceDetails
+
+__all__ = ["Edit", "EditDetector"]
+
+_Registry = dict[str, dict[str, str]]
+
+
+@dataclass(frozen=True, slots=True)
+class Edit:
+    """The difference between two versions of the rules and the registry."""
+
+    rules: Mapping[str, AlarmRule]
+    """The rules that may have changed for some device, by name."""
+    edited: Collection[str]
+    """The names of those that are new or have changed themselves."""
+    devices: Collection[str] | None
+    """The devices that may be affected, or None for all."""
+    previous: _Registry
+
+    def affects(self, rule: AlarmRule, device: str) -> bool:
+        """Return True if `rule`, which watches `device` and has its thresholds filled in, is new or changed for it."""
+        if rule.name in self.edited or rule.name not in self.rules:
+            return rule.name in self.edited
+        details = self.previous.get(device, self.previous.get(ALL_DEVICES, {}))
+        before = self.rules[rule.name].with_device_thresholds(details)
+        return not rule.watches(device, details) or (before.above, before.below) != (rule.above, rule.below)
+
+
+class EditDetector:
+    """Compares each version of the threshold rules with the previous one."""
+
+    def __init__(self, stored: Mapping[tuple[str, str], StateEntries]) -> None:
+        digests = stored["edits", "rules"].get("rules")
+        self._digests: dict[str, str] | None = None if digests is None else msgspec.msgpack.decode(digests)
+        self._registry: _Registry = {
+            name.removeprefix("device "): msgspec.msgpack.decode(value)
+            for name, value in stored["edits", "device"].items()
+        }
+        self._changes: StateEntries = {}
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether there is a version that is not stored yet."""
+        return bool(self._changes)
+
+    def compare(self, rules: list[AlarmRule], device_details: DeviceDetails, registered: Iterable[str]) -> Edit | None:
+        """Switch to this version. Return the edit, or None if nothing has changed or there is no previous version."""
+        digests = {rule.name: _digest_condition(rule) for rule in rules}
+        keys = {key for rule in rules for key in _list_registry_keys(rule)}
+        registry = {
+            device: {key: value for key, value in device_details(device).items() if key in keys}
+            for device in ({ALL_DEVICES, *registered} if keys else ())
+        }
+        previous_digests, previous = self._digests, self._registry
+        self._digests, self._registry = digests, registry
+        if digests != previous_digests:
+            self._changes["rules"] = msgspec.msgpack.encode(digests)
+        devices = set()
+        for device in {*registry, *previous}:
+            values = registry.get(device)
+            if values != previous.get(device):
+                self._changes[f"device {device}"] = TOMBSTONE if values is None else msgspec.msgpack.encode(values)
+            if registry.get(device, registry.get(ALL_DEVICES)) != previous.get(device, previous.get(ALL_DEVICES)):
+                devices.add(device)
+        if previous_digests is None:
+            return None
+        edited = {name for name, digest in digests.items() if previous_digests.get(name) != digest}
+        changed = {rule.name: rule for rule in rules if rule.name in edited or (devices and _list_registry_keys(rule))}
+        if not changed:
+            return None
+        return Edit(changed, edited, None if edited or ALL_DEVICES in devices else devices, previous)
+
+    def take_changes(self) -> StateEntries:
+        """Return the entries that have changed since the last call."""
+        changes, self._changes = self._changes, {}
+        return changes
+
+
+def _list_registry_keys(rule: AlarmRule) -> list[str]:
+    filters = [key for key, _ in rule.watches.patterns if key != "device"]
+    return [*filters, *(f"{rule.reading}.{name}" for name in rule.registered)]
+
+
+def _digest_condition(rule: AlarmRule) -> str:
+    """Return a hash of the settings that decide when the rule's alarms are open."""
+    limits = rule.above, rule.below, rule.registered, rule.ends_below, rule.ends_above
+    timing = rule.times, rule.holds, rule.hold_s, rule.ends_after_s, rule.hours and rule.hours.describe()
+    return hashlib.sha256(msgspec.json.encode((rule.reading, rule.watches.patterns, limits, timing))).hexdigest()[:16]
