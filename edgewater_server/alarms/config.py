@@ -60,8 +60,6 @@ class AlarmConfig:
         top = TomlTable(document, document.tables, None)
         receiver_tables = top.table("to")
         alarms = top.tables("alarms", _KEYS)
-        if not (alarms or "results" in top or "home_assistant" in top):
-            raise SettingsError(f"{file} has no [[alarms]] table; see docs/alarms.md for an example")
         if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
         self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))

@@ -98,6 +98,8 @@ class AlarmService:
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._timeline = Timeline(self._clock)
         self._file_version = file_version(locate(file))
+        self._empty_version: object = None
+        self._empty_until_s = 0.0
         self.rules = AlarmConfig(file)
         self._config_error = ""
         self._is_loaded = False
@@ -302,6 +304,11 @@ class AlarmService:
         version = file_version(locate(self._file))
         if version == self._file_version:
             return False
+        if version != self._empty_version and _is_empty(locate(self._file)):
+            # An editor may be writing the file. Zero rules would end every alarm, so look again in a moment.
+            self._empty_version, self._empty_until_s = version, self._clock.monotonic_s() + INTERVAL_S
+        if version == self._empty_version and self._clock.monotonic_s() < self._empty_until_s:
+            return False
         self._file_version = version
         try:
             self.rules = AlarmConfig(self._file)
@@ -351,6 +358,13 @@ class AlarmService:
             self._calls.collect_results(self._timeline.now)
             self._sender.collect_outcomes(self._outbox, self._timeline.now)
             self._commit_changes(everything=True)
+
+
+def _is_empty(file: Path) -> bool:
+    try:
+        return not file.stat().st_size
+    except OSError:
+        return False  # Loading the file reports the error.
 
 
 def run_alarms(file: Path, directory: Path, run_dir: Path | None) -> int:

@@ -18,6 +18,7 @@
 Every request that changes something is a POST below /api/do/:
 
     POST /api/do/confirm, mute  acknowledge or mute {"alarm": number}
+    POST /api/do/close          end {"alarm": number} although its condition holds
     POST /api/do/register       update the device registry: {"device": ..., "values": {"site": ...}}
     POST /api/do/file           reserve space for an upload, {"name": ..., "bytes": ...}; returns {"id": ...}
     POST /api/do/file/ID        upload the file and start its preview
@@ -88,7 +89,7 @@ class ConsoleApp:
             Route("/api/alarms", self._get_alarms),
             *(
                 Route(f"/api/do/{action}", self._post_change, methods=["POST"])
-                for action in ("confirm", "mute", "register")
+                for action in ("confirm", "mute", "close", "register")
             ),
             Route("/api/calls", self._get_calls),
             Route("/api/jobs", self._get_jobs),

@@ -1,4 +1,4 @@
-"""Apply changes made in the console: acknowledge or mute an alarm, or edit the device registry."""
+"""Apply changes made in the console: acknowledge, mute or close an alarm, or edit the device registry."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
-from edgewater_server.alarms.table import acknowledge_alarm, mute_alarm
+from edgewater_server.alarms.table import acknowledge_alarm, close_alarm, mute_alarm
 from edgewater_server.status.reader import open_stack_lake
 from lake.devices.registry import update_registry
 
@@ -25,7 +25,7 @@ class _ChangeRequest(msgspec.Struct):
 
 
 def apply_change(directory: Path, action: str, body: bytes, user: str) -> None:
-    """Apply "confirm", "mute" or "register" with the JSON in `body`. Raise RejectError if that is invalid."""
+    """Apply "confirm", "mute", "close" or "register" with the JSON in `body`. Raise RejectError if that is invalid."""
     try:
         request = msgspec.json.decode(body, type=_ChangeRequest)
     except DECODE_ERRORS as error:
@@ -35,6 +35,8 @@ def apply_change(directory: Path, action: str, body: bytes, user: str) -> None:
             acknowledge_alarm(lake, request.alarm, user)
         elif action == "mute":
             mute_alarm(lake, request.alarm, _MUTE_DURATION_S)
+        elif action == "close":
+            close_alarm(lake, request.alarm, user)
         elif request.device:
             update_registry(lake, {request.device: request.values}, datetime.now(UTC))
         else:

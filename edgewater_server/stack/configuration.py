@@ -18,10 +18,12 @@ from edgewater.settings.loading import get_accepted_names, load_settings
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 
-__all__ = ["ALARM_TABLES", "StackConfig", "as_environment"]
+__all__ = ["ALARM_SETTINGS", "ALARM_TABLES", "StackConfig", "as_environment"]
 
 ALARM_TABLES = ("alarms", "results", "home_assistant")
 """The alarms service is started if the file has one of these tables."""
+ALARM_SETTINGS = (*ALARM_TABLES, "alarm", "mail", "to")
+"""All tables that the alarms service reads."""
 _SERVICE_SECTIONS = ("mqtt", "log", "bridge", "worker", "mapping", "agent")
 _EMBEDDED_LOG_MESSAGE = (
     "`edgewater up` runs a log of its own; remove this setting, or run the services separately with your Kafka "
@@ -71,6 +73,11 @@ class StackConfig:
     def has_alarms(self) -> bool:
         """Whether the file has alarm rules, result exports or Home Assistant settings."""
         return any(self._tables.get(name) for name in ALARM_TABLES)
+
+    @property
+    def has_alarm_settings(self) -> bool:
+        """Whether the file has anything for the alarms service, if only a receiver."""
+        return any(name in self._tables for name in ALARM_SETTINGS)
 
     @property
     def has_mapping_broker(self) -> bool:

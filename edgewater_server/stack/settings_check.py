@@ -46,7 +46,7 @@ def check_file(file: Path) -> None:
         from stream_jobs.mappings.config import load_mappings
 
         load_mappings(file)
-    if configuration.has_alarms:
+    if configuration.has_alarm_settings:
         from edgewater_server.alarms.config import AlarmConfig
 
         AlarmConfig(file)

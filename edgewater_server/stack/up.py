@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib.util
+import os
 import socket
 import sqlite3
 import sys
@@ -34,6 +35,7 @@ from edgewater_server.stack.gateway_service import start_gateway
 from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
 from edgewater_server.status.service_logs import format_log_line
 from edgewater_server.supervisor import SLOW_START_NOTICE_S
+from lake.stores.paths import TABLES
 
 from .auto_reload import AutoReloader
 from .configuration import StackConfig
@@ -54,6 +56,8 @@ _POLL_INTERVAL_S = 0.2
 _INTERRUPTED = 130
 _FAILURE_CHARACTERS_MAX = 500
 _REQUIRED_PACKAGES = ("amqtt", "kafka", "faust", "pyarrow", "deltalake", "duckdb")
+_ALARMS_TABLE = "edgewater_alarms"
+"""Repeated here because `alarms.table` imports pyarrow, which this process does not need."""
 _INGESTION = ("mqtt", "log", "bridge", "worker")
 """The services that rows from any device pass through. Once `up` runs, no other service can end it."""
 _DEFAULT_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
@@ -178,7 +182,7 @@ class UpCommand:
         for line in self._configuration.unused_files(options.directory):
             self._log_event(f"warning: {line}")
         if options.config is not None:
-            self._reloader.watch(SettingsFile(options.config, stack.supervisor))
+            self._reloader.watch(SettingsFile(options.config, stack.supervisor, self._start_alarms_later))
         if not is_loopback(self._http_host):
             self._log_event(
                 f"warning: listening on {self._http_host}: HTTP functions have no authentication, so any machine that "
@@ -236,7 +240,7 @@ class UpCommand:
     def _start_jobs_mapping_and_alarms(self) -> None:
         options = self.options
         stack = self._stack
-        if options.jobs or self._configuration.has_alarms:
+        if options.jobs or self._needs_alarms():
             stack.supervisor.wait_ready("worker", START_TIMEOUT_S)  # The default worker creates the lake.
         names = name_job_workers(options.jobs)
         for name, file in zip(names, options.jobs, strict=True):
@@ -265,10 +269,19 @@ class UpCommand:
         if self._configuration.has_mappings:
             names.append("mapping")
             stack.start_mapping("mapping")
-        if self._configuration.has_alarms:
+        if self._needs_alarms():
             names.append("alarms")
             stack.start_alarms("alarms")
         return names
+
+    def _needs_alarms(self) -> bool:
+        """Return True if there are rules, or if the lake may have open alarms of rules that have been removed."""
+        had_alarms = os.path.isdir(Path(self._stack.lake, TABLES, _ALARMS_TABLE))
+        return self._configuration.has_alarms or (had_alarms and self.options.config is not None)
+
+    def _start_alarms_later(self) -> None:
+        self._stack.start_alarms("alarms")
+        self._stack.supervisor.services["alarms"].needed = False
 
     def _choose_port(self, protocol: str, requested: int | None, saved_ports: Mapping[str, int]) -> int:
         """Return the port for "mqtt" or "http", or 0 for any free port."""

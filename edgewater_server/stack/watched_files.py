@@ -10,7 +10,7 @@ import os
 import sys
 import tomllib
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +23,7 @@ from edgewater.text.editor_encodings import decode_edited_file
 from edgewater_server.status.raw_values import as_mappings
 from edgewater_server.supervisor import Supervisor
 
-from .configuration import ALARM_TABLES
+from .configuration import ALARM_SETTINGS, ALARM_TABLES
 
 __all__ = ["FunctionFile", "JobFile", "SettingsFile", "Version", "WatchedFile", "write_copies"]
 
@@ -32,7 +32,7 @@ Version = Mapping[Path, bytes | None]
 
 FILE_BYTES_MAX = 4 * MIB
 """No loader accepts a larger file."""
-_RELOADED_TABLES = {"alarms": (*ALARM_TABLES, "alarm", "mail", "to"), "gateway": ("calls",)}
+_RELOADED_TABLES = {"alarms": ALARM_SETTINGS, "gateway": ("calls",)}
 """The tables of a settings file that a running service reloads, by service."""
 
 
@@ -163,10 +163,13 @@ class SettingsFile(WatchedFile):
 
     The alarms process and the gateway reload their rules. All other settings stay as they were when `up` started, also
     for a service that is restarted: the services must agree on them, and a check cannot tell whether they work.
+    `start_alarms` is called when the file gets its first rule.
     """
 
-    def __init__(self, path: Path, supervisor: Supervisor) -> None:
+    def __init__(self, path: Path, supervisor: Supervisor, start_alarms: Callable[[], None]) -> None:
         super().__init__(path, supervisor, tuple(_RELOADED_TABLES))
+        self._start_alarms = start_alarms
+        self._needs_alarms = False
         self._first_tables: Mapping[str, Any] = {}
 
     def read(self) -> Version:
@@ -184,6 +187,7 @@ class SettingsFile(WatchedFile):
         write_copies(self._supervisor.copies_dir, version)
 
     def store(self, version: Version) -> None:
+        self._needs_alarms = "alarms" in self._reloading_services(version)
         for service in self._reloading_services(version):
             write_copies(self._supervisor.copies_dir / service, version)
 
@@ -192,6 +196,8 @@ class SettingsFile(WatchedFile):
 
     def reload(self) -> None:
         """The alarms process and the gateway notice by themselves that their copy has changed."""
+        if self._needs_alarms and "alarms" not in self._supervisor.services:
+            self._start_alarms()
 
     def restart_warning(self, version: Version) -> str:
         tables = self._parse_tables(version[self.path])
@@ -204,10 +210,10 @@ class SettingsFile(WatchedFile):
         return f"restart `edgewater up` to apply the changes to {', '.join(changes)}" if changes else ""
 
     def _reloading_services(self, version: Version) -> list[str]:
-        """Return the running services that can take their rules from `version`. The alarms process needs a rule."""
+        """Return the services that take their rules from `version`: those that run, and alarms if it has a rule."""
         has_alarms = any(map(self._parse_tables(version[self.path]).get, ALARM_TABLES))
         return [
-            name for name in self.services if name in self._supervisor.services and (name != "alarms" or has_alarms)
+            name for name in self.services if name in self._supervisor.services or (name == "alarms" and has_alarms)
         ]
 
     def _parse_tables(self, content: bytes | None) -> Mapping[str, Any]:

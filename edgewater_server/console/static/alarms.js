@@ -12,6 +12,7 @@ let tab = Object.hasOwn(TABS, requestedTab) ? requestedTab : "open";
 const equivalentCommand = (verb, alarm) => `edgewater alarms ${verb === "confirm" ? "ack" : verb} ${alarm.alarm}${dirOption()}`;
 const actionButton = (alarm, verb, name, done) => h("button.plain", { type: "button", "aria-label": `${name} alarm ${alarm.alarm}`,
   onclick: () => submit(verb, { alarm: alarm.alarm }).then(() => { showToast(done, equivalentCommand(verb, alarm)); draw(); }, (error) => showToast(error.message)) }, name);
+const closeButton = (alarm) => actionButton(alarm, "close", "Close", "Closed until its condition returns");
 function alarmLink(alarm) {
   const href = alarm.device ? deviceUrl(alarm.device) : alarm.site ? "devices.html?q=" + encodeURIComponent(alarm.site) : "./";
   return h("span.line", {}, alarm.state === "raised" && mark(alarm.severity === "critical" ? "bad" : "warn"), h("a", { href }, safeText(alarm.text)));
@@ -29,8 +30,8 @@ async function draw() {
     { head: "No.", tight: true, cell: (alarm) => String(alarm.alarm) }, { head: "Alarm", slot: "a", cell: alarmLink }, { head: "Site", cell: (alarm) => safeText(alarm.site) },
     { head: "Since", tight: true, slot: "b", cell: (alarm) => when(Date.parse(alarm.since)) },
     { head: "Notified", slot: "c", cell: (alarm) => h("span.soft", {}, phone("notified "), safeText(alarm.told || "nobody"), Date.parse(alarm.muted_until) > now() && ", muted") },
-    { open: { name: "Actions", num: true, slot: "d", cell: (alarm) => role === "change" && h("span.bar", {}, actionButton(alarm, "confirm", "Acknowledge", "Acknowledged"), actionButton(alarm, "mute", "Mute", "Muted for 8 hours")) },
-      confirmed: { head: "Acknowledged by", slot: "d", cell: (alarm) => [safeText(alarm.confirmed_by), alarm.note && [": ", safeText(alarm.note)]] },
+    { open: { name: "Actions", num: true, slot: "d", cell: (alarm) => role === "change" && h("span.bar", {}, actionButton(alarm, "confirm", "Acknowledge", "Acknowledged"), actionButton(alarm, "mute", "Mute", "Muted for 8 hours"), closeButton(alarm)) },
+      confirmed: { head: "Acknowledged by", slot: "d", cell: (alarm) => h("span.bar", {}, h("span", {}, safeText(alarm.confirmed_by), alarm.note && [": ", safeText(alarm.note)]), role === "change" && closeButton(alarm)) },
       ended: { head: "Duration", slot: "d", cell: (alarm) => (alarm.state === "ended" ? span(Date.parse(alarm.until) - Date.parse(alarm.since)) : "retracted") } }[tab],
   ], alarmsIn(tab), TABS[tab][2]), response.more && h("p.soft", {}, `Showing the first ${num(response.alarms.length)}. The table edgewater_alarms has all of them.`),
   role !== "change" && tab === "open" && open > 0 && command(equivalentCommand("confirm", alarmsIn("open")[0])));

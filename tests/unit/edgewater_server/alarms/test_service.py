@@ -71,7 +71,6 @@ class TestConfig:
             (SILENT.replace('silent = "10m"', 'table = "worn"'), "how long a row keeps the alarm open"),
             ('[[results]]\ntable = "t"\nto = "us"\n[to.us]\nchat = "env:X"', "us accepts alarms, not rows"),
             (HOT + HOT, "there are two alarms named 'too hot'"),
-            ("", "has no [[alarms]] table"),
             (
                 HOT + '[to.erp]\nhttp = "https://a"\nsecret = "x"',
                 "secret is in plain text, but this file gets copied and displayed; use",

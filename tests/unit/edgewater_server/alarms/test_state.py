@@ -158,6 +158,14 @@ class TestEdits:
         assert plant.send(95) == plant.wait(5 * 86_400) == []
         assert plant.edit(HELD) == ["raised"]
 
+    def test_last_rule_can_be_removed_but_a_file_that_is_empty_for_a_moment_ends_nothing(self, tmp_path) -> None:
+        plant = Plant(tmp_path, HOT)
+        assert plant.send(95) == ["raised"]
+        (tmp_path / "edgewater.toml").write_text("")
+        assert plant.wait() == plant.edit(HOT) == []
+        (tmp_path / "edgewater.toml").write_text("")
+        assert plant.wait() + plant.wait() == ["ended (it is not watched any more)"]
+
     def test_longer_timeout_ends_a_silence(self, tmp_path) -> None:
         plant = Plant(tmp_path, SILENT)
         plant.send(20)

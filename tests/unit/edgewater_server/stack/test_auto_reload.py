@@ -58,6 +58,9 @@ class FakeSupervisor(Supervisor):
         if not by_signal:
             self.services[name].failure = ""
 
+    def start_alarms(self) -> None:
+        self.services["alarms"] = Service("alarms", [])
+
     def status(self, name: str) -> dict[str, Any]:
         return {"functions": self.functions if name == "agent" else []}
 
@@ -77,7 +80,7 @@ class World:
         """Write and watch a file. Unless it is `checked` by the real, slow check, every version passes."""
         path = self.folder / name
         path.write_text(text)
-        file: WatchedFile = SettingsFile(path, self.supervisor)
+        file: WatchedFile = SettingsFile(path, self.supervisor, self.supervisor.start_alarms)
         if service:
             file = (FunctionFile if service == "agent" else JobFile)(path, self.supervisor, [service])
         if not checked:
@@ -255,14 +258,15 @@ def test_saved_settings_reload_rules_and_name_what_needs_a_restart(world: World)
 @pytest.mark.parametrize(
     ("before", "after"), [("", ALARM.format("hot")), (ALARM.format("hot"), "")], ids=["add", "drop"]
 )
-def test_first_and_last_alarm_need_a_restart(world: World, before: str, after: str) -> None:
+def test_first_and_last_alarm_take_effect_like_any_other(world: World, before: str, after: str) -> None:
     if not before:
         del world.supervisor.services["alarms"]
     path = world.watch("plant.toml", before)
     path.write_text(after)
-    world.wait("restart `edgewater up` to apply the changes to [[alarms]]")
+    world.wait("reloading it")
+    assert "alarms" in world.supervisor.services
     world.become("alarms")
-    assert TomlFile.read(path).text == before
+    assert [*AlarmConfig(path).alarms] == (["hot"] if after else [])
 
 
 def test_failing_gateway_does_not_roll_back_settings_saved_later(world: World) -> None:
@@ -284,7 +288,7 @@ def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World
     path.write_text("[[alarms\n")
     world.wait("plant.toml:1: this is not TOML")
     world.become("alarms")
-    assert AlarmConfig(path).functions["mine"]([]) == 1
+    assert AlarmConfig(path).receivers["mine"].function([]) == 1
 
 
 @pytest.mark.parametrize(
@@ -297,6 +301,7 @@ def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World
         ("[[calls]]\nsafe = true\n", "the function is missing"),
         ("[[mappings]]\nname = 'a'\npreset = 'numbr'\n", "numbr"),
         ("[[alarms]]\nname = 'a'\n", "one condition"),
+        ("[to.me]\n", "needs one of"),
     ],
 )
 def test_settings_check_finds_an_error_in_any_table(tmp_path: Path, text: str, words: str) -> None:
@@ -313,7 +318,7 @@ def test_copies_are_private_and_last_for_one_run_only(tmp_path: Path) -> None:
     watched_files.write_copies(copies / "alarms", {settings: b"left by a killed run"})
     with stack:
         assert not copies.exists()
-        AutoReloader(stack.supervisor, print).watch(SettingsFile(settings, stack.supervisor))
+        AutoReloader(stack.supervisor, print).watch(SettingsFile(settings, stack.supervisor, print))
         with pytest.raises(StopError, match="in use"), Stack(tmp_path):
             pass
         assert [stat.S_IMODE(path.stat().st_mode) for path in (copies, *copies.iterdir())] == [0o700, 0o600]

@@ -1,0 +1,22 @@
+"""Test the changes that the console makes to alarms."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pyarrow as pa
+
+from edgewater_server.alarms.table import ALARMS, SCHEMA, list_alarms
+from edgewater_server.console.write_api import apply_change
+from lake.commits import open_commits
+
+
+def test_closed_alarm_is_listed_as_ended_even_if_the_service_is_not_running(tmp_path) -> None:
+    now = datetime.now(UTC)
+    with open_commits(tmp_path / "lake", create=True) as lake:
+        row = {"alarm": 1, "changed_at": now, "state": "raised", "told": ""}
+        lake.write({ALARMS: pa.Table.from_pylist([row], SCHEMA)})
+    apply_change(tmp_path, "close", b'{"alarm": 1}', "anna")
+    with open_commits(tmp_path / "lake") as lake:
+        (alarm,) = list_alarms(lake.snapshot(), now)
+    assert (alarm["state"], alarm["reason"]) == ("ended", "closed by anna")
