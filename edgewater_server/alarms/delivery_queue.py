@@ -132,6 +132,8 @@ class NotificationSender:
         self._clock = clock
         self._start = start
         self._queues: dict[Destination, _Queue] = {}
+        self._made_s: dict[str, float] = {}
+        """When each waiting alarm message was made, by id. This outlasts a reload of the outbox."""
         self.problems: dict[str, tuple[datetime, str]] = {}
 
     def has_unblocked_messages(self, outbox: NotificationOutbox) -> bool:
@@ -231,17 +233,20 @@ class NotificationSender:
 
     def send_due(self, outbox: NotificationOutbox, tracker: AlarmTracker, now: datetime) -> None:
         """Start an attempt for each idle destination that has messages due."""
-        now_s = self._clock.monotonic_s()
         book = outbox.book
         list_lit_topics = functools.cache(lambda: _list_lit_topics(outbox, tracker))
+        self._made_s = {
+            message.id: self._made_s.get(message.id, self._to_monotonic(message.made_at, now))
+            for waiting in outbox.waiting.values()
+            for message in waiting.values()
+            if message.through is None
+        }
+        now_s = self._clock.monotonic_s()
         pending = [destination for destination, waiting in outbox.waiting.items() if waiting]
         # Messages that are about to be moved, after a receiver was renamed, must not be overtaken.
         blocked = {key for old in pending if book.resolve(old) != [old] for key in (old, *book.resolve(old))}
         for destination in pending:
             queue = self._get_queue(destination, outbox, now)
-            for message in outbox.waiting[destination].values():
-                if message.made_s is None:
-                    message.made_s = self._to_monotonic(message.made_at, now)
             if destination in blocked or queue.attempt is not None:
                 continue
             receiver, waiting = book[destination], outbox.waiting[destination]
@@ -251,11 +256,18 @@ class NotificationSender:
             # Alarms go before exported rows, because there may be many rows.
             messages = sorted(waiting.values(), key=lambda message: (message.through is not None, message.position))
             due = _select_due(receiver, queue, messages, tracker, now, now_s)
+            if receiver.is_person and due and now_s - self._made_s[due[0].id] < BATCH_DELAY_S:
+                continue
+            old_ids = {message.id for message in due if now_s - self._made_s.get(message.id, now_s) > receiver.keep_s}
             is_removed = not book.is_current(destination)
-            for message, reason in _find_obsolete(receiver, queue, due, list_lit_topics, now_s, is_removed=is_removed):
+            for message, reason in _find_obsolete(
+                receiver, queue, due, list_lit_topics, old_ids, is_removed=is_removed
+            ):
                 outbox.record_outcome(message, reason, now)
             if due := _hold_back_refused(receiver, queue, [message for message in due if message.id in waiting], now_s):
                 queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
+                for message in queue.attempt.messages:
+                    message.is_untried = False
                 self._start(queue.attempt)
 
 
@@ -285,25 +297,20 @@ def _set_reason(destination: Destination, retry: _Retry, reason: str) -> None:
 def _select_due(
     receiver: Receiver, queue: _Queue, waiting: list[Notification], tracker: AlarmTracker, now: datetime, now_s: float
 ) -> list[Notification]:
-    """Return the messages that may be sent now, given rate limits, quiet hours, mutes and the batching delay."""
+    """Return the messages that may be sent now, given rate limits, quiet hours and mutes."""
     has_allowance = {
         critical: queue.is_below_rate_limit(receiver.per_hour, now_s, critical=critical) for critical in (True, False)
     }
     if not receiver.is_person:
         return waiting if has_allowance[False] else []
     is_quiet = receiver.quiet is not None and now in receiver.quiet
-    due = [
+    return [
         message
         for message in waiting
         if has_allowance[message.is_critical]
         and (message.is_critical or not is_quiet)
         and tracker.muted.get(message.key, now) <= now
     ]
-    return due if due and _get_age_s(due[0], now_s) >= BATCH_DELAY_S else []
-
-
-def _get_age_s(message: Notification, now_s: float) -> float:
-    return 0.0 if message.made_s is None else now_s - message.made_s
 
 
 def _find_obsolete(
@@ -311,32 +318,28 @@ def _find_obsolete(
     queue: _Queue,
     due: list[Notification],
     list_lit_topics: Callable[[], set[tuple[str, str]]],
-    now_s: float,
+    old_ids: set[str],
     *,
     is_removed: bool,
 ) -> list[tuple[Notification, str]]:
-    """Return the messages that no longer need to be sent, each with the reason."""
+    """Return the messages that no longer need to be sent, each with the reason. `old_ids` are older than `keep`."""
     obsolete = []
     alarms = [message for message in due if message.through is None]
     starts = {message.number: message for message in alarms if message.number and message.fields["event"] == "raised"}
     ends = {message.number: message for message in alarms if message.number and message.is_end}
     # A failure from before a restart does not count, because the destination may work again.
     failure = queue.failure if queue.failure is not None and queue.failure.count else None
-
-    def is_old(message: Notification) -> bool:
-        return _get_age_s(message, now_s) > receiver.keep_s
-
     for message in alarms:
         start, end = starts.get(message.number), ends.get(message.number)
         refusal = queue.refusals.get(message.id)
         problem = refusal or failure or (start and queue.refusals.get(start.id))
         # The end is still owed to a destination that has had the start, and to a lamp that another alarm switched on.
-        is_unheard = start is not None and is_old(start) and not (receiver.over and message.is_end)
-        if end is not None and problem and (is_unheard or ((refusal or is_removed) and is_old(end))):
+        is_unheard = start is not None and start.id in old_ids and not (receiver.over and message.is_end)
+        if end is not None and problem and (is_unheard or ((refusal or is_removed) and end.id in old_ids)):
             obsolete.append((message, f"dropped, over and too old: {problem.reason}"))
         elif end is not None and refusal and message.fields["event"] == "confirmed":
             obsolete.append((message, f"dropped, over: {refusal.reason}"))
-        elif receiver.is_person and start is not None and end is not None and end.fields["event"] == "taken back":
+        elif receiver.is_person and start and start.is_untried and end and end.fields["event"] == "taken back":
             obsolete.append((message, "taken back before it was sent"))
         elif receiver.is_person and message is start and end is not None:
             obsolete.append((message, "over before it was sent"))

@@ -16,13 +16,16 @@ import re
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 
+from edgewater.errors import RejectError
 from edgewater.system.atomic_files import Sync, open_replacement
 
 from .config_types import SECRET_PREFIXES, Receiver
+from .schedules import WeeklySchedule
 
 __all__ = ["DESTINATIONS_FILE", "Destination", "DestinationBook", "split_receiver"]
 
@@ -70,6 +73,11 @@ def _get_address(settings: Receiver) -> object:
     return settings.kind, settings.places, settings.server, bool(settings.over)
 
 
+def _decode_schedule(_: type, value: Any) -> WeeklySchedule:
+    texts, zone = value
+    return WeeklySchedule(texts, ZoneInfo(zone))
+
+
 class DestinationBook:
     """The current destinations, and the removed ones that alarms still need. They are stored in `file`."""
 
@@ -81,11 +89,11 @@ class DestinationBook:
         self._stored = b""
         try:
             self._stored = file.read_bytes()
-            for entry in msgspec.json.decode(self._stored, type=list[_Entry]):
+            for entry in msgspec.json.decode(self._stored, type=list[_Entry], dec_hook=_decode_schedule):
                 self._entries[Destination(entry.settings.name, entry.label)] = entry
         except FileNotFoundError:
             pass
-        except (OSError, msgspec.DecodeError) as error:
+        except (OSError, msgspec.DecodeError, RejectError, ZoneInfoNotFoundError) as error:
             _log.warning("%s cannot be read: %s; %s", file, error, _WITHOUT_FILE)
 
     def set_receivers(self, receivers: Mapping[str, Receiver]) -> None:
@@ -114,9 +122,10 @@ class DestinationBook:
     def _store(self) -> None:
         content = msgspec.json.encode(
             [
-                _Entry(entry.label, replace(entry.settings, function=None, quiet=None), entry.is_original)
+                _Entry(entry.label, replace(entry.settings, function=None), entry.is_original)
                 for entry in self._entries.values()
-            ]
+            ],
+            enc_hook=lambda schedule: [schedule.texts, str(schedule.zone)],
         )
         if content == self._stored:
             return

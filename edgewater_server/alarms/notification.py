@@ -61,8 +61,8 @@ class Notification:
     failed_at: datetime | None = None
     position: int = 0
     """The place of an alarm's message in the order of sending. `made_at` goes back when the clock is set back."""
-    made_s: float | None = None
-    """`made_at` on the sender's monotonic clock."""
+    is_untried: bool = False
+    """True if the message certainly has not arrived. That is unknown after any attempt, and after a restart."""
 
     @property
     def key(self) -> AlarmKey:

@@ -127,7 +127,10 @@ class NotificationOutbox:
             made_at = now + timedelta(microseconds=order)
             self._last_position += 1
             for destination in self._list_destinations(entry):
-                self._store(Notification(message_id, destination, made_at, fields, position=self._last_position))
+                message = Notification(
+                    message_id, destination, made_at, fields, position=self._last_position, is_untried=True
+                )
+                self._store(message)
 
     def _list_destinations(self, entry: AlarmRecord) -> list[Destination]:
         if (alarm := self._alarms.get(str(entry.alarm))) is not None:

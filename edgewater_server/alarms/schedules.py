@@ -25,10 +25,11 @@ class WeeklySchedule:
     """
 
     def __init__(self, texts: Iterable[str], zone: tzinfo) -> None:
-        self._zone = zone
+        self.texts = tuple(texts)
+        self.zone = zone
         self._spans: list[tuple[int, int]] = []
         """The start of each span as a minute of the week, and its length in minutes."""
-        for text in texts:
+        for text in self.texts:
             match = _SCHEDULE_PATTERN.fullmatch(text.lower().replace(" ", ""))
             if match is None or not match[0]:
                 raise RejectError(
@@ -44,7 +45,7 @@ class WeeklySchedule:
         return any((minute - start) % _WEEK_MINUTES < minutes for start, minutes in self._spans)
 
     def _get_minute_of_week(self, at: datetime) -> int:
-        local = at.astimezone(self._zone)
+        local = at.astimezone(self.zone)
         return local.weekday() * _DAY_MINUTES + local.hour * 60 + local.minute
 
     def list_changes(self, start: datetime, end: datetime) -> list[tuple[datetime, bool]]:
@@ -62,14 +63,14 @@ class WeeklySchedule:
         edges = (edge for start, minutes in self._spans for edge in (start, start + minutes))
         step = min((edge - minute - 1) % _WEEK_MINUTES + 1 for edge in edges)
         # Daylight saving time may begin or end in between.
-        offset = at.astimezone(self._zone).utcoffset()
-        while step > 1 and (at + timedelta(minutes=step)).astimezone(self._zone).utcoffset() != offset:
+        offset = at.astimezone(self.zone).utcoffset()
+        while step > 1 and (at + timedelta(minutes=step)).astimezone(self.zone).utcoffset() != offset:
             step //= 2
         return at + timedelta(minutes=step)
 
     def describe(self) -> str:
         """Return a string that is equal for equal schedules."""
-        return f"{self._zone} {sorted(self._spans)}"
+        return f"{self.zone} {sorted(self._spans)}"
 
 
 def _parse_minute_of_day(text: str) -> int:

@@ -25,6 +25,7 @@ from lake.commits import open_commits
 A, B, C = (f"https://{host}.example/hush" for host in "abc")
 DAY_S = 86_400
 MAIL = '[mail]\nserver = "mail.example"\nfrom = "alarms@plant.example"\n'
+PERSON = f'{MAIL}[to.me]\nmail = "me@plant.example"\n'
 
 
 def hook(*urls: str, name: str = "me") -> str:
@@ -85,14 +86,14 @@ class World:
     def start(self, device: str = "oven", to: str = "me") -> None:
         record = self._records[device] = AlarmRecord(
             alarm=len(self._records) + 1, rule="hot", kind="limit", severity="warning", device=device, site="",
-            reading="t", text="hot", subject="hot", since=self.now, told=to,
+            reading="t", text="hot", subject="hot", since=self.now, condition_since=self.now, told=to,
         )  # fmt: skip
         self.tracker.open[record.key] = record
         self._notify(record)
 
-    def end(self, device: str = "oven") -> None:
+    def end(self, device: str = "oven", state: str = "ended") -> None:
         record = self.tracker.open.pop(self._records[device].key)
-        record.state = "ended"
+        record.state = state
         self._notify(record)
 
     def _notify(self, record) -> None:
@@ -232,16 +233,56 @@ def test_end_also_goes_to_the_new_url_if_the_old_one_no_longer_works(tmp_path, c
 
 
 def test_batch_delay_and_order_survive_a_clock_that_is_set_back(tmp_path, change) -> None:
-    receivers = f'{MAIL}[to.me]\nmail = "me@plant.example"\n'
-    world = World(tmp_path, receivers)
+    world = World(tmp_path, PERSON)
     world.start("oven")
     world.clock.jump(-3600)
     world.start("pump")
-    change(world, receivers)
+    change(world, PERSON)
     world.run()
     assert world.arrived == []
     world.run(BATCH_DELAY_S)
     assert [device for _, device, _ in world.arrived] == ["oven", "pump"]
+
+
+@pytest.mark.slow
+def test_reload_after_a_clock_step_does_not_age_a_message(tmp_path) -> None:
+    world = World(tmp_path, hook(A))
+    world.down[A] = 0
+    world.start()
+    world.end()
+    world.clock.jump(2 * DAY_S)
+    sender = world.sender
+    world.restart(hook(A))
+    world.sender, world.down = sender, {}
+    world.run(300)
+    assert world.events_at(A) == ["raised", "ended"]
+
+
+@pytest.mark.parametrize(("waited_s", "events"), [(0, []), (BATCH_DELAY_S, ["taken back"])])
+def test_person_gets_a_retraction_only_if_the_start_may_have_arrived(tmp_path, waited_s, events) -> None:
+    world = World(tmp_path, PERSON)
+    world.down["me@plant.example"] = 0
+    world.start()
+    world.run(waited_s)
+    world.end(state="taken back")
+    world.down.clear()
+    world.run(300)
+    assert world.events_at("me@plant.example") == events
+
+
+@pytest.mark.slow
+def test_removed_person_gets_the_end_after_their_quiet_hours(tmp_path) -> None:
+    world = World(tmp_path, PERSON + 'quiet = "Wed"\n[alarm]\ntimezone = "UTC"\n')
+    assert f"{world.now:%a}" == "Tue"
+    world.start()
+    world.run(BATCH_DELAY_S)
+    world.clock.advance(DAY_S)
+    world.restart("")
+    world.end()
+    world.run(BATCH_DELAY_S)
+    assert world.events_at("me@plant.example") == ["raised"]
+    world.run(DAY_S)
+    assert world.events_at("me@plant.example") == ["raised", "ended"]
 
 
 @pytest.mark.slow
