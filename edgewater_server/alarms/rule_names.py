@@ -11,10 +11,9 @@ from lake.commits import Commits
 from lake.names.references import Kind, Reference, list_query_references
 from lake.names.watch import NameWatch
 
-from .calls.table import CALLS
 from .config import AlarmConfig
 from .result_export import SENT_ROWS, build_export_query
-from .table import ALARMS, MESSAGES
+from .table import ALARMS, CALLS, MESSAGES
 
 __all__ = ["RuleNameWatch", "list_rule_references"]
 

@@ -125,7 +125,7 @@ class AlarmService:
         self._queries = QueryEvaluator(stored, self._timeline, self._clock)
         self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers)
-        self._calls.load(snapshot, self.rules, read_utc(self._clock))
+        self._calls.load(snapshot, self.rules, self._tracker.open.values(), read_utc(self._clock))
         self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
         self._registry_version: object = None
         self._alarms_table_version: int | None = None

@@ -20,6 +20,7 @@ from lake.user_transactions.commit import publish_all
 
 __all__ = [
     "ALARMS",
+    "CALLS",
     "MESSAGES",
     "MOVED",
     "SCHEMA",
@@ -32,7 +33,7 @@ __all__ = [
     "mute_alarm",
 ]
 
-ALARMS, MESSAGES = "edgewater_alarms", "edgewater_messages"
+ALARMS, MESSAGES, CALLS = "edgewater_alarms", "edgewater_messages", "edgewater_calls"
 TIME = pa.timestamp("us", tz="UTC")
 LISTED_MAX = 1000
 MOVED = "moved"
@@ -81,6 +82,12 @@ def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
             # A message that is failing stays visible while later ones wait behind it.
             if key not in latest or latest[key]["answer"] or not latest[key].get("failure"):
                 latest[key] = message
+    if CALLS in snapshot.tables:
+        sql = f"FROM {CALLS} WHERE alarm::VARCHAR IN ? ORDER BY call"
+        for call in snapshot.query(sql, [["", *alarms]]).dicts():
+            latest, key = deliveries[str(call["alarm"])], (call["receiver"], "")
+            if key not in latest or call["outcome"] != "skipped":  # An end that was not needed hides no failed start.
+                latest[key] = {"answer": "sent" if call["outcome"] == "done" else call["outcome"]}
     for number, row in alarms.items():
         if row["state"] == "raised" and row.get("closed_by"):  # The service has not ended it yet, or is not running.
             row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")

@@ -39,7 +39,11 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         "--since", default="1 day", metavar="TIME", help="'3 h', '7 days', yesterday or 2026-01-01 (default: 1 day)"
     )
     try_parser = _add_subcommand(
-        commands, "try", _send_test_notification, "send a test notification to a receiver", " shift"
+        commands,
+        "try",
+        _send_test_notification,
+        "send a test notification to a receiver, or check one that calls a function",
+        " shift",
     )
     try_parser.add_argument("receiver", help="the NAME in [to.NAME]")
     run = _add_subcommand(
@@ -68,7 +72,7 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
     mute.add_argument("--for", dest="time", default="8h", help="how long (default: %(default)s); 0s unmutes")
     for command in (ack, mute):
         command.add_argument("number", type=int, help="the alarm's number, from `edgewater alarms list`")
-    for command in (backtest, run, list_parser, ack, mute):
+    for command in (backtest, try_parser, run, list_parser, ack, mute):
         command.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
 
 
@@ -92,7 +96,7 @@ def _check_rules(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.config import AlarmConfig
 
     rules = AlarmConfig(arguments.config)
-    print(f"{count_of(len(rules.alarms), 'alarm')}, {count_of(len(rules.receivers), 'receiver')}")
+    print(f"{count_of(len(rules.alarms), 'alarm')}, {count_of(len(rules.receivers | rules.calls), 'receiver')}")
     for alarm in rules.alarms.values():
         print(f"  {alarm.name}: {alarm.condition}, notifies {', '.join(alarm.to) or 'nobody'}")
     for result in rules.results:
@@ -139,12 +143,17 @@ def _parse_start_time(text: str) -> datetime:
 
 
 def _send_test_notification(arguments: argparse.Namespace) -> int:
+    from edgewater_server.alarms.calls.trial import check_call_receiver
     from edgewater_server.alarms.config import AlarmConfig
     from edgewater_server.alarms.trial import send_trial
 
     rules = AlarmConfig(arguments.config)
+    if arguments.receiver in rules.calls:
+        print(*check_call_receiver(rules.calls[arguments.receiver], rules.call_rules, arguments.dir), sep="\n")
+        return 0
     if arguments.receiver not in rules.receivers:
-        raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {', '.join(rules.receivers) or 'none'}")
+        names = ", ".join(rules.receivers | rules.calls) or "none"
+        raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {names}")
     answers = send_trial(rules.receivers[arguments.receiver])
     failures = []
     for label, failure in answers:

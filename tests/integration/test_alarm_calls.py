@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import lake
+from tests.kit.forked import run
 from tests.kit.processes import Product, edgewater
 from tests.kit.running_stack import Running
 from tests.kit.wait import until
@@ -76,6 +77,8 @@ def test_call_is_repeated_after_a_kill_only_if_it_is_safe(
     name, config, marks = f"{function}-{runs}", tmp_path / "alarms.toml", tmp_path / "marks"
     marks.touch()
     config.write_text(ALARM.format(name=name, function=function, file=marks) + CALLS)
+    for words in (("try", name), ("test",)) if runs == 0 else ():
+        assert run(edgewater("alarms", *words, "--config", config, "--dir", data)).returncode == 0
     command = edgewater("alarms", "run", "--config", config, "--dir", data)
     service = Product(tmp_path, "alarms", command, environment={"EDGEWATER_CRASH_POINT": point})
     with service:

@@ -1,4 +1,4 @@
-"""Call a function on a device when an alarm starts or ends.
+"""Call a function on a device when an alarm starts or ends. docs/control.md describes the behaviour.
 
 Calls do not use the outbox. A notification is repeated until it arrives, but a call must be neither repeated nor late.
 
@@ -6,4 +6,5 @@ receiver.py  parses a receiver with `call`
 table.py     the table of calls and their outcomes
 queue.py     decides when a call is made, repeated or abandoned
 attempt.py   makes one request to the gateway
+trial.py     `edgewater alarms try`
 """

@@ -23,20 +23,22 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from edgewater.protocol.streams import IMPORTED, READINGS
+from edgewater.protocol.streams import READINGS
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.config_types import sanitize_field
 from edgewater_server.alarms.incremental_reader import iter_row_dicts, stream_query_batches
 from edgewater_server.alarms.receivers.payloads import fill_json_template
+from edgewater_server.alarms.table import CALLS
+from edgewater_server.alarms.threshold_values import EVENT_TIME_SQL, IS_LIVE_SQL
 from edgewater_server.alarms.tracker import AlarmRecord
 from edgewater_server.gateway.call_rules import CallRule
 from lake.snapshot import Snapshot
 
 from .attempt import TIME_LEFT_S_MIN, CallAttempt, CallResult, send_call
 from .receiver import ARGUMENT_FIELDS, CallReceiver
-from .table import CALLS, CallRecord, CallTarget, build_call_rows, load_relevant_calls
+from .table import CallRecord, CallTarget, build_call_rows, load_relevant_calls
 
 __all__ = ["CallQueue"]
 
@@ -49,9 +51,8 @@ _BACKOFF = Backoff(1.0, 10.0)
 _FAILURES = ("failed", "unknown", "refused", "expired")
 _IN_PROGRESS = "no response so far"
 _STALE = "the latest reading is too old"
-_LATEST_VALUES_SQL = f"""SELECT device, name, max(least(ts, received_at)) AS latest FROM {READINGS}
-    WHERE received_at >= ? AND device IN ? AND name IN ? AND NOT isnan(value) AND function IS DISTINCT FROM '{IMPORTED}'
-    GROUP BY ALL"""  # noqa: S608 - constants
+_LATEST_VALUES_SQL = f"""SELECT device, name, max({EVENT_TIME_SQL}) AS latest FROM {READINGS} r
+    WHERE received_at >= ? AND device IN ? AND name IN ? AND NOT isnan(value) AND {IS_LIVE_SQL} GROUP BY ALL"""  # noqa: S608 - constants
 
 
 @dataclass(slots=True)
@@ -99,9 +100,12 @@ class CallQueue:
 
         threading.Thread(target=run, name="call", daemon=True).start()
 
-    def load(self, snapshot: Snapshot, rules: AlarmConfig, now: datetime) -> None:
+    def load(self, snapshot: Snapshot, rules: AlarmConfig, open_alarms: Iterable[AlarmRecord], now: datetime) -> None:
         """Restore the state from the lake. The attempts of this process continue if the lake has them."""
         records, starts = load_relevant_calls(snapshot, now - FAILURE_PERIOD)
+        # An older version may have ended an alarm. Its start must not keep later alarms from calling their end.
+        open_numbers = {entry.alarm for entry in open_alarms}
+        starts = [record for record in starts if record.alarm in open_numbers]
         self._last_number = records[-1].call if records else 0
         self._changed: set[CallRecord] = set()
         self._failures: dict[CallTarget, CallRecord] = {}

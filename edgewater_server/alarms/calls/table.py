@@ -8,12 +8,10 @@ from datetime import datetime
 import msgspec
 import pyarrow as pa
 
-from edgewater_server.alarms.table import TIME, merged_column
+from edgewater_server.alarms.table import CALLS, TIME, merged_column
 from lake.snapshot import Snapshot
 
-__all__ = ["CALLS", "CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
-
-CALLS = "edgewater_calls"
+__all__ = ["CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
 
 CallTarget = tuple[str, str]
 """A device and a function. Calls for one target are made one at a time, and a newer one supersedes an older one."""
@@ -29,8 +27,8 @@ _SCHEMA = pa.schema(
         *(merged_column(name, TIME) for name in ("measured_at", "made_at", "expires_at", "finished_at")),
     ]
 )
-_RELEVANT_SQL = f"""SELECT *, count(*) OVER (PARTITION BY alarm, receiver) = 1 AS is_open FROM {CALLS}
-    QUALIFY is_open OR finished_at IS NULL OR finished_at > ? OR call = max(call) OVER ()
+_RELEVANT_SQL = f"""SELECT *, count(*) OVER (PARTITION BY alarm, receiver) = 1 AS has_no_end FROM {CALLS}
+    QUALIFY has_no_end OR finished_at IS NULL OR finished_at > ? OR call = max(call) OVER ()
     OR call = max(call) FILTER (outcome = 'done' OR (event = 'start' AND outcome IN ('failed', 'unknown')))
         OVER (PARTITION BY device, function)
     ORDER BY call"""  # noqa: S608 - constants
@@ -75,7 +73,7 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
 
 
 def load_relevant_calls(snapshot: Snapshot, finished_after: datetime) -> tuple[list[CallRecord], list[CallRecord]]:
-    """Return the calls that affect later decisions, in order, and the start calls of the alarms that are still open.
+    """Return the calls that affect later decisions, in order, and the start calls that have no end call yet.
 
     The former are the unfinished and the recent ones, the last one, and each target's last one that changed its state.
     """
@@ -83,7 +81,7 @@ def load_relevant_calls(snapshot: Snapshot, finished_after: datetime) -> tuple[l
         return [], []
     rows = snapshot.query(_RELEVANT_SQL, [finished_after]).dicts()
     records = msgspec.convert(rows, list[CallRecord])
-    return records, [record for record, row in zip(records, rows, strict=True) if row["is_open"]]
+    return records, [record for record, row in zip(records, rows, strict=True) if row["has_no_end"]]
 
 
 def build_call_rows(records: Iterable[CallRecord], changed_at: datetime) -> pa.Table:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 from collections.abc import Iterator
 from datetime import datetime, timedelta
@@ -17,8 +16,8 @@ from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.calls import queue
 from edgewater_server.alarms.calls.attempt import CallAttempt, CallResult
 from edgewater_server.alarms.calls.queue import CallQueue
-from edgewater_server.alarms.calls.table import CALLS
 from edgewater_server.alarms.config import AlarmConfig
+from edgewater_server.alarms.table import CALLS
 from edgewater_server.alarms.tracker import AlarmRecord
 from lake.commits import Commits, open_commits
 from lake.tables.schema import READINGS
@@ -43,7 +42,7 @@ class Plant:
         self.attempts: list[CallAttempt] = []
         self.rows: dict[int, dict[str, Any]] = {}
         self._unwritten: list[pa.Table] = []
-        self._numbers = itertools.count(1)
+        self._alarms: list[AlarmRecord] = []
         self.configure(VALVE)
         self.restart()
 
@@ -72,7 +71,7 @@ class Plant:
         if self._unwritten:
             self.lake.write({CALLS: pa.concat_tables(self._unwritten)})
             self._unwritten = []
-        self.queue.load(self.lake.snapshot(), self.rules, self.now)
+        self.queue.load(self.lake.snapshot(), self.rules, [item for item in self._alarms if not item.until], self.now)
 
     def _start(self, attempt: CallAttempt) -> None:
         assert [row["outcome"] for row in self.rows.values() if row["trace"] == attempt.trace] == ["unknown"]
@@ -91,9 +90,17 @@ class Plant:
         self.queue.start_attempts()
 
     def build_alarm(self, device: str = "boiler-1", ago_s: float = 0, **fields: Any) -> AlarmRecord:
-        usual = {"rule": "hot", "kind": "limit", "severity": "warning", "site": "", "reading": "temperature"}
+        usual: dict[str, Any] = {
+            "rule": "hot",
+            "kind": "limit",
+            "severity": "warning",
+            "site": "",
+            "reading": "temperature",
+        }
         usual |= {"text": "", "subject": "", "told": "valve", "since": self.now - timedelta(seconds=ago_s)}
-        return AlarmRecord(alarm=next(self._numbers), device=device, **usual | fields)
+        usual |= {"alarm": len(self._alarms) + 1, "condition_since": usual["since"]}
+        self._alarms.append(AlarmRecord(device=device, **usual | fields))
+        return self._alarms[-1]
 
     def start_alarm(self, device: str = "boiler-1", ago_s: float = 0, **fields: Any) -> AlarmRecord:
         alarm = self.build_alarm(device, ago_s, **fields)
@@ -314,6 +321,16 @@ def test_end_is_called_when_the_last_alarm_of_the_target_ends_also_after_a_resta
     plant.restart()
     plant.end_alarm(second)
     assert (plant.sent, plant.outcomes) == ([CLOSE, CLOSE, OPEN], ["done", "refused", "skipped", "unknown?"])
+
+
+def test_alarm_that_an_older_version_ended_does_not_hold_its_target(plant: Plant) -> None:
+    plant.start_alarm().until = plant.now
+    plant.respond(DONE)
+    plant.restart()
+    alarm = plant.start_alarm()
+    plant.respond(DONE)
+    plant.end_alarm(alarm)
+    assert plant.sent == [CLOSE, CLOSE, OPEN]
 
 
 @pytest.mark.parametrize(
