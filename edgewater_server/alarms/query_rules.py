@@ -160,6 +160,7 @@ class QueryEvaluator:
                     self.problems.pop(alarm.name, None)
                 except RejectError as error:
                     if is_missing_name_error(snapshot, alarm.sql, error):
+                        ended += self._apply_result(alarm, [])  # A table that does not exist has no rows.
                         self.problems.pop(alarm.name, None)
                     else:
                         self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
@@ -169,7 +170,7 @@ class QueryEvaluator:
     def _apply_result(self, alarm: AlarmRule, occurrences: list[Occurrence]) -> list[Occurrence | None]:
         steady, query = self._timeline.steady, _checksum(alarm)
         current = {occurrence.key: occurrence for occurrence in occurrences}
-        ended = []
+        ended: list[Occurrence | None] = []
         for key, occurrence in current.items():
             condition = self._conditions.get(key)
             if condition is None or condition.first_false or condition.query != query:

@@ -122,7 +122,11 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         if era.stepped > self.era.stepped:
             self.projected_until = None
         self.received, self.era = received, era
-        ended += [occurrence for alarm in rules.alarms if (occurrence := self._evaluate_rule(alarm, at, value))]
+        is_beyond = not rules.low <= value <= rules.high
+        for alarm in rules.alarms:
+            is_affected = alarm.name in self.runs or (is_beyond and alarm.get_exceeded_threshold(value) is not None)
+            if is_affected and (occurrence := self._evaluate_rule(alarm, at, value)):
+                ended.append(occurrence)
         self.held = None
         for alarm in rules.timed:
             if alarm.holds and alarm.hours and alarm.get_exceeded_threshold(value) is not None:

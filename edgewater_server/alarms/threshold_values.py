@@ -94,13 +94,12 @@ class ValueReader:
                 yield keys[index], ((row[1], row[2], row[3], era) for row in values)
 
     def _convert_times(self, device: str, rows: Iterable[tuple[int, int, float, int, int, int]]) -> Iterator[_Value]:
-        batch, era, back_us = None, Era(), 0
-        for _, time_us, value, received_us, epoch, seq in rows:
-            if batch != (batch := (received_us, epoch, seq)):
-                position = None if seq is None else ((device, epoch), seq)
-                era = self._timeline.find_era(datetime_from_us(received_us), position)
-                back_us = era.back // _MICROSECOND
-            yield time_us + back_us, value, received_us + back_us, era
+        for (received_us, epoch, seq), batch in itertools.groupby(rows, itemgetter(3, 4, 5)):
+            position = None if seq is None else ((device, epoch), seq)
+            era = self._timeline.find_era(datetime_from_us(received_us), position)
+            back_us = era.back // _MICROSECOND
+            for row in batch:
+                yield row[1] + back_us, row[2], received_us + back_us, era
 
     def summarize(
         self, snapshot: Snapshot, readings: Collection[str], devices: Collection[str] | None, period: timedelta
