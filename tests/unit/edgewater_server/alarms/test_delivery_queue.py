@@ -16,6 +16,7 @@ import pytest
 
 from edgewater import Job
 from edgewater.cli.main import main
+from edgewater.system.clock import SystemClock
 from edgewater_server.alarms import delivery_queue, result_export, service
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import mute_alarm
@@ -238,3 +239,18 @@ def test_query_tables_show_unambiguous_units_and_csv_shows_none(tmp_path, capsys
     assert "a temperature 1 K b temperature 2 F" in answer("SELECT device, name, value FROM readings ORDER BY 1")
     assert "temperature (F)" in answer("FROM wide WHERE device = 'b'")
     assert "temperature (" not in answer("FROM wide") + answer("FROM wide WHERE device = 'b'", "--format", "csv")
+
+
+def test_service_wakes_for_a_message_behind_a_finished_attempt_but_not_for_an_outcome(tmp_path) -> None:
+    stack, attempts = AlarmSetup(tmp_path, HOT.replace('"them", ', "")), []
+    (tmp_path / "run").mkdir()
+    sender = delivery_queue.NotificationSender(SystemClock(), attempts.append)
+    stack.process = AlarmService(stack.file, tmp_path, stack.lake, sender=sender)
+    send(stack, a=90)
+    send(stack, b=90)
+    assert not stack.process.has_work()
+    attempts[0].run()
+    assert stack.process.has_work()
+    stack.process.run_once()
+    attempts[1].run()
+    assert not stack.process.has_work()
