@@ -169,9 +169,11 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         """Apply the time from the last value to `until`, which the server's clock shows as `received`."""
         last, skipped = self.spans[-1][1], ZERO
         if era != self.era and self.received is not None:
-            # The series' own times contain the step only if they follow the server's clock. Arrival times tell.
-            elapsed = received - self.received - (era.forward - self.era.forward)
-            skipped = max(ZERO, min(until - last - elapsed, era.stepped - self.era.stepped))
+            # Which steps show as a gap depends on whether the device follows the server's clock. Arrival times tell.
+            back, forward = era.back - self.era.back, era.forward - self.era.forward
+            excess = (until - last) - (received - self.received - forward)
+            nearest = min((ZERO, back, forward, back + forward), key=lambda size: abs(size - excess))
+            skipped = max(ZERO, min(nearest, until - last))
             for run in self.runs.values():
                 run.skipped += skipped
                 run.skipped_over += skipped if run.over else ZERO

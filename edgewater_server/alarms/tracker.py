@@ -261,6 +261,10 @@ class AlarmTracker:
     def _announce_end(self, entry: AlarmRecord, state: str, text: str) -> None:
         if self.open.get(entry.key) is entry:
             del self.open[entry.key]
+            if entry.changed_at is None and (start := (entry, "raised", entry.text)) in self.events:
+                # It was raised in this evaluation, so it was already over when it was detected.
+                self.events.remove(start)
+                entry.told = entry.told if state == "ended" else ""
         entry.state = state
         self._changed.add(entry)
         self.events.append((entry, state, text))

@@ -1,4 +1,4 @@
-"""The commands `edgewater alarms check|test|try|run|list|ack|mute`."""
+"""The commands `edgewater alarms check|test|try|run|list|ack|mute|close`."""
 
 from __future__ import annotations
 
@@ -65,14 +65,23 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
     ack = _add_subcommand(commands, "ack", _acknowledge, "acknowledge an alarm", " 17 --note 'on my way'", config=False)
     # The former name still works. argparse's `aliases` would list it in --help.
     cast("dict[str, Any]", commands.choices)["confirm"] = ack
-    ack.add_argument("--note", default="", help="a note for other users")
     mute = _add_subcommand(
         commands, "mute", _mute, "pause mail and chat notifications for an alarm", " 17 --for 8h", config=False
     )
     mute.add_argument("--for", dest="time", default="8h", help="how long (default: %(default)s); 0s unmutes")
-    for command in (ack, mute):
+    close = _add_subcommand(
+        commands,
+        "close",
+        _close,
+        "end an alarm; it returns only after its condition has been false",
+        " 17 --note 'sensor removed'",
+        config=False,
+    )
+    for command in (ack, close):
+        command.add_argument("--note", default="", help="a note for other users")
+    for command in (ack, mute, close):
         command.add_argument("number", type=int, help="the alarm's number, from `edgewater alarms list`")
-    for command in (backtest, try_parser, run, list_parser, ack, mute):
+    for command in (backtest, try_parser, run, list_parser, ack, mute, close):
         command.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
 
 
@@ -191,6 +200,15 @@ def _acknowledge(arguments: argparse.Namespace) -> int:
     with open_stack_lake(arguments.dir) as lake:
         acknowledge_alarm(lake, arguments.number, getpass.getuser(), arguments.note)
     print(f"alarm {arguments.number} is acknowledged")
+    return 0
+
+
+def _close(arguments: argparse.Namespace) -> int:
+    from edgewater_server.alarms.table import close_alarm
+
+    with open_stack_lake(arguments.dir) as lake:
+        close_alarm(lake, arguments.number, getpass.getuser(), arguments.note)
+    print(f"alarm {arguments.number} is closed")
     return 0
 
 

@@ -166,6 +166,13 @@ class TestEdits:
         (tmp_path / "edgewater.toml").write_text("")
         assert plant.wait() + plant.wait() == ["ended (it is not watched any more)"]
 
+    def test_new_rule_does_not_raise_what_an_unread_value_has_already_ended(self, tmp_path) -> None:
+        plant = Plant(tmp_path, HOT.replace("80", "100"))
+        assert plant.send(95) == []
+        plant.clock.advance(60)
+        plant.write(20)
+        assert plant.edit(HELD) == ["ended"]
+
     def test_longer_timeout_ends_a_silence(self, tmp_path) -> None:
         plant = Plant(tmp_path, SILENT)
         plant.send(20)
@@ -202,6 +209,13 @@ def test_row_that_was_on_its_way_during_a_step_back_comes_before_later_ones(tmp_
     plant.clock.jump(-480)
     assert plant.send(95) == ["raised"]
     assert plant.wait(470) == plant.send(95) == []
+
+
+def test_late_value_after_a_step_does_not_lengthen_a_duration(tmp_path) -> None:
+    plant = Plant(tmp_path, HOT + 'for = "1m"\n')
+    assert plant.send(95) == plant.step(480) == plant.wait(70) == []
+    assert plant.send(95, read_utc(plant.clock) - timedelta(seconds=30)) == []
+    assert plant.send(95) == ["raised"]
 
 
 def test_imported_history_neither_raises_nor_ends_an_alarm(tmp_path) -> None:

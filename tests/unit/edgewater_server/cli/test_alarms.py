@@ -1,8 +1,15 @@
-"""The subcommand names of `edgewater alarms`."""
+"""The subcommands of `edgewater alarms`."""
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
+import pyarrow as pa
+
 from edgewater.cli.dispatch import command_parser
+from edgewater.cli.main import main
+from edgewater_server.alarms.table import ALARMS, SCHEMA
+from lake.commits import open_commits
 
 
 def test_confirm_is_a_hidden_alias_of_ack() -> None:
@@ -12,3 +19,15 @@ def test_confirm_is_a_hidden_alias_of_ack() -> None:
     assert "ack" in parser.subcommands
     assert "confirm" not in parser.subcommands
     assert "confirm" not in parser.format_help()
+
+
+def test_close_records_the_note_and_refuses_an_alarm_that_is_not_open(tmp_path, capsys) -> None:
+    with open_commits(tmp_path / "lake", create=True) as lake:
+        row = {"alarm": 1, "changed_at": datetime.now(UTC), "state": "raised"}
+        lake.write({ALARMS: pa.Table.from_pylist([row], SCHEMA)})
+    command = ["alarms", "close", "1", "--note", "scrapped", "--dir", str(tmp_path)]
+    assert [main(command), main(command)] == [0, 1]
+    printed = capsys.readouterr()
+    assert (printed.out, "alarm 1 is not open any more" in printed.err) == ("alarm 1 is closed\n", True)
+    with open_commits(tmp_path / "lake") as lake:
+        assert lake.snapshot().query(f"SELECT note FROM {ALARMS}").dicts() == [{"note": "scrapped"}]
