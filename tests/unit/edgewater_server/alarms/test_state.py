@@ -58,12 +58,12 @@ class Plant:
         self.service = RecordingService(
             self.folder / "edgewater.toml", self.folder, self.lake, clock=self.clock, read_status=self._read_status
         )
-        return self.wait(0)
+        return self.advance(0)
 
     def _read_status(self, _needs_devices: bool) -> Any:
         return build_ingest_status(self.clock.time_us() / 1e6, self.seen_s)
 
-    def wait(self, seconds: float = 1) -> list[str]:
+    def advance(self, seconds: float = 1) -> list[str]:
         self.clock.advance(seconds)
         self.service.events = []
         self.service.run_once()
@@ -78,61 +78,61 @@ class Plant:
 
     def send(self, value: float, ts: datetime | None = None, **columns: Any) -> list[str]:
         self.write(value, ts, **columns)
-        return self.wait()
+        return self.advance()
 
     def edit(self, rule: str) -> list[str]:
         self.save(rule)
-        return self.wait()
+        return self.advance()
 
     def register(self, device: str, values: dict[str, str]) -> list[str]:
         update_registry(self.lake, {device: values}, read_utc(self.clock))
-        return self.wait()
+        return self.advance()
 
     def close_alarm(self, number: int) -> list[str]:
         close_alarm(self.lake, number, "anna", now=read_utc(self.clock))
-        return self.wait()
+        return self.advance()
 
     def step(self, seconds: float) -> list[str]:
         self.clock.jump(seconds)
-        return self.wait()
+        return self.advance()
 
 
 class TestTime:
     @pytest.mark.long
     def test_held_value_raises_an_alarm_each_night_until_it_changes(self, tmp_path) -> None:
         plant = Plant(tmp_path, HELD + NIGHT + 'for = "1m"\n')
-        assert plant.send(95) == plant.wait(630) == []
-        assert plant.wait(30) == ["raised"]
-        assert plant.wait(8 * 3600) == ["ended (its hours are over)"]
+        assert plant.send(95) == plant.advance(630) == []
+        assert plant.advance(30) == ["raised"]
+        assert plant.advance(8 * 3600) == ["ended (its hours are over)"]
         assert plant.restart(16 * 3600) == ["raised"]
         assert plant.send(20) == ["ended"]
 
     def test_value_from_just_before_the_end_of_the_hours_does_not_raise_the_alarm_again(self, tmp_path) -> None:
         plant = Plant(tmp_path, HOT + 'hours = "21:00-22:00"\n')
         assert plant.send(95) == ["raised"]
-        assert plant.wait(600) == ["ended (its hours are over)"]
+        assert plant.advance(600) == ["ended (its hours are over)"]
         assert plant.send(95, START + timedelta(seconds=595)) == []
 
     def test_ends_after_ends_the_alarm_without_another_value(self, tmp_path) -> None:
         plant = Plant(tmp_path, HOT + 'ends_after = "5m"\n')
         assert plant.send(95) == ["raised"]
-        assert plant.send(20) == plant.wait(290) == []
-        assert plant.wait(20) == ["ended"]
+        assert plant.send(20) == plant.advance(290) == []
+        assert plant.advance(20) == ["ended"]
         assert plant.send(95) == ["raised"]
 
     def test_silence_ends_with_its_hours(self, tmp_path) -> None:
         plant = Plant(tmp_path, SILENT + 'hours = "21:00-23:00"\n')
         plant.send(20)
-        assert plant.wait(600) == ["raised"]
-        assert plant.wait(3600) == ["ended (its hours are over)"]
+        assert plant.advance(600) == ["raised"]
+        assert plant.advance(3600) == ["ended (its hours are over)"]
 
     @pytest.mark.parametrize("rule", [SILENT, RISES + 'for = "10m"\n'])
     def test_duration_continues_after_a_restart_and_unrelated_edits(self, tmp_path, rule) -> None:
         plant = Plant(tmp_path, rule)
         plant.write(10, START - timedelta(seconds=1))
-        assert plant.send(20) == plant.wait(5) == plant.restart(300) == []
+        assert plant.send(20) == plant.advance(5) == plant.restart(300) == []
         assert plant.register("other", {"expected": "no"}) == plant.edit(rule + 'severity = "info"\n') == []
-        assert plant.wait(305) == ["raised"]
+        assert plant.advance(305) == ["raised"]
 
 
 class TestEdits:
@@ -155,16 +155,16 @@ class TestEdits:
 
     def test_new_rule_finds_a_value_that_has_been_held_for_days(self, tmp_path) -> None:
         plant = Plant(tmp_path, SILENT.replace("10m", "30d"))
-        assert plant.send(95) == plant.wait(5 * 86_400) == []
+        assert plant.send(95) == plant.advance(5 * 86_400) == []
         assert plant.edit(HELD) == ["raised"]
 
     def test_last_rule_can_be_removed_but_a_file_that_is_empty_for_a_moment_ends_nothing(self, tmp_path) -> None:
         plant = Plant(tmp_path, HOT)
         assert plant.send(95) == ["raised"]
         (tmp_path / "edgewater.toml").write_text("")
-        assert plant.wait() == plant.edit(HOT) == []
+        assert plant.advance() == plant.edit(HOT) == []
         (tmp_path / "edgewater.toml").write_text("")
-        assert plant.wait() + plant.wait() == ["ended (it is not watched any more)"]
+        assert plant.advance() + plant.advance() == ["ended (it is not watched any more)"]
 
     def test_new_rule_does_not_raise_what_an_unread_value_has_already_ended(self, tmp_path) -> None:
         plant = Plant(tmp_path, HOT.replace("80", "100"))
@@ -176,7 +176,7 @@ class TestEdits:
     def test_longer_timeout_ends_a_silence(self, tmp_path) -> None:
         plant = Plant(tmp_path, SILENT)
         plant.send(20)
-        assert plant.wait(600) == ["raised"]
+        assert plant.advance(600) == ["raised"]
         assert plant.edit(SILENT.replace("10m", "1h")) == [CHANGED]
 
 
@@ -189,7 +189,7 @@ class TestClockSteps:
         def send(value: float) -> list[str]:
             return plant.send(value, START + timedelta(seconds=plant.clock.monotonic_s()) if has_own_clock else None)
 
-        assert send(95) == plant.wait(20) == plant.step(step_s) == send(95) == plant.restart(40) == []
+        assert send(95) == plant.advance(20) == plant.step(step_s) == send(95) == plant.restart(40) == []
         assert send(95) == ["raised"]
         assert send(20) == ["ended"]
         (alarm,) = list_alarms(plant.lake.snapshot(), START - timedelta(days=500))
@@ -199,7 +199,7 @@ class TestClockSteps:
     def test_step_is_not_elapsed_time(self, tmp_path, step_s, rule) -> None:
         plant = Plant(tmp_path, rule)
         assert plant.send(95) == plant.step(step_s) == plant.restart(590) == []
-        assert plant.wait(10) == ["raised"]
+        assert plant.advance(10) == ["raised"]
         assert plant.send(20) == ["ended"]
 
 
@@ -208,12 +208,12 @@ def test_row_that_was_on_its_way_during_a_step_back_comes_before_later_ones(tmp_
     plant.write(20)
     plant.clock.jump(-480)
     assert plant.send(95) == ["raised"]
-    assert plant.wait(470) == plant.send(95) == []
+    assert plant.advance(470) == plant.send(95) == []
 
 
 def test_late_value_after_a_step_does_not_lengthen_a_duration(tmp_path) -> None:
     plant = Plant(tmp_path, HOT + 'for = "1m"\n')
-    assert plant.send(95) == plant.step(480) == plant.wait(70) == []
+    assert plant.send(95) == plant.step(480) == plant.advance(70) == []
     assert plant.send(95, read_utc(plant.clock) - timedelta(seconds=30)) == []
     assert plant.send(95) == ["raised"]
 
@@ -229,8 +229,8 @@ def test_rise_is_found_for_a_device_whose_clock_is_hours_behind(tmp_path) -> Non
     plant = Plant(tmp_path, RISES)
     plant.write(10, START - timedelta(hours=2, seconds=1))
     plant.write(20, START - timedelta(hours=2))
-    assert plant.wait(5) == ["raised"]
-    assert plant.wait(3600) == ["ended"]
+    assert plant.advance(5) == ["raised"]
+    assert plant.advance(3600) == ["ended"]
 
 
 class TestClose:
@@ -248,7 +248,7 @@ class TestClose:
     def test_closed_silence_returns_only_after_the_device_was_seen(self, tmp_path) -> None:
         plant = Plant(tmp_path, SILENT)
         plant.send(20)
-        assert plant.wait(600) == ["raised"]
+        assert plant.advance(600) == ["raised"]
         assert plant.close_alarm(1) == ["ended (closed by anna)"]
         assert plant.restart(3600) == plant.send(20) == []
-        assert plant.wait(600) == ["raised"]
+        assert plant.advance(600) == ["raised"]
