@@ -110,13 +110,19 @@ def test_file_imported_in_the_browser_is_recognized_by_the_import_command(consol
 
 @pytest.mark.story
 @pytest.mark.long
-def test_console_acknowledges_an_alarm_and_validates_and_saves_device_attributes(console: str, tmp_path: Path) -> None:
+def test_console_acknowledges_and_closes_an_alarm_and_saves_valid_device_attributes(
+    console: str, tmp_path: Path
+) -> None:
     requires("chromium")
     with Browser(tmp_path) as browser:
         browser.open(f"{console}/alarms.html", width=1440, height=900)
         browser.until("document.querySelector('#list .a')?.textContent.includes('<b>1</b> 71.5, above 70')")
         browser.value("document.querySelector('#list button').click()")
         browser.until("document.querySelector('#title').textContent === 'All alarms are acknowledged'")
+        browser.value("document.querySelectorAll('#which button')[1].click()")
+        browser.until("document.querySelector('#list button')?.textContent === 'Close'")
+        browser.value("document.querySelector('#list button').click()")
+        browser.until("document.querySelector('#title').textContent === 'No alarm is open'")
         browser.open(f"{console}/device.html?id=cellar", width=1440, height=900)
         browser.until("document.querySelector('#register button') !== null")
         typed = "$('#register input').value = 'Keller'; $('#register [placeholder]').value = '{}';"
