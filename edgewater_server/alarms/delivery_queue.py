@@ -155,7 +155,7 @@ class NotificationSender:
     def collect_outcomes(self, outbox: NotificationOutbox, now: datetime) -> None:
         """Record the outcomes of the attempts in the outbox, schedule retries, and update `problems`."""
         for destination in {**self._queues, **outbox.waiting}:
-            queue = self._get_queue(destination, outbox, now)
+            queue = self._get_queue(destination, outbox)
             if queue.attempt is not None:
                 self._collect_attempt(destination, queue, queue.attempt, outbox, now)
             waiting = outbox.waiting[destination]
@@ -179,15 +179,15 @@ class NotificationSender:
                 since, reason = min(since, other[0]), f"{other[1]}; {reason}"
             self.problems[destination.receiver] = since, reason
 
-    def _to_monotonic(self, at: datetime, now: datetime) -> float:
+    def _to_monotonic(self, at: datetime, outbox: NotificationOutbox) -> float:
         """Convert a stored time. Durations are measured from the result, so that setting the clock has no effect."""
-        return self._clock.monotonic_s() - max(0.0, (now - at).total_seconds())
+        return self._clock.monotonic_s() - outbox.timeline.get_age_s(at)
 
-    def _get_queue(self, destination: Destination, outbox: NotificationOutbox, now: datetime) -> _Queue:
+    def _get_queue(self, destination: Destination, outbox: NotificationOutbox) -> _Queue:
         if destination not in self._queues:
             # A destination that was failing before a restart still is, until an attempt shows otherwise.
             failures = (
-                _Retry(self._to_monotonic(message.failed_at, now), message.failure)
+                _Retry(self._to_monotonic(message.failed_at, outbox), message.failure)
                 for message in outbox.waiting[destination].values()
                 if message.failed_at
             )
@@ -209,7 +209,7 @@ class NotificationSender:
             queue.failure = None
             if outcome.is_refusal and message.through is None:
                 refusal = queue.refusals.setdefault(
-                    message.id, _Retry(self._to_monotonic(message.failed_at or now, now))
+                    message.id, _Retry(self._to_monotonic(message.failed_at or now, outbox))
                 )
                 refusal.postpone(now_s)
                 _set_reason(destination, refusal, outcome.answer)
@@ -236,7 +236,7 @@ class NotificationSender:
         book = outbox.book
         list_lit_topics = functools.cache(lambda: _list_lit_topics(outbox, tracker))
         self._made_s = {
-            message.id: self._made_s.get(message.id, self._to_monotonic(message.made_at, now))
+            message.id: self._made_s.get(message.id, self._to_monotonic(message.made_at, outbox))
             for waiting in outbox.waiting.values()
             for message in waiting.values()
             if message.through is None
@@ -246,7 +246,7 @@ class NotificationSender:
         # Messages that are about to be moved, after a receiver was renamed, must not be overtaken.
         blocked = {key for old in pending if book.resolve(old) != [old] for key in (old, *book.resolve(old))}
         for destination in pending:
-            queue = self._get_queue(destination, outbox, now)
+            queue = self._get_queue(destination, outbox)
             if destination in blocked or queue.attempt is not None:
                 continue
             receiver, waiting = book[destination], outbox.waiting[destination]

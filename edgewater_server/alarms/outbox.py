@@ -25,6 +25,7 @@ from .config_types import DeviceDetails, Receiver
 from .destinations import Destination, DestinationBook
 from .notification import COUNTED, FIELDS, SENT, Notification
 from .table import ALARMS, MESSAGES, MOVED, TIME, merged_column
+from .timeline import Timeline
 from .tracker import AlarmRecord
 
 __all__ = ["NotificationOutbox"]
@@ -65,8 +66,11 @@ class _AlarmRoutes:
 class NotificationOutbox:
     """The undelivered messages of one lake. `waiting` holds them by destination and then by id."""
 
-    def __init__(self, snapshot: Snapshot, book: DestinationBook, receivers: Mapping[str, Receiver]) -> None:
+    def __init__(
+        self, snapshot: Snapshot, book: DestinationBook, receivers: Mapping[str, Receiver], timeline: Timeline
+    ) -> None:
         self.book = book
+        self.timeline = timeline
         self.waiting = defaultdict[Destination, dict[str, Notification]](dict)
         self._alarms: dict[str, _AlarmRoutes] = {}
         self._closed_numbers: set[str] = set()

@@ -124,7 +124,7 @@ class AlarmService:
         self._no_data = NoDataEvaluator(stored, self._timeline)
         self._queries = QueryEvaluator(stored, self._timeline, self._clock)
         self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
-        self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers)
+        self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers, self._timeline)
         self._calls.load(snapshot, self.rules, self._tracker.open.values(), read_utc(self._clock))
         self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
         self._registry_version: object = None
@@ -246,7 +246,7 @@ class AlarmService:
         previous, self._trouble_since = self._trouble_since, {}
 
         def raise_after(name: str, since: datetime, after: timedelta, to: set[str], text: str) -> Iterator[Occurrence]:
-            started = previous.get(name) or since + self._timeline.find_era(since).steady_offset
+            started = previous.get(name) or steady - (now - since)
             self._trouble_since[name] = started
             if steady - started >= after or self._tracker.is_holding((name, "", "", "")):
                 rule = AlarmRule(name=name, kind="own", to=tuple(sorted(to)), text="{why}")

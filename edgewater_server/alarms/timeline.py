@@ -153,6 +153,10 @@ class Timeline:
             era, latest = step.before, step.old_until
         return era
 
+    def get_age_s(self, at: datetime) -> float:
+        """Return the time that has elapsed since the server's clock showed `at`."""
+        return max(0.0, (self.steady - at - self.find_era(at).steady_offset).total_seconds())
+
     def take_changes(self) -> dict[str, StateEntries]:
         """Return the state to store, by step name."""
         entries = {"now": msgspec.msgpack.encode(self.now)}

@@ -13,6 +13,7 @@ from edgewater_server.alarms.config_types import DeviceFilter, Receiver
 from edgewater_server.alarms.destinations import DestinationBook
 from edgewater_server.alarms.home_assistant import PUBLISH_INTERVAL_S, HomeAssistantPublisher
 from edgewater_server.alarms.outbox import NotificationOutbox
+from edgewater_server.alarms.timeline import Timeline
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
 
@@ -28,7 +29,9 @@ class Home:
         lake.write({"readings": pa.Table.from_pylist([row | {"device": device} for device in units], READINGS)})
         self._snapshot = lake.snapshot()
         receivers = {HOME_ASSISTANT: Receiver(HOME_ASSISTANT, "mqtt", ("home",))}
-        self._outbox = NotificationOutbox(self._snapshot, DestinationBook(folder / "book"), receivers)
+        self._outbox = NotificationOutbox(
+            self._snapshot, DestinationBook(folder / "book"), receivers, Timeline(self._clock)
+        )
         self._publisher = HomeAssistantPublisher(DeviceFilter(), "home", at, self._clock)
         self._retained = {}
 

@@ -10,7 +10,7 @@ import msgspec
 import pyarrow as pa
 import pytest
 
-from edgewater.system.clock import ManualClock, read_utc
+from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.alarms.delivery_queue import BATCH_DELAY_S, NotificationSender, choose_substitutes
 from edgewater_server.alarms.destinations import DestinationBook
@@ -19,6 +19,7 @@ from edgewater_server.alarms.outbox import NotificationOutbox
 from edgewater_server.alarms.receivers.failures import RetryLaterError
 from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.alarms.table import ALARMS, MESSAGES, SCHEMA, list_alarms
+from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.alarms.tracker import AlarmRecord
 from lake.commits import open_commits
 
@@ -41,6 +42,7 @@ class World:
 
     def __init__(self, folder, receivers: str) -> None:
         self.folder, self.clock = folder, ManualClock()
+        self.timeline = Timeline(self.clock)
         self.lake = open_commits(folder / "lake", create=True)
         self.tracker = SimpleNamespace(open={}, muted={})
         self.down, self.refused_devices, self.details = {}, set(), {}
@@ -61,7 +63,9 @@ class World:
         return self.lake.snapshot()
 
     def restart(self, receivers: str) -> None:
-        self.outbox = NotificationOutbox(self.save(), DestinationBook(self.folder / "book"), self._parse(receivers))
+        self.outbox = NotificationOutbox(
+            self.save(), DestinationBook(self.folder / "book"), self._parse(receivers), self.timeline
+        )
         self.sender = NotificationSender(self.clock, lambda attempt: attempt.run(self._transport))
 
     def edit(self, receivers: str) -> None:
@@ -69,7 +73,8 @@ class World:
 
     @property
     def now(self):
-        return read_utc(self.clock)
+        self.timeline.advance({})
+        return self.timeline.now
 
     def _transport(self, receiver, messages):
         for message in messages:
@@ -245,15 +250,19 @@ def test_batch_delay_and_order_survive_a_clock_that_is_set_back(tmp_path, change
 
 
 @pytest.mark.slow
-def test_reload_after_a_clock_step_does_not_age_a_message(tmp_path) -> None:
+@pytest.mark.parametrize("step_s", [2 * DAY_S, -DAY_S])
+def test_clock_step_before_a_restart_changes_no_age(tmp_path, step_s) -> None:
     world = World(tmp_path, hook(A))
     world.down[A] = 0
     world.start()
     world.end()
-    world.clock.jump(2 * DAY_S)
-    sender = world.sender
+    world.run(200)
+    world.clock.jump(step_s)
     world.restart(hook(A))
-    world.sender, world.down = sender, {}
+    world.run()
+    assert (world.now - world.sender.problems["me"][0]).total_seconds() == pytest.approx(200, abs=1)
+    world.run(10)
+    world.down.clear()
     world.run(300)
     assert world.events_at(A) == ["raised", "ended"]
 
