@@ -355,8 +355,9 @@ class AlarmService:
             self._is_loaded = False
             self._sender.wait(timeout_s)
             self._calls.wait(timeout_s)
-            self._calls.collect_results(self._timeline.now)
-            self._sender.collect_outcomes(self._outbox, self._timeline.now)
+            now = self._read_clock()  # It may have stepped since the last pass, and the state must reflect that.
+            self._calls.collect_results(now)
+            self._sender.collect_outcomes(self._outbox, now)
             self._commit_changes(everything=True)
 
 

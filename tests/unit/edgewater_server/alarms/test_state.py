@@ -233,6 +233,15 @@ def test_rise_is_found_for_a_device_whose_clock_is_hours_behind(tmp_path) -> Non
     assert plant.advance(3600) == ["ended"]
 
 
+def test_step_back_together_with_an_edit_does_not_shorten_a_silence(tmp_path) -> None:
+    plant = Plant(tmp_path, SILENT)
+    assert plant.send(20) == []
+    plant.clock.jump(-30)
+    plant.save(SILENT + 'severity = "info"\n')
+    assert plant.advance(60) == []
+    assert plant.advance(550) == ["raised"]
+
+
 class TestClose:
     @pytest.mark.long
     def test_closed_alarm_returns_only_after_its_condition_was_false(self, tmp_path) -> None:
