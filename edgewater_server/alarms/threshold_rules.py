@@ -187,8 +187,8 @@ class ThresholdEvaluator:
         start = first and series.rewind(first)
         if start is None or series.is_active:
             start = series.spans[-1][1] + _MICROSECOND
-        # A projection may have ended a run at a time before the last value.
-        starts = {name: run.since + _MICROSECOND for name, run in series.runs.items()}
+        # A projection may have ended a run at a time before the last value, even at the time of its first value.
+        starts = {name: run.over or run.since + _MICROSECOND for name, run in series.runs.items()}
         return SeriesEvaluation(*key, self._get_rules(key).alarms, start, starts, series.settled, [])
 
     def _project(self, key: SeriesKey) -> list[Occurrence]:

@@ -172,8 +172,10 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             # Which steps show as a gap depends on whether the device follows the server's clock. Arrival times tell.
             back, forward = era.back - self.era.back, era.forward - self.era.forward
             excess = (until - last) - (received - self.received - forward)
-            nearest = min((ZERO, back, forward, back + forward), key=lambda size: abs(size - excess))
-            skipped = max(ZERO, min(nearest, until - last))
+            if until != received and last != self.received:
+                # The rest is a difference in lateness. If a value goes by its arrival, it is the device's clock error.
+                excess = min((ZERO, back, forward, back + forward), key=lambda size: abs(size - excess))
+            skipped = max(ZERO, min(excess, back + forward, until - last))
             for run in self.runs.values():
                 run.skipped += skipped
                 run.skipped_over += skipped if run.over else ZERO

@@ -167,7 +167,8 @@ class AlarmTracker:
         ]
         rules = {rule.name for rule in evaluation.rules} if history else ()
         unmatched = defaultdict[str, list[AlarmRecord]](list)
-        for record in sorted(history, key=lambda record: record.condition_since):
+        # If late values join two alarms, the one that nobody has closed remains.
+        for record in sorted(history, key=lambda record: (bool(record.closed_by), record.condition_since)):
             until, start = record.condition_until, evaluation.starts.get(record.rule, evaluation.start)
             if record.rule in rules and (until is None or until >= start) and not is_settled(record.rule, until):
                 unmatched[record.rule].append(record)

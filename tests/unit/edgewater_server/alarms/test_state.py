@@ -213,9 +213,17 @@ def test_row_that_was_on_its_way_during_a_step_back_comes_before_later_ones(tmp_
 
 def test_late_value_after_a_step_does_not_lengthen_a_duration(tmp_path) -> None:
     plant = Plant(tmp_path, HOT + 'for = "1m"\n')
-    assert plant.send(95) == plant.step(480) == plant.advance(70) == []
+    assert plant.send(95, START - timedelta(seconds=1)) == plant.step(480) == plant.advance(70) == []
     assert plant.send(95, read_utc(plant.clock) - timedelta(seconds=30)) == []
     assert plant.send(95) == ["raised"]
+
+
+def test_step_that_puts_a_slow_device_far_ahead_does_not_lengthen_a_duration(tmp_path) -> None:
+    plant = Plant(tmp_path, HOT + 'for = "1m"\n')
+    device_time = START - timedelta(minutes=10)
+    assert plant.send(95, device_time) == plant.step(-3600) == []
+    assert plant.send(95, device_time + timedelta(seconds=2)) == plant.advance(60) == []
+    assert plant.send(95, device_time + timedelta(seconds=63)) == ["raised"]
 
 
 def test_imported_history_neither_raises_nor_ends_an_alarm(tmp_path) -> None:
@@ -242,7 +250,25 @@ def test_step_back_together_with_an_edit_does_not_shorten_a_silence(tmp_path) ->
     assert plant.advance(550) == ["raised"]
 
 
+def test_spike_of_no_length_that_time_has_ended_is_not_announced_again(tmp_path) -> None:
+    plant = Plant(tmp_path, HOT + 'ends_after = "1m"\n')
+    plant.write(95)
+    assert plant.send(20) == ["raised"]
+    assert plant.advance(70) == ["ended"]
+    assert plant.send(20) == []
+
+
 class TestClose:
+    @pytest.mark.long
+    def test_alarm_is_not_taken_back_when_late_values_join_it_to_a_closed_one(self, tmp_path) -> None:
+        plant = Plant(tmp_path, HOT + 'ends_after = "1m"\n')
+        assert plant.send(95) == ["raised"]
+        assert plant.close_alarm(1) == ["ended (closed by anna)"]
+        assert plant.send(20) == plant.advance(70) == []
+        assert plant.send(95) == ["raised"]
+        assert plant.send(20) + plant.advance(70) == ["ended"]
+        assert plant.send(95, START + timedelta(seconds=40)) == []
+
     @pytest.mark.long
     def test_closed_alarm_returns_only_after_its_condition_was_false(self, tmp_path) -> None:
         plant = Plant(tmp_path, HOT)
