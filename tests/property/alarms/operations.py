@@ -1,0 +1,117 @@
+"""The operations of a scenario. Times are true seconds since its start, whatever the server's clock says."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from datetime import UTC, datetime
+from typing import Literal
+
+START = datetime(2030, 1, 7, tzinfo=UTC)
+"""The midnight at which each scenario starts."""
+DEVICES = ("pump", "door", "tank", "mixer", "oven", "kiln")
+OWN_CLOCKS = ("oven", "kiln")
+"""The devices whose clocks keep the true time when the server's clock is stepped. The others follow the server."""
+ADDRESSES = {
+    "hook": ("http://a.example", "http://b.example", "http://c.example"),
+    "shift": ("anna@plant.example", "ben@plant.example", "cleo@plant.example"),
+}
+RECEIVER_OF = {address: name for name, addresses in ADDRESSES.items() for address in addresses}
+WITNESS = "witness"
+"""A receiver of every rule that always works. It shows the events of the service."""
+Behavior = Literal["works", "fails", "refuses", "hangs", "loses replies"]
+
+
+@dataclass(frozen=True, repr=False)
+class Rule:
+    """An `[[alarms]]` entry. A limit watches the reading `heat`, and a query finds the devices with `label.due=yes`."""
+
+    name: str
+    kind: Literal["limit", "silence", "query"]
+    to: tuple[str, ...] = ()
+    site: str = ""
+    above: int | Literal["high"] | None = None
+    ends_below: int | None = None
+    for_s: int = 0
+    holds: bool = False
+    times: tuple[int, int] | None = None
+    ends_after_s: int = 0
+    silent_s: int = 0
+    minutes: tuple[int, int] | None = None
+    """The rule's `hours`: the minutes after START at which they begin and end."""
+
+    def __repr__(self) -> str:
+        values = (f"{field.name}={value!r}" for field in fields(self) if (value := getattr(self, field.name)))
+        return f"Rule({', '.join(values)})"
+
+
+@dataclass(frozen=True)
+class Wait:
+    seconds: int
+
+
+@dataclass(frozen=True)
+class Send:
+    """A reading arrives. It was taken `age_s` ago; if that is negative, its timestamp is in the future."""
+
+    device: str
+    value: int
+    age_s: int = 0
+    is_imported: bool = False
+
+
+@dataclass(frozen=True)
+class SetRule:
+    rule: Rule
+
+
+@dataclass(frozen=True)
+class RemoveRule:
+    name: str
+
+
+@dataclass(frozen=True)
+class SetAddresses:
+    receiver: str
+    addresses: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Register:
+    device: str
+    key: str
+    value: str
+
+
+@dataclass(frozen=True)
+class Close:
+    """A user closes an open alarm, if there is one. `choice` picks it."""
+
+    choice: int
+
+
+@dataclass(frozen=True)
+class StepClock:
+    seconds: int
+
+
+@dataclass(frozen=True)
+class Behave:
+    address: str
+    behavior: Behavior
+
+
+@dataclass(frozen=True)
+class Run:
+    """The service makes one pass, after starting if it is down. It may be killed in the middle."""
+
+    killed: Literal["", "before its commit", "before it sends"] = ""
+
+
+@dataclass(frozen=True)
+class Stop:
+    """The service stops between two passes."""
+
+    is_killed: bool
+
+
+Operation = Wait | Send | SetRule | RemoveRule | SetAddresses | Register | Close | StepClock | Behave | Run | Stop

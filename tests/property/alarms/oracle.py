@@ -1,0 +1,244 @@
+"""The naive replay: which alarms docs/alarms.md says there are. It shares no code with the product.
+
+It keeps every reading, evaluates all of them again at each pass, and knows neither restarts nor the server's clock.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from .operations import DEVICES, Rule
+
+
+class Reading(NamedTuple):
+    time_s: int
+    received_s: int
+    value: int
+
+
+class Period(NamedTuple):
+    """A time in which a condition held. `until_s` is None if it still holds."""
+
+    since_s: int
+    until_s: int | None
+
+
+@dataclass(eq=False)
+class Alarm:
+    rule: Rule
+    device: str
+    period: Period
+    is_closed: bool = False
+    """True if a user has closed it. It then continues unseen until its condition ends."""
+    number: int = 0
+    """The number that the service gave it, once the model knows."""
+
+
+class Event(NamedTuple):
+    alarm: Alarm
+    name: str
+
+
+@dataclass
+class _Watch:
+    """The alarms of one rule for one device, since its condition was last edited."""
+
+    condition: Rule | None = None
+    alarms: list[Alarm] = field(default_factory=list)
+    edited_s: int = -1_000_000
+    true_since_s: int | None = None
+
+    @property
+    def open(self) -> Alarm | None:
+        return next((alarm for alarm in self.alarms if alarm.period.until_s is None), None)
+
+    def is_past(self, period: Period) -> bool:
+        return period.until_s is not None and period.until_s <= self.edited_s
+
+
+def is_in_hours(rule: Rule, time_s: int) -> bool:
+    return rule.minutes is None or 60 * rule.minutes[0] <= time_s < 60 * rule.minutes[1]
+
+
+def find_present(readings: list[Reading], now_s: int) -> int:
+    """Return the present on the device's clock: the time of its last reading, plus the time since that arrived."""
+    last = max(reversed(readings), key=lambda reading: reading.time_s, default=None)
+    return now_s if last is None else last.time_s + now_s - last.received_s
+
+
+def replay_limit(rule: Rule, readings: list[Reading], now_s: int) -> list[Period]:
+    """Return the periods in which a limit's condition held for long enough, stepping through time."""
+    values = defaultdict[int, list[int]](list)
+    for reading in readings:
+        values[reading.time_s].append(reading.value)
+    periods, recent = [], []
+    held = since_s = cleared_s = None
+    is_raised = False
+
+    def finish(until_s: int) -> None:
+        nonlocal since_s, cleared_s, is_raised
+        if is_raised:
+            periods.append(Period(since_s, until_s))
+        since_s, cleared_s, is_raised = None, None, False
+
+    for time_s in range(min(values, default=0), find_present(readings, now_s) + 1, 5):
+        if since_s is not None and rule.holds and time_s - since_s >= rule.for_s:
+            is_raised = True
+        if cleared_s is not None and time_s - cleared_s > rule.ends_after_s:
+            finish(cleared_s)
+        is_starting = rule.holds and held is not None and not is_in_hours(rule, time_s - 5)
+        arrived = [held] * is_starting + values[time_s]
+        held = arrived[-1] if arrived else held
+        if not is_in_hours(rule, time_s):
+            finish(time_s)
+            recent.clear()
+            continue
+        for value in arrived:
+            recent.append(value > rule.above)
+            if since_s is None and value > rule.above:
+                since_s = time_s
+            if since_s is None:
+                continue
+            is_clear = value <= (rule.ends_below or rule.above)
+            if rule.times:
+                count = sum(recent[-rule.times[1] :])
+                is_raised, is_clear = is_raised or count >= rule.times[0], is_clear and count == 0
+            elif not is_clear and time_s - since_s >= rule.for_s:
+                is_raised = True
+            if not is_clear:
+                cleared_s = None
+            elif is_raised and rule.ends_after_s:
+                cleared_s = time_s if cleared_s is None else cleared_s
+            else:
+                finish(time_s)
+    return periods + [Period(since_s, None)] * is_raised
+
+
+class Oracle:
+    """Change its public attributes, then call `evaluate()`. It appends the events of all alarms to `events`."""
+
+    def __init__(self) -> None:
+        self.rules: dict[str, Rule] = {}
+        self.registry = {device: {} for device in DEVICES}
+        self.readings: dict[str, list[Reading]] = {device: [] for device in DEVICES}
+        self.closing: list[Alarm] = []
+        self.events: list[Event] = []
+        self.counts = Counter[str]()
+        self._watches = defaultdict[tuple[str, str], _Watch](_Watch)
+        self.previous_s = 0
+        """The time of the previous pass. An edit counts as made right after it."""
+
+    def list_open(self) -> list[Alarm]:
+        return [watch.open for watch in self._watches.values() if watch.open and not watch.open.is_closed]
+
+    def evaluate(self, now_s: int) -> None:
+        for alarm in self.closing:
+            self._tell(alarm, "ended", "closed")
+            alarm.is_closed = True
+        self.closing.clear()
+        for name in sorted({*self.rules, *(name for name, _ in self._watches)}):
+            for device in DEVICES:
+                watch, condition = self._watches[name, device], self._get_condition(name, device)
+                if condition is None:
+                    self._end(watch, now_s, "no longer watched")
+                    self._watches[name, device] = _Watch()
+                else:
+                    evaluate = {"limit": self._limit, "silence": self._silence, "query": self._query}[condition.kind]
+                    evaluate(watch, condition, device, now_s)
+                    watch.condition = condition
+        self.previous_s = now_s
+
+    def _get_condition(self, name: str, device: str) -> Rule | None:
+        """Return the parts of a rule that decide when it is true for the device, or None if it does not watch it."""
+        rule, entry = self.rules.get(name), self.registry[device]
+        if rule is None or rule.site not in ("", entry["site"]):
+            return None
+        return replace(rule, to=(), above=int(entry["heat.high"]) if rule.above == "high" else rule.above)
+
+    def _limit(self, watch: _Watch, rule: Rule, device: str, now_s: int) -> None:
+        readings = self.readings[device]
+        if rule != watch.condition:
+            self._apply_edit(watch, rule, device, now_s)
+        # An edit neither announces nor retracts what was over by then.
+        unmatched, watch.alarms = [alarm for alarm in watch.alarms if not watch.is_past(alarm.period)], []
+        unmatched.sort(key=lambda alarm: (alarm.is_closed, alarm.period.since_s))
+        for period in sorted(replay_limit(rule, readings, now_s), key=watch.is_past):
+            alarm = next((alarm for alarm in unmatched if _is_same(alarm.period, period)), None)
+            if alarm is not None:
+                unmatched.remove(alarm)
+                watch.alarms.append(alarm)
+                was_open, alarm.period = alarm.period.until_s is None, period
+                if was_open and period.until_s is not None:
+                    self._tell(alarm, "ended", "limit ended")
+            elif not watch.is_past(period):
+                self._begin(watch, rule, device, period)
+        for alarm in unmatched:
+            self._tell(alarm, "taken back", "taken back")
+            if alarm.is_closed:  # What a user has closed is not announced again if more late readings restore it.
+                since_s, until_s = alarm.period
+                alarm.period = Period(since_s, until_s or since_s)
+                watch.alarms.append(alarm)
+
+    def _apply_edit(self, watch: _Watch, rule: Rule, device: str, now_s: int) -> None:
+        """Apply a new limit to what was true at the previous pass."""
+        earlier = [reading for reading in self.readings[device] if reading.received_s <= self.previous_s]
+        periods = replay_limit(rule, earlier, self.previous_s)
+        if not periods or periods[-1].until_s is not None:
+            self._end(watch, now_s, "ended by an edit")
+        elif watch.open:
+            watch.open.period = periods[-1]
+        else:
+            self.counts["raised by an edit"] += 1
+            self._begin(watch, rule, device, periods[-1])
+        watch.alarms = [watch.open] if watch.open else []
+        ends_s = [period.until_s for period in periods if period.until_s is not None]
+        watch.edited_s = max([*ends_s, *(reading.time_s for reading in earlier)], default=watch.edited_s)
+
+    def _silence(self, watch: _Watch, rule: Rule, device: str, now_s: int) -> None:
+        seen_s = max((reading.received_s for reading in self.readings[device]), default=0)
+        is_expected = self.registry[device].get("expected") != "no" and is_in_hours(rule, now_s)
+        is_silent = is_expected and now_s - seen_s > rule.silent_s
+        if watch.open and (not is_silent or seen_s > watch.open.period.since_s):
+            self._end(watch, now_s, "silence ended")
+        if is_silent and not watch.open:
+            self._begin(watch, rule, device, Period(seen_s, None))
+
+    def _query(self, watch: _Watch, rule: Rule, device: str, now_s: int) -> None:
+        if self.registry[device]["label.due"] != "yes" or not is_in_hours(rule, now_s):
+            watch.true_since_s = None
+            self._end(watch, now_s, "query ended")
+            return
+        watch.true_since_s = now_s if watch.true_since_s is None else watch.true_since_s
+        if now_s - watch.true_since_s < rule.for_s:
+            self._end(watch, now_s, "ended by an edit")
+        elif not watch.open:
+            self._begin(watch, rule, device, Period(watch.true_since_s, None))
+
+    def _begin(self, watch: _Watch, rule: Rule, device: str, period: Period) -> None:
+        self.counts["returned after close"] += any(alarm.is_closed for alarm in watch.alarms)
+        watch.alarms.append(alarm := Alarm(self.rules[rule.name], device, period))
+        if period.until_s is None:
+            self._tell(alarm, "raised", f"{rule.kind} raised")
+        else:
+            self._tell(alarm, "ended", "over when found")
+
+    def _end(self, watch: _Watch, now_s: int, cause: str) -> None:
+        if alarm := watch.open:
+            self._tell(alarm, "ended", cause)
+            alarm.period = Period(alarm.period.since_s, now_s)
+
+    def _tell(self, alarm: Alarm, name: str, cause: str) -> None:
+        if start := next((event for event in self.events if event.alarm is alarm and event.name == "raised"), None):
+            self.events.remove(start)  # It was over when it was found.
+        if not alarm.is_closed and not (start and name == "taken back"):
+            self.events.append(Event(alarm, name))
+            self.counts[cause] += 1
+
+
+def _is_same(known: Period, found: Period) -> bool:
+    """Return True if the periods overlap. An alarm that has ended does not open again."""
+    if found.until_s is None:
+        return known.until_s is None
+    return known.since_s <= found.until_s and (known.until_s is None or found.since_s <= known.until_s)

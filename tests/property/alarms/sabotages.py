@@ -1,0 +1,73 @@
+"""Deliberate breaks of the product, each with a seed for which the model test notices it.
+
+They replace text in the product's source, as `tests.simulation.lake_transaction.sabotages` does. After a change to the
+scenarios, find a new seed with `python -m tests.property.alarms --sabotage NAME`.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from tests.simulation.lake_transaction.sabotages import Edit
+
+
+class Sabotage(NamedTuple):
+    seed: int
+    edits: tuple[Edit, ...]
+
+
+def _replace(seed: int, target: str, old: str, new: str) -> Sabotage:
+    return Sabotage(seed, (Edit(f"edgewater_server.alarms.{target}", old, new),))
+
+
+_SERIES = "threshold_series:SeriesState."
+_SENDER = "delivery_queue:NotificationSender."
+
+SABOTAGES = {
+    # Evaluation
+    "late-readings-do-not-rewind": _replace(3, f"{_SERIES}rewind", "while self.is_late(at):", "while False:"),
+    "nothing-is-taken-back": _replace(2, "tracker:AlarmTracker.update_series", "evaluation.is_edit or", "True or"),
+    "history-counts": _replace(3, "threshold_values:ValueReader.__init__", "if with_history", "if True"),
+    "edits-wait-for-a-value": _replace(3, "threshold_edits:EditDetector.compare", "if not changed:", "if True:"),
+    "removed-rules-stay-open": _replace(
+        3,
+        "tracker:AlarmTracker.set_rules",
+        "self._end(entry, now, NOT_WATCHED)",
+        'entry.kind == "limit" or self._end(entry, now, NOT_WATCHED)',
+    ),
+    "unexpected-devices-stay-silent": _replace(2, "no_data_rules:NoDataEvaluator._find_end", '== "no"', '== "never"'),
+    # Time
+    "time-alone-changes-nothing": _replace(
+        4, "threshold_rules:ThresholdEvaluator.evaluate", "at <= present.at", "False"
+    ),
+    "hours-end-no-alarm": _replace(2, f"{_SERIES}pass_time", "if not is_inside:", "if False:"),
+    "steps-forward-are-time": _replace(3, "timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size > -_TOLERANCE"),
+    "steps-back-are-time": _replace(3, "timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size < _TOLERANCE"),
+    # Restarts
+    "steps-are-forgotten": _replace(3, "timeline:Timeline.take_changes", "if self.is_changed:", "if False:"),
+    "pending-queries-are-forgotten": _replace(2, "query_rules:QueryEvaluator.take_changes", "in changed", "in ()"),
+    "closed-alarms-return": _replace(
+        2, "tracker:AlarmTracker._add", "elif entry.condition_until is None:", "elif False:"
+    ),
+    "unsent-messages-are-forgotten": _replace(
+        3, "outbox:NotificationOutbox._load_message", "self.add(message)", "pass"
+    ),
+    "sent-messages-are-not-stored": _replace(
+        3, "outbox:NotificationOutbox.record_outcome", "self._write(pending, sent_at=now, answer=answer)", "pass"
+    ),
+    # Delivery
+    "refusals-count-as-sent": _replace(0, f"{_SENDER}_collect_attempt", "if outcome.is_refusal and", "if False and"),
+    "hanging-goes-unreported": _replace(3, f"{_SENDER}_collect_attempt", "_STALLED_AFTER_S", "1e9"),
+    "one-address-blocks-the-others": _replace(
+        3,
+        f"{_SENDER}send_due",
+        "if queue.failure is not None and now_s < queue.failure.due_s:",
+        "if destination.receiver in self.problems and (not queue.get_problem() or now_s < queue.get_problem().due_s):",
+    ),
+    "ends-go-to-the-current-addresses": _replace(
+        0, "outbox:NotificationOutbox._list_destinations", "is not None:", "is not None and False:"
+    ),
+    "nobody-is-told-of-failures": _replace(
+        0, "service:AlarmService._evaluate_builtin_rules", "in self._sender.problems.items():", "in ():"
+    ),
+}

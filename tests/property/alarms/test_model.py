@@ -1,0 +1,65 @@
+"""Run the model test for a few seeds in CI and for many in `make test-all`, and check that it can fail."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+import pytest
+
+from tests.property.alarms.model import run_scenario
+from tests.property.alarms.sabotages import SABOTAGES
+from tests.property.alarms.scenarios import generate_scenario
+from tests.simulation.lake_transaction.sabotages import edited
+
+CI_SEEDS = (3, 46, 52)
+"""Together they have each of EVENTS. After a change to the scenarios, choose new ones that do."""
+EVENTS = {
+    *("early", "late", "imported"),
+    *("limit raised", "limit ended", "silence raised", "silence ended", "query raised", "query ended"),
+    *("over when found", "taken back", "raised by an edit", "ended by an edit", "no longer watched"),
+    *("closed", "returned after close", "step back", "step forward"),
+    *("stopped", "killed", "killed before its commit", "killed before it sends", "unrecorded at a kill"),
+    *("works", "fails", "refuses", "hangs", "loses replies"),
+    *("visibly failing", "others told of a failure", "sent to a removed address"),
+}
+
+
+def run_seeds(seeds: Iterable[int]) -> Counter[str]:
+    counts = Counter[str]()
+    for seed in seeds:
+        try:
+            counts += run_scenario(generate_scenario(seed))
+        except Exception as error:
+            error.add_note(f"repeat it with: python -m tests.property.alarms --first {seed} --seeds 1")
+            raise
+    return counts
+
+
+@pytest.mark.slow
+def test_alarms_equal_a_replay_in_a_few_seeds_that_have_each_kind_of_event() -> None:
+    assert run_seeds(CI_SEEDS).keys() == EVENTS
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+def test_alarms_equal_a_replay_in_many_seeds(seed: int) -> None:
+    assert run_seeds(range(seed, seed + 60)).keys() == EVENTS
+
+
+@pytest.mark.long
+def test_the_seeds_of_the_sabotages_pass_without_them() -> None:
+    run_seeds({sabotage.seed for sabotage in SABOTAGES.values()})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SABOTAGES)
+def test_a_sabotage_is_noticed(name: str) -> None:
+    with edited(SABOTAGES[name].edits), pytest.raises(AssertionError):
+        run_scenario(generate_scenario(SABOTAGES[name].seed))
+
+
+@pytest.mark.parametrize("name", SABOTAGES)
+def test_a_sabotage_matches_the_source(name: str) -> None:
+    with edited(SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
+        pass
