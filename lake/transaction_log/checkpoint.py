@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import msgspec
 
+from edgewater.errors import StopError
 from lake.transaction_log.invalidations import Journal
 from lake.transaction_log.log_state import (
     LakeParameters,
@@ -27,6 +28,7 @@ from lake.transaction_log.records import (
     CHECKPOINT_FORMAT,
     VERSION,
     Column,
+    Decision,
     JobState,
     Lease,
     Outbox,
@@ -169,5 +171,7 @@ def decode_checkpoint(content: bytes, number: int, parameters: LakeParameters) -
     log_state.journal = stored.invalidations or Journal(since=log_state.published_through)
     if stored.invalidations is None:  # An older release wrote the checkpoint.
         for record in stored.pending:
+            if not isinstance(record.body, Decision) or record.body.changes.keys() - stored.tables.keys():
+                raise StopError(f"checkpoint {number} is damaged: transaction {record.number} does not fit its tables")
             log_state.record_changes(record)
     return log_state
