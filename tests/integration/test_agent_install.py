@@ -100,7 +100,6 @@ class Cloud:
         self.stop()
 
 
-@pytest.mark.story
 @pytest.mark.timeout(600)
 def test_installed_agent_delivers_rows_rolls_back_a_bad_upgrade_and_uninstalls_cleanly(tmp_path: Path) -> None:
     requires("mount-namespace")

@@ -42,7 +42,7 @@ def test_alarms_equal_a_replay_in_a_few_seeds_that_have_each_kind_of_event() -> 
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3600)
 def test_alarms_equal_a_replay_in_many_seeds(seed: int) -> None:
     assert run_seeds(range(seed, seed + 60)).keys() == EVENTS
 

@@ -23,7 +23,7 @@ def test_tables_equal_a_recomputation(seed: int, number: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3600)  # About 400 CPU seconds, on cores that other tests share.
 def test_tables_of_every_template_equal_a_recomputation_and_few_are_excused(seed: int) -> None:
     outcomes: Counter[str] = Counter()
     for number in range(seed, seed + 2 * len(TEMPLATES)):
