@@ -22,6 +22,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import msgspec
 
 from edgewater.errors import RejectError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.system.atomic_files import Sync, open_replacement
 
 from .config_types import SECRET_PREFIXES, Receiver
@@ -93,7 +94,7 @@ class DestinationBook:
                 self._entries[Destination(entry.settings.name, entry.label)] = entry
         except FileNotFoundError:
             pass
-        except (OSError, msgspec.DecodeError, RejectError, ZoneInfoNotFoundError) as error:
+        except (OSError, *DECODE_ERRORS, RejectError, ZoneInfoNotFoundError) as error:
             _log.warning("%s cannot be read: %s; %s", file, error, _WITHOUT_FILE)
 
     def set_receivers(self, receivers: Mapping[str, Receiver]) -> None:

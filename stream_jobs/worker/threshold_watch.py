@@ -21,6 +21,7 @@ import msgspec
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.batch_to_rows import decode_column_values
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, decode_columns, decode_header
 from edgewater.system.atomic_files import Sync, open_replacement
@@ -81,7 +82,7 @@ class ThresholdWatch:
                 if version is not None:
                     content = self._file.read_bytes()
                     self._thresholds = msgspec.msgpack.decode(content, type=dict[str, ReadingThresholds])
-            except (OSError, msgspec.DecodeError) as error:
+            except (OSError, *DECODE_ERRORS) as error:
                 _log.warning("alarms may be up to two seconds late, because %s cannot be read: %s", self._file, error)
         return bool(self._thresholds)
 
