@@ -72,7 +72,7 @@ class DeviceSender:
 
     @property
     def drained(self) -> bool:
-        """Whether everything that was submitted is durable in the log."""
+        """Return True if everything that was submitted is durable in the log."""
         return self.sender.idle
 
     def close(self) -> None:

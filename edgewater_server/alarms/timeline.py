@@ -44,7 +44,7 @@ class Era(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def steady_offset(self) -> timedelta:
-        """What must be added to a wall time of this era to get the steady time."""
+        """The offset that converts a wall time of this era to steady time."""
         return self.back - self.forward
 
     @property

@@ -66,7 +66,7 @@ class StackConfig:
 
     @property
     def has_mappings(self) -> bool:
-        """Whether the file has mappings for third-party devices."""
+        """Return True if the file has mappings for third-party devices."""
         return bool(self._tables.get("mappings"))
 
     @property
@@ -86,7 +86,7 @@ class StackConfig:
 
     @property
     def has_external_mapping_source(self) -> bool:
-        """Whether a mapping reads from a server outside the stack, which may be unavailable."""
+        """Return True if a mapping reads from a server outside the stack, which may be unavailable."""
         return self.has_mapping_broker or any(
             "mqtt" in table or "bootstrap_servers" in table for table in self._tables.get("mappings", ())
         )

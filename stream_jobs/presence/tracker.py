@@ -93,7 +93,7 @@ class _DevicePresence:
 
     @property
     def regular(self) -> bool:
-        """Whether the device sends on a schedule rather than on events."""
+        """Return True if the device sends on a schedule rather than on events."""
         return self.report is not None or self.spread_us <= self.usual_us / 2
 
     @property
