@@ -58,6 +58,7 @@ class Maintenance:
     ) -> None:
         self.report = MaintenanceReport()
         self._coordinator = coordinator
+        coordinator.keep_lease()
         self._context = MaintenanceContext(storage, coordinator, clock, policy, self.report)
         self._hours = HourlyRollup(self._context, lake)
         self._is_turn_of_hours = False

@@ -4,6 +4,9 @@ Without it, they would wait until the leader publishes a commit of its own or it
 commits, the thread releases the lease and exits, so that an unused handle costs nothing and blocks nobody. Correctness
 does not depend on this thread, because the next leader would do the same work.
 
+Only the leader maintains the lake. So a handle that runs no maintenance also releases the lease after `TENURE_S`, or
+else steady traffic would keep it the leader for ever, and nothing would be compacted or expire.
+
 Limits: there is one thread per handle, and only while it holds the lease. It polls at most every few milliseconds, and
 in an idle object store once a second (see `PollIntervals`).
 """
@@ -19,9 +22,10 @@ from typing import Protocol
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.clock import Clock
 
-__all__ = ["IDLE_S", "NEAR", "REMOTE", "BackgroundPublisher", "PollIntervals"]
+__all__ = ["IDLE_S", "NEAR", "REMOTE", "TENURE_S", "BackgroundPublisher", "PollIntervals"]
 
 IDLE_S = 2.0
+TENURE_S = 5.0
 _JOIN_TIMEOUT_S = 2.0
 
 _log = logging.getLogger("edgewater.lake")
@@ -50,9 +54,14 @@ class Applier(Protocol):
 
 
 class BackgroundPublisher:
-    """The publishing thread of one handle. `start()` may be called whenever the lease is held."""
+    """The publishing thread of one handle. `start()` may be called whenever the lease is held.
+
+    Attributes:
+        keeps_lease: Whether the handle stays the leader for as long as anybody commits.
+    """
 
     def __init__(self, applier: Applier, clock: Clock, pauses: PollIntervals) -> None:
+        self.keeps_lease = False
         self._applier = applier
         self._clock = clock
         self._intervals = pauses
@@ -89,16 +98,17 @@ class BackgroundPublisher:
     def _poll(self) -> None:
         delay_s = self._intervals.shortest_s
         published = 0
-        last_progress_s = self._clock.monotonic_s()
+        started_s = last_progress_s = self._clock.monotonic_s()
         last_error = ""
         while not self._should_stop():
             try:
                 number = self._applier.apply()
+                now_s = self._clock.monotonic_s()
                 if number != published:
-                    delay_s = self._intervals.shortest_s
-                    published = number
-                    last_progress_s = self._clock.monotonic_s()
-                elif self._clock.monotonic_s() - last_progress_s > IDLE_S and self._applier.release_if_idle():
+                    delay_s, published, last_progress_s = self._intervals.shortest_s, number, now_s
+                is_tenure_over = not self.keeps_lease and now_s - started_s > TENURE_S
+                if (is_tenure_over or now_s - last_progress_s > IDLE_S) and self._applier.release_if_idle():
+                    started_s = now_s  # Another thread may acquire the lease again before this one has ended.
                     continue
             except RetryError as error:
                 # Log each error once: there are many attempts per second, and the disk may be full already.

@@ -219,6 +219,11 @@ class Coordinator:
             self._log.refresh()
             return self._acquire_lease_if_free()
 
+    def keep_lease(self) -> None:
+        """From now on, release the lease only when the lake is idle. A handle that runs maintenance calls this."""
+        if self._publisher is not None:
+            self._publisher.keeps_lease = True
+
     def time_us(self) -> int:
         """See `TransactionLog.time_us`."""
         with self._log_lock:

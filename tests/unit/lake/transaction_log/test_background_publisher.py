@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from pathlib import Path
 
 import pyarrow as pa
@@ -61,6 +62,24 @@ def test_close_releases_the_lease_and_stops_the_thread(tmp_path: Path) -> None:
     here.close()
     assert not here._commits._coordinator.holds_lease()
     assert "lake-watch" not in [thread.name for thread in set(threading.enumerate()) - others]
+
+
+@pytest.mark.usefixtures("watched")
+def test_lease_passes_to_the_handle_that_runs_maintenance_under_steady_traffic(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(background_publisher, "IDLE_S", 10 * DEADLINE_S)
+    monkeypatch.setattr(background_publisher, "TENURE_S", 0.02)
+    with lake.open(tmp_path, create=True) as engine, lake.open(tmp_path) as worker:
+        maintenance = worker._commits.maintenance({})
+        engine.commit(_rows(1))
+        until(lambda: worker.commit(_rows(2)) and worker._commits._coordinator.holds_lease())
+        lease = worker._commits._coordinator.read_state(lambda state: state.lease.number)
+        started_s = time.monotonic()
+        until(lambda: engine.commit(_rows(3)) and time.monotonic() - started_s > 10 * background_publisher.TENURE_S)
+        assert worker._commits._coordinator.read_state(lambda state: state.lease.number) == lease
+        maintenance.step()
+        assert maintenance.report.elected
 
 
 class _Applier:
