@@ -13,8 +13,8 @@ Each minute, a line of JSON with each process's memory, CPU time and open files,
 is appended to `--samples`. The verdict uses anonymous memory (heaps and stacks). PSS adds the libraries, as if no
 other program used them.
 
-The exit status is 1 if a reading or a job's result is missing or duplicated, a process restarted or was killed, or the
-console failed to answer. A failed run keeps its data directory.
+The exit status is 1 if a reading or a job's result is missing or duplicated, a process restarted or was killed, the
+console failed to answer, or compaction stopped. A failed run keeps its data directory.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ class Stack:
             "processes": processes,
             "peak_mb": round(self.peak_mb, 1),
             "lake_files": sum(len(names) for _, _, names in os.walk(self.data / "lake")),
-            "merges": self.read_status("worker").get("upkeep", {}).get("merges", 0),
+            "merges": sum(self.read_status(name).get("upkeep", {}).get("merges", 0) for name in processes),
         }
 
     def _try_measuring_memory(self) -> tuple[dict[int, str], dict[int, tuple[float, float]]] | None:
@@ -411,6 +411,8 @@ def main() -> int:
             problems.append(f"the kernel killed {kills} processes at the memory limit")
     if not (folder / "alarms.jsonl").exists():
         problems.append("no alarm was raised")
+    if len(samples) > 1 and samples[-1]["merges"] == samples[len(samples) // 2 - 1]["merges"]:
+        problems.append("no files were merged in the second half")
     if samples:
         print_report(samples)
     limit = f", under a limit of {arguments.memory_limit / 1e6:.0f} MB" if group else ""

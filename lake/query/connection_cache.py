@@ -20,6 +20,7 @@ from __future__ import annotations
 import atexit
 import os
 import re
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -44,9 +45,9 @@ __all__ = [
 ]
 
 CACHED_DATABASES_MAX = 4
-AGE_MAX_S = 300.0
+AGE_MAX_S = 60.0
 """DuckDB keeps the footer of every file that an instance has read, 19 kB or more, even after the file is deleted. A
-busy lake gets thousands of new files an hour, so instances are replaced."""
+busy lake gets hundreds of new files a minute, so instances are replaced."""
 IDLE_MAX_S = 20.0
 """An idle instance holds 5 MB, and whatever its queries have cached. A new one takes about 50 ms."""
 _IDLE_CHECK_INTERVAL_S = 5.0
@@ -205,7 +206,7 @@ def start_closing_idle_databases() -> None:
 
 
 def close_idle_databases() -> None:
-    """Close the instances that no query has used for `IDLE_MAX_S`, and return their memory to the operating system."""
+    """Close the instances that no query has used for `IDLE_MAX_S`, and return freed memory to the operating system."""
     limit_s = monotonic() - IDLE_MAX_S
     # Holding the lock makes an exiting interpreter wait. It may crash if it exits while a thread is inside DuckDB.
     with _lock:
@@ -216,10 +217,9 @@ def close_idle_databases() -> None:
         for entry in entries:
             _cached_databases.remove(entry)
             entry.connection.close()
-        if names or entries:
-            import pyarrow as pa  # The console calls this function before it has loaded pyarrow.
-
-            pa.system_memory_pool().release_unused()  # DuckDB keeps all but its buffers on the C library's heap.
+        # DuckDB keeps all but its buffers on the C library's heap. The console may not have loaded pyarrow yet.
+        if (get_pool := getattr(sys.modules.get("pyarrow"), "system_memory_pool", None)) is not None:
+            get_pool().release_unused()
 
 
 def close_cached_databases() -> None:

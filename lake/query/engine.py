@@ -26,6 +26,7 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import MIB
+from edgewater.system.machine_memory import read_memory_bytes
 from lake.lazy_imports.lazy_module import LazyModule
 from lake.query.connection_cache import BorrowedDatabase, borrow_database, is_stateless_query, open_shared_cursor
 from lake.query.deadline import QueryDeadline
@@ -98,7 +99,7 @@ class QueryLimits:
         """The maximum size of a result in memory: as much again as `memory_bytes`, or else half of the machine's
         memory.
         """
-        return self.memory_bytes or os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2
+        return self.memory_bytes or read_memory_bytes() // 2
 
 
 _NO_LIMITS = QueryLimits()

@@ -6,6 +6,7 @@ Guarantees: a query that fails or exceeds a limit stops only its own table, and 
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
 from typing import Protocol
@@ -13,6 +14,7 @@ from typing import Protocol
 from edgewater.errors import FencedError, RetryError
 from edgewater.limits import MIB
 from edgewater.system.clock import Clock
+from edgewater.system.machine_memory import read_memory_bytes
 from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry, sort_by_dependency
 from lake.derived.progress import REFRESH, SLOTS, find_slot
@@ -28,12 +30,17 @@ __all__ = ["DEFAULT_LIMITS", "SqlEngine", "build_refresh_limits"]
 
 _log = logging.getLogger("edgewater.worker")
 
+_MACHINE_BYTES_PER_THREAD = 768 * MIB
+"""Each of DuckDB's threads holds its own row group and hash table, and a small board has four cores."""
+
 
 def build_refresh_limits(timeout_s: float = 120.0, memory_bytes: int = 1024 * MIB) -> QueryLimits:
     """Return limits whose error messages name the worker's settings."""
+    threads = max(1, read_memory_bytes() // _MACHINE_BYTES_PER_THREAD)
     return QueryLimits(
         timeout_s,
         memory_bytes,
+        threads if threads < (os.cpu_count() or 1) else None,
         timeout_option="refresh_timeout_s in [worker]",
         memory_option="refresh_memory_bytes_max in [worker]",
     )
