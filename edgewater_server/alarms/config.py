@@ -52,7 +52,8 @@ _FAST_QUERY_INTERVAL_S = 5.0
 class AlarmConfig:
     """The alarm rules, receivers and results of one settings file.
 
-    The constructor raises SettingsError for the first error, with the file and the line.
+    The constructor raises SettingsError for the first error, with the file and the line. Receivers' addresses that
+    cannot work are listed in `address_errors` instead.
     """
 
     def __init__(self, file: Path) -> None:
@@ -65,6 +66,7 @@ class AlarmConfig:
         self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
         receivers = ReceiverParser(top, file.parent, self._parse_schedule)
         self.receivers = receivers.parse_receivers()
+        self.address_errors = receivers.address_errors
         self.calls = receivers.parse_call_receivers()
         self.call_rules = parse_call_rules(top) if self.calls else []
         self.alarms: dict[str, AlarmRule] = {}

@@ -6,12 +6,13 @@ docs/receivers.md describes the format. A value behind `env:` or `file:` is read
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from email.utils import formataddr, getaddresses
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import quote_value
+from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
@@ -46,11 +47,15 @@ _PLAIN_TEXT_ERROR = 'is in plain text, but this file gets copied and displayed; 
 
 
 class ReceiverParser:
-    """Parses the receivers of the file whose root table is `top`. Its methods raise SettingsError."""
+    """Parses the receivers of the file whose root table is `top`. Its methods raise SettingsError.
+
+    An address that cannot work is only added to `address_errors`, because the other addresses must still get alarms.
+    """
 
     def __init__(
         self, top: TomlTable, folder: Path, parse_schedule: Callable[[TomlTable, str], WeeklySchedule | None]
     ) -> None:
+        self.address_errors: list[str] = []
         self._top = top
         self._folder = folder
         self._parse_schedule = parse_schedule
@@ -87,6 +92,14 @@ class ReceiverParser:
                     table.fail(f"{key} needs TLS; write mqtts://", key)
         return self._parse_login(table)
 
+    @contextmanager
+    def _checking_address(self) -> Iterator[None]:
+        try:
+            yield
+        except SettingsError as error:
+            if str(error) not in self.address_errors:
+                self.address_errors.append(str(error))
+
     def _parse_receiver(self, name: str, table: TomlTable) -> Receiver:
         kinds = [kind for kind in _KEYS_BY_KIND if kind in table]
         if len(kinds) != 1:
@@ -98,7 +111,8 @@ class ReceiverParser:
             if key not in (kind, *_COMMON_KEYS, *_KEYS_BY_KIND[kind]):
                 table.fail(f"{key} cannot be used with {kind}", key)
         if not table.texts(kind):
-            table.fail(f"{kind} needs an address", kind)
+            with self._checking_address():
+                table.fail(f"{kind} needs an address", kind)
         per_hour = table.values.get("per_hour", 6 if kind in ("mail", "chat") else 0)
         if not isinstance(per_hour, int) or per_hour < 0:
             table.fail(f"per_hour is {quote_value(per_hour)}; write a whole number", "per_hour")
@@ -124,10 +138,8 @@ class ReceiverParser:
         if "server" not in mail or "from" not in mail:
             table.fail("mail needs a section [mail] with server and from", "mail")
         if not mail.text("server").startswith(SECRET_PREFIXES):
-            with mail.errors_at("server"):
-                server = parse_mail_server(mail.text("server"))
-            if server.password:
-                mail.fail(f"server's password {_PLAIN_TEXT_ERROR}", "server")
+            with self._checking_address():
+                _check_mail_server(mail)
         return {
             "places": tuple(address for text in table.texts("mail") for address in _split_mail_addresses(text)),
             "mail": {key: mail.text(key) for key in mail.values},
@@ -136,16 +148,9 @@ class ReceiverParser:
 
     def _parse_webhook(self, table: TomlTable, *, has_rows: bool) -> dict[str, Any]:
         for url in table.texts("http"):
-            if url.startswith(SECRET_PREFIXES):
-                continue
-            with table.errors_at("http"):
-                address = parse_web_address(url)
-            # The placeholders for a row are the columns of its table, which may not exist yet.
-            for field in () if has_rows else FIELD.findall(address.target):
-                if field not in _URL_FIELDS:
-                    table.fail(
-                        f"there is no field {{{field}}}; {suggest_name(field, _URL_FIELDS, 'there are')}", "http"
-                    )
+            if not url.startswith(SECRET_PREFIXES):
+                with self._checking_address():
+                    _check_url(table, url, has_rows=has_rows)
         headers = table.table("headers")
         for name in headers.values:
             if not _HEADER_NAME.fullmatch(name) or _OWN_HEADER.fullmatch(name):
@@ -159,7 +164,8 @@ class ReceiverParser:
         if bool(text) != bool(over):
             table.fail("text and over must be set together")
         if any(re.search(r"[+#]", topic) for topic in table.texts("mqtt")):
-            table.fail("a topic to publish to cannot contain + or #", "mqtt")
+            with self._checking_address():
+                table.fail("a topic to publish to cannot contain + or #", "mqtt")
         return {"text": text, "over": over, **self.parse_broker(table)}
 
     def _parse_kafka(self, table: TomlTable) -> dict[str, Any]:
@@ -198,6 +204,22 @@ class ReceiverParser:
             for key in _TLS_KEYS
             if table.text(key)
         }
+
+
+def _check_mail_server(mail: TomlTable) -> None:
+    with mail.errors_at("server"):
+        server = parse_mail_server(mail.text("server"))
+    if server.password:
+        mail.fail(f"server's password {_PLAIN_TEXT_ERROR}", "server")
+
+
+def _check_url(table: TomlTable, url: str, *, has_rows: bool) -> None:
+    with table.errors_at("http"):
+        address = parse_web_address(url)
+    # The placeholders for a row are the columns of its table, which may not exist yet.
+    for field in () if has_rows else FIELD.findall(address.target):
+        if field not in _URL_FIELDS:
+            table.fail(f"there is no field {{{field}}}; {suggest_name(field, _URL_FIELDS, 'there are')}", "http")
 
 
 def _split_mail_addresses(text: str) -> list[str]:

@@ -336,6 +336,7 @@ class AlarmService:
         problems = [
             *failing,
             self._config_error,
+            *self.rules.address_errors,
             *self._queries.problems.values(),
             *(item.problem for item in self._results),
         ]

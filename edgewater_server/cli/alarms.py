@@ -105,6 +105,8 @@ def _check_rules(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.config import AlarmConfig
 
     rules = AlarmConfig(arguments.config)
+    if rules.address_errors:
+        raise SettingsError("; ".join(rules.address_errors))
     print(f"{count_of(len(rules.alarms), 'alarm')}, {count_of(len(rules.receivers | rules.calls), 'receiver')}")
     for alarm in rules.alarms.values():
         print(f"  {alarm.name}: {alarm.condition}, notifies {', '.join(alarm.to) or 'nobody'}")
@@ -163,7 +165,7 @@ def _send_test_notification(arguments: argparse.Namespace) -> int:
     if arguments.receiver not in rules.receivers:
         names = ", ".join(rules.receivers | rules.calls) or "none"
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {names}")
-    answers = send_trial(rules.receivers[arguments.receiver])
+    answers = send_trial(rules.receivers[arguments.receiver]) or [("", "it has no address")]
     failures = []
     for label, failure in answers:
         if failure:

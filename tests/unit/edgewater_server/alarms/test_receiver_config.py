@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from edgewater.cli.main import main
 from edgewater.errors import SettingsError
 from tests.kit.receivers import load_receiver
 
@@ -15,19 +16,10 @@ KAFKA = 'kafka = "alarms"\nserver = "plant.example:9093"\n'
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("http = []", ":6: http needs an address"),
-        ('http = "plant.example/hush"', ":6: http: the address is not an http:// or https:// URL"),
-        ('http = "https://anna:hush/x@plant.example"', "write %23 for #, %2F for /"),
-        ('http = "https://{device}.plant.example/hush"', "a placeholder may be in the URL's path or query"),
-        ('http = "https://plant.example/hush/{devcie}"', "there is no field {devcie}; did you mean device?"),
         (HOOK + 'headers = { Authorization = "Bearer hush" }', "Authorization is in plain text"),
         (HOOK + 'headers = { X-Api-Key = "hush" }', "X-Api-Key is in plain text"),
         (HOOK + 'headers = { Content-Length = "1" }', "the header 'Content-Length' cannot be set"),
         (HOOK + 'user = "anna"', ":7: user cannot be used with http"),
-        (MAIL + 'server = "imap://plant.example"', ":9: server: the mail server is not host:port"),
-        (MAIL + 'server = "plant.example:smtp"', "the mail server is not host:port"),
-        (MAIL + 'server = "smtp://anna:hush@plant.example"', "server's password is in plain text"),
-        ('mqtt = "a/#"\nserver = "mqtt://plant.example"', "cannot contain + or #"),
         ('mqtt = "a"\nserver = "mqtt://plant.example"\nca_file = "ca.pem"', "ca_file needs TLS; write mqtts://"),
         ('mqtt = "a"\nserver = "mqtt://plant.example"\npassword = "env:P"', "password needs user"),
         (KAFKA + 'user = "anna"', "a login needs both user and password"),
@@ -42,9 +34,32 @@ def test_invalid_receiver_is_rejected_without_showing_its_secret(tmp_path, text,
     assert "hush" not in str(caught.value)
 
 
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("http = []", ":6: http needs an address"),
+        ('http = "plant.example/hush"', ":6: http: the address is not an http:// or https:// URL"),
+        ('http = "https://anna:hush/x@plant.example"', "write %23 for #, %2F for /"),
+        ('http = "https://{device}.plant.example/hush"', "a placeholder may be in the URL's path or query"),
+        ('http = "https://plant.example/hush/{devcie}"', "there is no field {devcie}; did you mean device?"),
+        (MAIL + 'server = "imap://plant.example"', ":9: server: the mail server is not host:port"),
+        (MAIL + 'server = "plant.example:smtp"', "the mail server is not host:port"),
+        (MAIL + 'server = "smtp://anna:hush@plant.example"', "server's password is in plain text"),
+        ('mqtt = "a/#"\nserver = "mqtt://plant.example"', "cannot contain + or #"),
+    ],
+)
+def test_bad_address_fails_the_check_but_the_file_loads(tmp_path, capsys, text, why) -> None:
+    assert load_receiver(tmp_path, text).name == "me"
+    assert main(["alarms", "check", "--config", str(tmp_path / "edgewater.toml")]) == 1
+    message = capsys.readouterr().err
+    assert why in message
+    assert "hush" not in message
+
+
 def test_url_for_rows_may_have_any_column_as_a_placeholder(tmp_path) -> None:
     receiver = load_receiver(tmp_path, 'http = "https://plant.example/{order}"\n[[results]]\ntable = "t"\nto = "me"')
     assert receiver.places == ("https://plant.example/{order}",)
+    assert main(["alarms", "check", "--config", str(tmp_path / "edgewater.toml")]) == 0
 
 
 @pytest.mark.parametrize(("more", "tls"), [("", True), ("tls = false", False)])

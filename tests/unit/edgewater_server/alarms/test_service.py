@@ -194,6 +194,17 @@ class TestThresholdRules:
         stack.start_service().run_once()
         assert [json.loads(line)["id"] for line in stack.told.read_text().splitlines()] == [waiting["message"]]
 
+    @pytest.mark.parametrize("address", ['"plant.example/hook"', "[]"])
+    def test_bad_address_is_a_problem_but_stops_no_other_receiver(self, tmp_path: Path, address: str) -> None:
+        """Release b4a9e3b started with such a file."""
+        stack = AlarmSetup(tmp_path, HOT.replace('"me"', '["bad", "me"]') + f"[to.bad]\nhttp = {address}\n")
+        stack.process.run_once()
+        assert "edgewater.toml:10: http" in stack.process.get_status_fields()["waiting_for"]
+        stack.lake.write({"readings": readings(95, 95, 95, 95, 95)})
+        stack.process.run_once()
+        assert stack.texts() == ["boiler-1: temperature 95, above 80"]
+        assert main(["alarms", "try", "bad", "--config", str(stack.file)]) == 1
+
     def test_changed_file_is_loaded_only_when_it_is_valid(self, stack: AlarmSetup) -> None:
         stack.file.write_text("[[alarms]]")
         stack.process.run_once()
