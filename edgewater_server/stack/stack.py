@@ -217,7 +217,8 @@ class Stack:
 
     def start_job(self, name: str, file: Path) -> None:
         """Start a worker called `name` for the job in `file`, without waiting for it to be ready."""
-        self._start_worker(name, ("--job", file, "--shared-engine", "true"), first_tries=1)
+        # If the workers took turns at maintenance, their merges would overlap, and each would keep the memory for it.
+        self._start_worker(name, ("--job", file, "--shared-engine", "true", "--maintenance", "false"), first_tries=1)
 
     def start_mapping(self, name: str) -> None:
         """Start the service that maps messages from third-party devices to rows.

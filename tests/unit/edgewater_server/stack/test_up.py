@@ -237,6 +237,8 @@ def test_services_start_with_the_locations_and_brokers_of_the_settings_file(
     monkeypatch.setattr(stack.supervisor, "wait_ready", lambda *_: {"host": "127.0.0.1", "port": 1})
     addresses = stack.start()
     stack.start_agent("pi")
+    stack.start_job("worker-a", tmp_path / "a.py")
+    assert ["--maintenance" in started[name] for name in ("worker", "worker-a")] == [False, True]
     assert addresses.lake == "s3://bucket/lake"
     assert "--dir" not in started["log"]
     assert stack.supervisor.services["bridge"].environment == {
