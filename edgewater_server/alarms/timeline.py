@@ -142,13 +142,16 @@ class Timeline:
                 if position[1] <= step.last_seqs.get(position[0], -1):
                     steps, era, latest = steps[:index], step.before, step.old_until
                     break
+        # A time after the end of an era belongs to an earlier one, if the clock has ever shown it.
+        was_shown = any(step.is_back and at <= step.old_until + _TOLERANCE for step in steps)
         for step in reversed(steps):
-            if step.is_back and at > latest + _TOLERANCE:
+            is_after_era = at > latest + _TOLERANCE
+            if step.is_back and is_after_era:
                 if position is not None:
                     # The row was on its way to the lake during the step. Soon its time will not show that any more.
                     step.last_seqs[position[0]] = position[1]
                     self.is_changed = True
-            elif at >= step.new_from:
+            elif at >= step.new_from and not (is_after_era and was_shown):
                 break
             era, latest = step.before, step.old_until
         return era

@@ -1,0 +1,16 @@
+"""Tests of converting wall times after steps of the clock."""
+
+from edgewater.system.clock import ManualClock
+from edgewater_server.alarms.timeline import Timeline
+
+
+def test_age_is_right_after_steps_in_both_directions():
+    clock = ManualClock()
+    timeline = Timeline(clock)
+    times = [timeline.now]
+    for step_s in (-10_800, 31, -10_800):
+        clock.advance(100)
+        clock.jump(step_s)
+        assert timeline.advance({})
+        times.append(timeline.now)
+    assert [timeline.get_age_s(at) for at in (times[0], times[3])] == [300, 0]
