@@ -34,6 +34,7 @@ from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import EPOCH_MAX
 from edgewater.protocol.streams import CLOCK_CORRECTIONS
 from edgewater.system.crash_points import crash_point
@@ -101,7 +102,7 @@ def _load_record(spool: Spool) -> _BootClockRecord | None:
     if text is None:
         return None
     try:
-        return msgspec.json.decode(text, type=_BootClockRecord)
+        return msgspec.json.decode(text, type=prepare_type(_BootClockRecord))
     except DECODE_ERRORS as error:
         log.warning("the clock state in the spool cannot be read (%s); flagged rows are sent uncorrected", error)
         return None

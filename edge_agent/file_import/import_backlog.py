@@ -17,6 +17,7 @@ import msgspec
 from edge_agent.spool.spool import NewBatch
 from edgewater import limits
 from edgewater.file_formats import DeviceReadings
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.streams import DEAD_LETTERS, IMPORTED, READINGS, READINGS_TEXT
 from edgewater.system.crash_points import crash_point
 
@@ -106,7 +107,7 @@ def encode_chunk(part: DeviceReadings) -> bytes:
 
 
 def _decode_chunk(body: bytes) -> DeviceReadings:
-    chunk = msgspec.msgpack.decode(body, type=_StoredColumns)
+    chunk = msgspec.msgpack.decode(body, type=prepare_type(_StoredColumns))
     values = array("d", chunk.values) if isinstance(chunk.values, bytes) else chunk.values
     return DeviceReadings(None, array("q", chunk.ts), chunk.names, array("i", chunk.codes), values)
 

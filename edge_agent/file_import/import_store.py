@@ -24,6 +24,7 @@ import msgspec
 from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions, FilePosition, Plan
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import sanitize_device_name
 from edgewater.system.durable_folders import make_folder
 
@@ -135,7 +136,7 @@ class ImportStore:
     def files_with_extent(self, extent: int) -> list[tuple[int, ImportRecord]]:
         """Return the id and record of each file with this length, newest first."""
         rows = self._database.execute("SELECT id, file FROM files WHERE extent = ? ORDER BY id DESC", (extent,))
-        return [(file_id, msgspec.json.decode(file, type=ImportRecord)) for file_id, file in rows]
+        return [(file_id, msgspec.json.decode(file, type=prepare_type(ImportRecord))) for file_id, file in rows]
 
     def next_file_id(self) -> int:
         (last,) = self._database.execute("SELECT coalesce(max(id), 0) FROM files").fetchone()

@@ -28,6 +28,7 @@ import msgspec
 
 from edgewater.errors import StopError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 
 __all__ = [
     "PREFIX",
@@ -88,7 +89,7 @@ def decode_records(properties: Mapping[str, str], spool_path: object) -> dict[st
     records = {}
     for name, value in properties.items():
         try:
-            record = msgspec.json.decode(value, type=ReplayRecord)
+            record = msgspec.json.decode(value, type=prepare_type(ReplayRecord))
         except DECODE_ERRORS as error:
             raise StopError(
                 f"spool {spool_path} has {name} = {quote_value(value)}: {error}; give another --dir"

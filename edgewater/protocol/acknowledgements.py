@@ -23,6 +23,7 @@ import msgspec
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 
 from .names import EPOCH_MAX
 
@@ -132,7 +133,7 @@ def _decode(data: bytes, kind: type[M]) -> M:
     if len(data) > MESSAGE_BYTES_MAX:
         raise DecodeError(f"{kind.__name__} of {len(data)} bytes; at most {MESSAGE_BYTES_MAX} are allowed")
     try:
-        message = msgspec.msgpack.decode(data, type=kind)
+        message = msgspec.msgpack.decode(data, type=prepare_type(kind))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a {kind.__name__}: {error}") from None
     if message.version != _VERSION or len(message.nonce) != NONCE_BYTES:

@@ -21,6 +21,7 @@ import msgspec
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 
 __all__ = ["RATE_MAX", "DeadLetter", "TokenBucket", "decode_dead_letter", "encode_dead_letter", "partition_for"]
 
@@ -83,7 +84,7 @@ def encode_dead_letter(payload: bytes, *, topic: str, reason: str, time_us: int)
 def decode_dead_letter(data: bytes) -> DeadLetter:
     """Decode the value of a log record. Raise DecodeError if it is not a dead letter of a supported version."""
     try:
-        dead_letter = msgspec.msgpack.decode(data, type=DeadLetter)
+        dead_letter = msgspec.msgpack.decode(data, type=prepare_type(DeadLetter))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a dead letter: {error}") from None
     if dead_letter.version != _VERSION:

@@ -12,6 +12,7 @@ import msgspec
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 
 __all__ = ["PROBLEM_CHARACTERS_MAX", "HealthReport", "decode_report", "encode_report", "make_report"]
 
@@ -54,7 +55,7 @@ def decode_report(data: bytes) -> HealthReport:
     if len(data) > MESSAGE_BYTES_MAX:
         raise DecodeError(f"report of {len(data)} bytes; at most {MESSAGE_BYTES_MAX} are allowed")
     try:
-        report = msgspec.msgpack.decode(data, type=HealthReport)
+        report = msgspec.msgpack.decode(data, type=prepare_type(HealthReport))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a report: {error}") from None
     numbers = (report.time_us, report.backlog_batches, report.backlog_bytes, report.rows_dropped)

@@ -18,6 +18,7 @@ import msgspec
 from edgewater import limits
 from edgewater.errors import DecodeError
 from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_version
+from edgewater.protocol.decoding_types import prepare_type
 
 from .sharding import shard_table
 
@@ -83,7 +84,7 @@ def decode_table(data: bytes) -> ShardTable:
     """Decode the value of a log record. Raise DecodeError if it is invalid, and StopError if it has a newer version."""
     require_supported_version(data, _VERSION, "shard table")
     try:
-        table = msgspec.msgpack.decode(data, type=ShardTable)
+        table = msgspec.msgpack.decode(data, type=prepare_type(ShardTable))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a shard table: {error}") from None
     if table.version != _VERSION:

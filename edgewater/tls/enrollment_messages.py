@@ -27,6 +27,7 @@ import msgspec
 
 from edgewater.errors import DecodeError, SettingsError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 
 __all__ = [
     "CA_SERVICE",
@@ -165,6 +166,6 @@ def encode(message: EnrollRequest | RenewRequest | CertificateGrant | Certificat
 def decode(data: bytes, kind: type[T]) -> T:
     """Decode a JSON message of type `kind`. Raise DecodeError, without revealing the content, if it is invalid."""
     try:
-        return msgspec.json.decode(data, type=kind)
+        return msgspec.json.decode(data, type=prepare_type(kind))
     except DECODE_ERRORS:
         raise DecodeError(f"invalid {kind.__name__} message") from None

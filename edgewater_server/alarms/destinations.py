@@ -23,6 +23,7 @@ import msgspec
 
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.atomic_files import Sync, open_replacement
 
 from .config_types import SECRET_PREFIXES, Receiver
@@ -90,7 +91,7 @@ class DestinationBook:
         self._stored = b""
         try:
             self._stored = file.read_bytes()
-            for entry in msgspec.json.decode(self._stored, type=list[_Entry], dec_hook=_decode_schedule):
+            for entry in msgspec.json.decode(self._stored, type=prepare_type(list[_Entry]), dec_hook=_decode_schedule):
                 self._entries[Destination(entry.settings.name, entry.label)] = entry
         except FileNotFoundError:
             pass

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.decoding_types import prepare_type
 from lake.query.engine import Relation, stream_query
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier
@@ -35,7 +36,7 @@ class IncrementalReader:
     def __init__(self, table: str, entries: StateEntries) -> None:
         self.table = table
         self._last_seqs: dict[_Session, int] = {
-            msgspec.json.decode(name.removeprefix("seq "), type=_Session): msgspec.msgpack.decode(value)
+            msgspec.json.decode(name.removeprefix("seq "), type=prepare_type(_Session)): msgspec.msgpack.decode(value)
             for name, value in entries.items()
         }
         self._changed_sessions: set[_Session] = set()

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.status.device_stats import DevicePresence
 from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
@@ -61,10 +62,10 @@ class NoDataEvaluator:
     def __init__(self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline) -> None:
         self._timeline = timeline
         listening = stored["silence", "listening"].get("listening")
-        self._listening = msgspec.msgpack.decode(listening, type=_Listening | None) if listening else None
+        self._listening = msgspec.msgpack.decode(listening, type=prepare_type(_Listening | None)) if listening else None
         self._silent: dict[AlarmKey, Occurrence] = {}
         seen = stored["silence", "seen"].get("seen")
-        self._seen = msgspec.msgpack.decode(seen, type=dict[str, _Time]) if seen else {}
+        self._seen = msgspec.msgpack.decode(seen, type=prepare_type(dict[str, _Time])) if seen else {}
         self._stored_era = timeline.era
         self.is_changed = False
         """Whether there is state that is not stored yet."""

@@ -17,6 +17,7 @@ from datetime import datetime, timedelta
 import msgspec
 
 from edgewater.errors import RejectError
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock
 from lake.names.references import is_missing_name_error
 from lake.snapshot import Snapshot
@@ -108,8 +109,8 @@ class QueryEvaluator:
         self._timeline = timeline
         self._clock = clock
         self._conditions = {
-            msgspec.json.decode(name.removeprefix("row "), type=AlarmKey): msgspec.msgpack.decode(
-                value, type=_Condition
+            msgspec.json.decode(name.removeprefix("row "), type=prepare_type(AlarmKey)): msgspec.msgpack.decode(
+                value, type=prepare_type(_Condition)
             )
             for name, value in stored["queries", "row"].items()
         }

@@ -23,6 +23,7 @@ from typing import NamedTuple
 import msgspec
 import pyarrow.compute as pc
 
+from edgewater.protocol.decoding_types import prepare_type
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
 from stream_jobs.jobs.state_store import StateEntries
@@ -91,7 +92,10 @@ class ThresholdEvaluator:
         self._edits = EditDetector(stored)
         self._edit: Edit | None = None
         self._start: datetime = backtest_since or timeline.now - _FIRST_RUN_LOOKBACK
-        series = [msgspec.msgpack.decode(value, type=SeriesState) for value in stored["limits", "series"].values()]
+        series = [
+            msgspec.msgpack.decode(value, type=prepare_type(SeriesState))
+            for value in stored["limits", "series"].values()
+        ]
         if stored_start := stored["limits", "start"].get("start"):
             self._start = msgspec.msgpack.decode(stored_start)
         else:
@@ -100,7 +104,9 @@ class ThresholdEvaluator:
         self._series = {(item.device, item.reading): item for item in series}
         self._changed = set[SeriesKey]() if stored_start else {*self._series}
         progress = stored["limits", "progress"].get("progress")
-        self._progress = msgspec.msgpack.decode(progress, type=_Progress) if progress else _Progress(self._start)
+        self._progress = (
+            msgspec.msgpack.decode(progress, type=prepare_type(_Progress)) if progress else _Progress(self._start)
+        )
         self._deadlines: dict[SeriesKey, datetime] = {}
 
     @property
@@ -308,6 +314,6 @@ def _load_legacy_series(entries: StateEntries) -> Iterator[SeriesState]:
     """Convert the state of older versions (commit 2a3e8d6), which stored it as the state of a job's step."""
     for name, value in entries.items():
         position, state = msgspec.msgpack.decode(value)
-        if runs := msgspec.convert(state["runs"], dict[str, ThresholdRun]):
+        if runs := msgspec.convert(state["runs"], prepare_type(dict[str, ThresholdRun])):
             device, reading = msgspec.json.decode(name.removeprefix("key "))
             yield SeriesState(device, reading, runs, [(min(run.since for run in runs.values()), position[0])])

@@ -20,6 +20,7 @@ from datetime import datetime, timedelta
 
 import msgspec
 
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock, read_utc
 from edgewater.text.units import format_duration
 from stream_jobs.jobs.state_store import StateEntries
@@ -98,7 +99,7 @@ class Timeline:
             return
         self._is_loaded = True
         if steps := stored["clock", "steps"].get("steps"):
-            self.era, self._steps = msgspec.msgpack.decode(steps, type=tuple[Era, list[_Step]])
+            self.era, self._steps = msgspec.msgpack.decode(steps, type=prepare_type(tuple[Era, list[_Step]]))
         if now := stored["clock", "now"].get("now"):
             stored_at = msgspec.msgpack.decode(now)
             if self.now < stored_at - _TOLERANCE:

@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.decoding_types import prepare_type
 from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 
@@ -312,7 +313,7 @@ def _to_record(row: dict[str, Any]) -> AlarmRecord:
     if row.get("condition_since") is None:  # An older version wrote the row.
         until = None if row["state"] == "raised" else row["until"] or row["since"]
         row = {**row, "condition_since": row["since"], "condition_until": until}
-    return msgspec.convert(row, AlarmRecord)
+    return msgspec.convert(row, prepare_type(AlarmRecord))
 
 
 def _get_period(occurrence: Occurrence) -> tuple[datetime, datetime | None]:

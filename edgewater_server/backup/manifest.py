@@ -20,6 +20,7 @@ import msgspec
 
 from edgewater.errors import StopError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.durable_copies import Checksum, check_database, compute_checksum
 from edgewater_server.log_server.backup import DATABASES
 from lake.backup import find_damage
@@ -113,7 +114,7 @@ def read_manifest(backup: Path) -> Manifest:
             raise ValueError(f"its format is not {FORMAT}")
         if isinstance(document.get("version"), int) and document["version"] > VERSION:
             raise StopError(f"{backup} was made by Edgewater {document.get('edgewater')}; upgrade, then restore it")
-        manifest = msgspec.convert(document, Manifest)
+        manifest = msgspec.convert(document, prepare_type(Manifest))
         if manifest.version != 1 or "files" in document:
             _check_listing(manifest)
     except OSError as error:

@@ -31,6 +31,7 @@ import msgspec
 
 from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.ca.rate_limit import FailureRateLimiter
 
 from .sessions import LIFETIME_S, ConsoleSession, SessionStore
@@ -228,7 +229,7 @@ async def _read_credentials(receive: Receive) -> _Credentials | None:
         body += message.get("body", b"")
         more = message.get("more_body", False)
     try:
-        return None if more else msgspec.json.decode(body, type=_Credentials)
+        return None if more else msgspec.json.decode(body, type=prepare_type(_Credentials))
     except DECODE_ERRORS:
         return None
 

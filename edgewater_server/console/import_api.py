@@ -18,6 +18,7 @@ import msgspec
 
 from edgewater.errors import RejectError, RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import check_device
 
 from .import_job import UploadedFile, UploadOptions
@@ -165,6 +166,6 @@ async def _save_upload(chunks: AsyncIterator[bytes], file: UploadedFile) -> None
 
 def _decode_request(body: bytes, kind: type[T]) -> T:
     try:
-        return msgspec.json.decode(body, type=kind)
+        return msgspec.json.decode(body, type=prepare_type(kind))
     except DECODE_ERRORS as error:
         raise RejectError(f"invalid import request: {error}") from None

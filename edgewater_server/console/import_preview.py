@@ -22,6 +22,7 @@ from edgewater.errors import EdgewaterError
 from edgewater.file_formats import FileBatch, FileOptions, FilePosition, Plan, Question, plan_file
 from edgewater.file_formats.blocks import Block, blocks
 from edgewater.file_formats.reader import read_batches
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import sanitize_device_name
 
 __all__ = ["build_preview", "derive_device_name"]
@@ -147,7 +148,7 @@ def _truncate(text: str) -> str:
 
 def _main(name: str, options: str) -> None:
     try:
-        preview = build_preview(Path(name), msgspec.json.decode(options, type=FileOptions))
+        preview = build_preview(Path(name), msgspec.json.decode(options, type=prepare_type(FileOptions)))
     except EdgewaterError as error:
         preview = {"error": str(error)}
     sys.stdout.buffer.write(msgspec.json.encode(preview))

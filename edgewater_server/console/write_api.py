@@ -9,6 +9,7 @@ import msgspec
 
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.alarms.table import acknowledge_alarm, close_alarm, mute_alarm
 from edgewater_server.status.reader import open_stack_lake
 from lake.devices.registry import update_registry
@@ -27,7 +28,7 @@ class _ChangeRequest(msgspec.Struct):
 def apply_change(directory: Path, action: str, body: bytes, user: str) -> None:
     """Apply "confirm", "mute", "close" or "register" with the JSON in `body`. Raise RejectError if that is invalid."""
     try:
-        request = msgspec.json.decode(body, type=_ChangeRequest)
+        request = msgspec.json.decode(body, type=prepare_type(_ChangeRequest))
     except DECODE_ERRORS as error:
         raise RejectError(f"invalid change request: {error}") from None
     with open_stack_lake(directory) as lake:

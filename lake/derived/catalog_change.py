@@ -14,6 +14,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.errors import FencedError, RetryError
+from edgewater.protocol.decoding_types import prepare_type
 from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry, encode_catalog, list_entries
 from lake.derived.progress import REFRESH, Progress
@@ -48,7 +49,7 @@ class CatalogChange:
     def read_progress(self, table: str) -> Progress | None:
         """Return the progress that a SQL table will have after this change."""
         state = self.states.get((table + REFRESH, 0), self.snapshot.progress.read_state(table + REFRESH))
-        return msgspec.json.decode(state, type=Progress) if state else None
+        return msgspec.json.decode(state, type=prepare_type(Progress)) if state else None
 
     def add_links(self, links: Iterable[PositionUpdate]) -> None:
         self.states |= {(link.job, link.partition): link.state for link in links}

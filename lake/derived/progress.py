@@ -21,6 +21,7 @@ from typing import TypeVar
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.decoding_types import prepare_type
 from lake.query.wide_view import WideColumn
 from lake.stores.storage import Storage
 from lake.tables.staging import PositionUpdate, read_blob
@@ -158,7 +159,7 @@ class ProgressStore:
 
     def _decode(self, name: str, slot: int, kind: type[T]) -> T | None:
         content = self.read_state(name, slot)
-        return msgspec.json.decode(content, type=kind) if content else None
+        return msgspec.json.decode(content, type=prepare_type(kind)) if content else None
 
     def update_state(self, name: str, slot: int, state: bytes) -> PositionUpdate:
         return PositionUpdate(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.catalog import CatalogEntry, find_owners
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.progress import CARRY, REFRESH, RELEASED, SLOTS
@@ -28,7 +29,7 @@ class Release(msgspec.Struct, frozen=True):
 
 def read_release(snapshot: Snapshot, table: str) -> Release | None:
     state = snapshot.progress.read_state(table + RELEASED)
-    return msgspec.msgpack.decode(state, type=Release) if state else None
+    return msgspec.msgpack.decode(state, type=prepare_type(Release)) if state else None
 
 
 def _list_slots(entry: CatalogEntry) -> range:

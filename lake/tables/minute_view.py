@@ -20,6 +20,7 @@ import pyarrow as pa
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.streams import MINUTES
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
@@ -112,7 +113,7 @@ def _decode(positions: Positions) -> tuple[_State, tuple[int, ...]]:
     if position is None or position.state.base is None:
         return _State(), ()
     try:
-        state = msgspec.json.decode(position.state.base.inline or b"", type=_State)
+        state = msgspec.json.decode(position.state.base.inline or b"", type=prepare_type(_State))
     except DECODE_ERRORS as error:
         raise StopError(f"cannot tell whether {MINUTES} is a view ({error}); upgrade Edgewater") from None
     return state, (*state.earlier, position.transaction)

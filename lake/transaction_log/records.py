@@ -22,6 +22,7 @@ import msgspec
 from edgewater.errors import LimitError, StopError, quote_value
 from edgewater.limits import KIB, MIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from lake.transaction_log.regions import Region
 
 __all__ = [
@@ -233,14 +234,14 @@ def decode_checksummed(content: bytes, format: str, type: type[T], name: str) ->
     try:
         # Every process reads every record, so decode only once. The header is decoded separately only if the version
         # differs or decoding fails.
-        value = msgspec.json.decode(text, type=type)
+        value = msgspec.json.decode(text, type=prepare_type(type))
         head: Any = value
         if head.format != format or head.version != VERSION:
-            _check_head(msgspec.json.decode(text, type=_FormatHeader), format, name)
+            _check_head(msgspec.json.decode(text, type=prepare_type(_FormatHeader)), format, name)
         return value
     except DECODE_ERRORS as error:
         with suppress(*DECODE_ERRORS):
-            _check_head(msgspec.json.decode(text, type=_FormatHeader), format, name)
+            _check_head(msgspec.json.decode(text, type=prepare_type(_FormatHeader)), format, name)
         raise StopError(f"{name} is not a valid {format}: {error}") from error
 
 

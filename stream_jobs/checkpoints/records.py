@@ -23,6 +23,7 @@ import msgspec
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
 from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_version
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.dedup import PartitionDedup
 
 __all__ = [
@@ -78,7 +79,7 @@ def decode_checkpoint(data: bytes) -> Checkpoint:
     """Decode a checkpoint record. Raise DecodeError if it is invalid, and StopError if a newer version wrote it."""
     require_supported_version(data, _VERSION, "checkpoint")
     try:
-        checkpoint = msgspec.msgpack.decode(data, type=Checkpoint)
+        checkpoint = msgspec.msgpack.decode(data, type=prepare_type(Checkpoint))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a checkpoint: {error}") from None
     if checkpoint.version != _VERSION:

@@ -17,6 +17,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.horizons import find_horizon, find_keep_from, read_retentions
@@ -119,7 +120,9 @@ def adopt_tables(
         if entry.kind == "final" and until is not None:
             final = plan_final_table(snapshot, entry)
             progress = adopt_final(final, entry.name, entry.query, msgspec.msgpack.decode(until))
-        elif stored is not None and (written := msgspec.msgpack.decode(stored, type=_OldStoredQuery)).text:
+        elif (
+            stored is not None and (written := msgspec.msgpack.decode(stored, type=prepare_type(_OldStoredQuery))).text
+        ):
             entry = msgspec.structs.replace(entry, kind="stored", query=written.text, options={})  # noqa: PLW2901
             progress = _adopt_stored(snapshot, entry, written, retention_s, now_us)
         else:

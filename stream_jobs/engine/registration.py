@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError, StopError
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock, SystemClock
 from lake.commits import Commits
 from lake.derived.catalog import KIND_NAMES, CatalogEntry, find_job_id, list_entries
@@ -171,7 +172,7 @@ class _Registration:
         progress = self._change.read_progress(entry.name)
         if previous is None and (release := self._find_release(entry)) is not None:
             previous, state = release.entry, release.progress.get(0)
-            progress = msgspec.json.decode(state, type=Progress) if state else None
+            progress = msgspec.json.decode(state, type=prepare_type(Progress)) if state else None
         if previous is None or previous.kind != "final":
             return entry
         if get_final_s(previous) == get_final_s(entry):

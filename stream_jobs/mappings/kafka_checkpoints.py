@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import epoch_created_s, new_epoch
 
 from .collector import BatchNumbering, MappedBatch
@@ -72,7 +73,9 @@ class ChunkPlan(msgspec.Struct, array_like=True, frozen=True):
     def from_metadata(cls, metadata: str) -> ChunkPlan | None:
         """Decode an offset's metadata. Return None if it contains no plan of a known version."""
         try:
-            plan = msgspec.msgpack.decode(zlib.decompress(base64.b64decode(metadata, validate=True)), type=cls)
+            plan = msgspec.msgpack.decode(
+                zlib.decompress(base64.b64decode(metadata, validate=True)), type=prepare_type(cls)
+            )
         except (*DECODE_ERRORS, ValueError, zlib.error):
             return None
         return plan if plan.version in (VERSION_BATCH_PER_DEVICE, _VERSION) else None

@@ -22,6 +22,7 @@ import msgspec
 from edgewater.errors import DecodeError
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, decode_columns, decode_header
 from edgewater.system.atomic_files import Sync, open_replacement
@@ -81,7 +82,7 @@ class ThresholdWatch:
             try:
                 if version is not None:
                     content = self._file.read_bytes()
-                    self._thresholds = msgspec.msgpack.decode(content, type=dict[str, ReadingThresholds])
+                    self._thresholds = msgspec.msgpack.decode(content, type=prepare_type(dict[str, ReadingThresholds]))
             except (OSError, *DECODE_ERRORS) as error:
                 _log.warning("alarms may be up to two seconds late, because %s cannot be read: %s", self._file, error)
         return bool(self._thresholds)

@@ -8,6 +8,7 @@ from datetime import datetime
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.alarms.table import CALLS, TIME, merged_column
 from lake.snapshot import Snapshot
 
@@ -80,7 +81,7 @@ def load_relevant_calls(snapshot: Snapshot, finished_after: datetime) -> tuple[l
     if CALLS not in snapshot.tables:
         return [], []
     rows = snapshot.query(_RELEVANT_SQL, [finished_after]).dicts()
-    records = msgspec.convert(rows, list[CallRecord])
+    records = msgspec.convert(rows, prepare_type(list[CallRecord]))
     return records, [record for record, row in zip(records, rows, strict=True) if row["has_no_end"]]
 
 

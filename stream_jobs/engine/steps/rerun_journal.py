@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.progress import Progress
 
 from .history import History
@@ -52,10 +53,10 @@ def read_entries(path: Path, identity: str) -> Iterator[JournalEntry]:
             content = file.read(int.from_bytes(header[:4]))
             if not content or zlib.crc32(content).to_bytes(4) != header[4:]:
                 break
-            if msgspec.msgpack.decode(content, type=_Identity).identity != identity:
+            if msgspec.msgpack.decode(content, type=prepare_type(_Identity)).identity != identity:
                 break
             valid_bytes = file.tell()
-            yield msgspec.msgpack.decode(content, type=JournalEntry)
+            yield msgspec.msgpack.decode(content, type=prepare_type(JournalEntry))
         file.truncate(valid_bytes)
 
 

@@ -18,6 +18,7 @@ import msgspec
 
 from edgewater.errors import RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from stream_jobs.engine.steps.protocol import JobDescription, RunReply, RunRequest, StepRunner
 
 __all__ = ["RemoteRunner", "RunnerServer"]
@@ -53,7 +54,10 @@ class RunnerServer:
                 try:
                     _check_peer(connection)
                     while True:
-                        _send(connection, self._run(msgspec.msgpack.decode(_receive(connection), type=RunRequest)))
+                        _send(
+                            connection,
+                            self._run(msgspec.msgpack.decode(_receive(connection), type=prepare_type(RunRequest))),
+                        )
                 except (OSError, *DECODE_ERRORS) as error:
                     _log.debug("the engine has disconnected: %s", error)
                 self._is_unused.set()
@@ -71,7 +75,7 @@ class RemoteRunner:
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self._address = fields["address"]
-        self._job = msgspec.convert(fields["job"], JobDescription)
+        self._job = msgspec.convert(fields["job"], prepare_type(JobDescription))
         self._connection: socket.socket | None = None
 
     def describe(self) -> JobDescription:
@@ -84,7 +88,7 @@ class RemoteRunner:
                 connection.connect(f"\0{self._address}")
                 _check_peer(connection)
             _send(connection, request)
-            return msgspec.msgpack.decode(_receive(connection), type=RunReply)
+            return msgspec.msgpack.decode(_receive(connection), type=prepare_type(RunReply))
         except OSError as error:
             self.close()
             raise RetryError(f"the process of job {self._job.name}, which does not answer: {error}") from None
