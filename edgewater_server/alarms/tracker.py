@@ -14,7 +14,7 @@ Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -173,14 +173,11 @@ class AlarmTracker:
             until, start = record.condition_until, evaluation.starts.get(record.rule, evaluation.start)
             if record.rule in rules and (until is None or until >= start) and not is_settled(record.rule, until):
                 unmatched[record.rule].append(record)
-        new = []
-        for occurrence in sorted(evaluation.found, key=is_past):
-            candidates = unmatched[occurrence.alarm.name]
-            if entry := next((record for record in candidates if _is_same_alarm(record, occurrence)), None):
-                candidates.remove(entry)
-                self._move(entry, occurrence)
-            elif not is_past(occurrence):
-                new.append(occurrence)
+        new = sorted(evaluation.found, key=is_past)
+        # Values with equal times give periods that touch. These must not take each other's alarms.
+        for is_match in (_is_overlapping, _is_same_alarm):
+            new = [item for item in new if not self._continue_alarm(item, unmatched[item.alarm.name], is_match)]
+        new = [occurrence for occurrence in new if not is_past(occurrence)]
         for entry in (record for entries in unmatched.values() for record in entries):
             if evaluation.is_edit or entry.closed_by:
                 self._end(entry, now, RULE_CHANGED)
@@ -189,6 +186,16 @@ class AlarmTracker:
                 self._announce_end(entry, "taken back", f"Taken back, by {entry.reason}: {entry.text}")
         for occurrence in new:
             self._create_alarm(occurrence, now)
+
+    def _continue_alarm(
+        self, occurrence: Occurrence, candidates: list[AlarmRecord], is_match: Callable[[AlarmRecord, Occurrence], bool]
+    ) -> bool:
+        """Give `occurrence` to the first candidate that matches, and remove that one. Return False if there is none."""
+        entry = next((record for record in candidates if is_match(record, occurrence)), None)
+        if entry is not None:
+            candidates.remove(entry)
+            self._move(entry, occurrence)
+        return entry is not None
 
     def _move(self, entry: AlarmRecord, occurrence: Occurrence) -> None:
         """Give an alarm the period of `occurrence`."""
@@ -320,8 +327,15 @@ def _get_period(occurrence: Occurrence) -> tuple[datetime, datetime | None]:
     return occurrence.since + occurrence.offset, occurrence.until and occurrence.until + occurrence.offset
 
 
+def _is_overlapping(entry: AlarmRecord, occurrence: Occurrence) -> bool:
+    """Like `_is_same_alarm()`, but False if one period merely starts where the other ends."""
+    since, until = _get_period(occurrence)
+    is_touching = since != entry.condition_since and (since == entry.condition_until or until == entry.condition_since)
+    return not is_touching and _is_same_alarm(entry, occurrence)
+
+
 def _is_same_alarm(entry: AlarmRecord, occurrence: Occurrence) -> bool:
-    """Return True if the two periods overlap. An alarm that has ended is never reopened."""
+    """Return True if the two periods overlap or touch. An alarm that has ended is never reopened."""
     since, until = _get_period(occurrence)
     if until is None:
         return entry.condition_until is None

@@ -61,6 +61,9 @@ class DeliveryChecker:
         """Note an event. If it is the first of its alarm, `addresses` of `receivers` are the ones to be told."""
         staying = addresses & self.list_addresses(receivers)
         audience = self._audiences.setdefault(message.number, _Audience(receivers, addresses, staying))
+        if audience.events and audience.events[-1] in _ENDS:
+            # A removed address that has heard the end is not owed a later retraction.
+            audience.reached = {address for address in audience.reached if audience.list_missing(address)}
         audience.events.append(message.event)
 
     def record(self, address: str, message: Message, behavior: Behavior) -> None:

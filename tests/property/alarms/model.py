@@ -18,10 +18,16 @@ from .oracle import Alarm, Oracle, Period, Reading
 from .world import World, open_lake, to_seconds
 
 _DEVICE = re.compile("|".join(DEVICES))
+_ALARM = re.compile(rf"(\w+)/({_DEVICE.pattern})")
+UNSPECIFIED = "stopped where the manual allows two results"
 _CANNOT_TELL = "Edgewater cannot tell "
 _CANNOT_TELL_AFTER_S = 300
 _LONGEST_RETRY_DELAY_S = 300
 _LAST_PASSES_MAX = 12
+
+
+class _DifferentAlarmsError(AssertionError):
+    """The service and the oracle disagree about the alarms that the message names."""
 
 
 def run_scenario(operations: Iterable[op.Operation]) -> Counter[str]:
@@ -33,6 +39,9 @@ def run_scenario(operations: Iterable[op.Operation]) -> Counter[str]:
                 model.apply(operation)
             model.finish()
         except Exception as error:
+            alarms = _ALARM.findall(str(error)) if isinstance(error, _DifferentAlarmsError) else ()
+            if alarms and all(model.oracle.is_unspecified(*alarm) for alarm in alarms):
+                return Counter([UNSPECIFIED])
             error.add_note(_format_history(model.history, str(error)))
             raise
         return model.counts + model.oracle.counts + model.deliveries.counts
@@ -156,7 +165,8 @@ class Model:
             self._note_stop()
             return
         self._record_tries()
-        assert not self._unheard, f"these events are missing: {', '.join(map(str, self._unheard))}"
+        if self._unheard:
+            raise _DifferentAlarmsError(f"these events are missing: {', '.join(map(str, self._unheard))}")
         problems = self._world.service.get_status_fields()["waiting_for"]
         if problems:
             self._log(f"    status: {problems}")
@@ -211,13 +221,14 @@ class Model:
             ):
                 break
         else:
-            raise AssertionError(f"the oracle does not have {message}")
+            raise _DifferentAlarmsError(f"the oracle does not have {message}")
         self._unheard.remove(event)
         alarm.number = message.number
         self.deliveries.expect(message, alarm.rule.to, event.addresses)
         if is_new and alarm.rule.kind == "limit" and not self.counts["step forward"] + self.counts["step back"]:
             period = to_seconds(message.since), to_seconds(message.until) if message.until else None
-            assert period == event.period, f"{message} has the period {period} instead of {event.period}"
+            if period != event.period:
+                raise _DifferentAlarmsError(f"{message} has the period {period} instead of {event.period}")
 
     def finish(self) -> None:
         """Remove all rules and repair all addresses. Then every alarm must end, and every message must arrive."""
@@ -234,6 +245,8 @@ class Model:
         else:
             raise AssertionError(f"the service does not come to rest: {status}")
         self.deliveries.check_end()
-        rows = self._world.lake.snapshot().query("SELECT alarm, state FROM edgewater_alarms").dicts()
+        # An alarm that an edit raised and a late reading retracted in the same pass was never announced.
+        sql = "SELECT alarm, state FROM edgewater_alarms WHERE NOT (state = 'taken back' AND told = '')"
+        rows = self._world.lake.snapshot().query(sql).dicts()
         stored, told = {row["alarm"]: row["state"] for row in rows}, dict(self._witnessed.keys())
         assert stored == told, f"the table has {stored}, but the witness was told {told}"

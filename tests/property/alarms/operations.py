@@ -38,6 +38,8 @@ class Rule:
     silent_s: int = 0
     minutes: tuple[int, int] | None = None
     """The rule's `hours`: the minutes after START at which they begin and end."""
+    is_resolved: bool = False
+    """Set by the oracle if `above` was "high". Writing that number in its place is an edit."""
 
     def __repr__(self) -> str:
         values = (f"{field.name}={value!r}" for field in fields(self) if (value := getattr(self, field.name)))

@@ -48,6 +48,8 @@ class _Watch:
     condition: Rule | None = None
     alarms: list[Alarm] = field(default_factory=list)
     edited_s: int = -1_000_000
+    edited_after_s: int = -1_000_000
+    """The time of the last pass before the edit."""
     true_since_s: int | None = None
 
     @property
@@ -133,6 +135,18 @@ class Oracle:
     def list_open(self) -> list[Alarm]:
         return [watch.open for watch in self._watches.values() if watch.open and not watch.open.is_closed]
 
+    def is_unspecified(self, name: str, device: str) -> bool:
+        """Return True if readings that came after an edit changed what was over before it. That may be announced."""
+        watch, readings = self._watches[name, device], self.readings[device]
+        if watch.condition is None or watch.condition.kind != "limit":
+            return False
+
+        def list_over(some: list[Reading]) -> list[Period]:
+            periods = replay_limit(watch.condition, some, self.previous_s)
+            return [one for one in periods if one.until_s is not None and one.until_s <= watch.edited_after_s]
+
+        return list_over(readings) != list_over([one for one in readings if one.received_s <= watch.edited_after_s])
+
     def evaluate(self, now_s: int) -> None:
         for alarm in self.closing:
             self._tell(alarm, "ended", "closed")
@@ -155,7 +169,9 @@ class Oracle:
         rule, entry = self.rules.get(name), self.registry[device]
         if rule is None or rule.site not in ("", entry["site"]):
             return None
-        return replace(rule, to=(), above=int(entry["heat.high"]) if rule.above == "high" else rule.above)
+        if rule.above == "high":
+            rule = replace(rule, above=int(entry["heat.high"]), is_resolved=True)
+        return replace(rule, to=())
 
     def _limit(self, watch: _Watch, rule: Rule, device: str, now_s: int) -> None:
         readings = self.readings[device]
@@ -164,10 +180,9 @@ class Oracle:
         # An edit neither announces nor retracts what was over by then.
         unmatched, watch.alarms = [alarm for alarm in watch.alarms if not watch.is_past(alarm.period)], []
         unmatched.sort(key=lambda alarm: (alarm.is_closed, alarm.period.since_s))
-        for period in sorted(replay_limit(rule, readings, now_s), key=watch.is_past):
-            alarm = next((alarm for alarm in unmatched if _is_same(alarm.period, period)), None)
+        periods = sorted(replay_limit(rule, readings, now_s), key=watch.is_past)
+        for period, alarm in zip(periods, _take_matches(periods, unmatched), strict=True):
             if alarm is not None:
-                unmatched.remove(alarm)
                 watch.alarms.append(alarm)
                 was_open, alarm.period = alarm.period.until_s is None, period
                 if was_open and period.until_s is not None:
@@ -192,7 +207,7 @@ class Oracle:
         else:
             self.counts["raised by an edit"] += 1
             self._begin(watch, rule, device, periods[-1])
-        watch.alarms = [watch.open] if watch.open else []
+        watch.alarms, watch.edited_after_s = [watch.open] if watch.open else [], self.previous_s
         ends_s = [period.until_s for period in periods if period.until_s is not None]
         watch.edited_s = max([*ends_s, *(reading.time_s for reading in earlier)], default=watch.edited_s)
 
@@ -235,6 +250,23 @@ class Oracle:
         if not alarm.is_closed and not (start and name == "taken back"):
             self.events.append(Event(alarm, name))
             self.counts[cause] += 1
+
+
+def _take_matches(periods: list[Period], alarms: list[Alarm]) -> list[Alarm | None]:
+    """Remove and return the alarm that each period continues. One that it only touches is the second choice."""
+    matches: list[Alarm | None] = [None] * len(periods)
+    for may_touch in (False, True):
+        for index, period in enumerate(periods):
+            for alarm in alarms if matches[index] is None else ():
+                known = alarm.period
+                touches = known.since_s != period.since_s and (
+                    known.until_s == period.since_s or known.since_s == period.until_s
+                )
+                if _is_same(known, period) and (may_touch or not touches):
+                    matches[index] = alarm
+                    alarms.remove(alarm)
+                    break
+    return matches
 
 
 def _is_same(known: Period, found: Period) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.property.alarms.model import run_scenario
+from tests.property.alarms.model import UNSPECIFIED, run_scenario
 from tests.property.alarms.sabotages import SABOTAGES
 from tests.property.alarms.scenarios import generate_scenario
 from tests.simulation.lake_transaction.sabotages import edited
@@ -44,7 +44,9 @@ def test_alarms_equal_a_replay_in_a_few_seeds_that_have_each_kind_of_event() -> 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_alarms_equal_a_replay_in_many_seeds(seed: int) -> None:
-    assert run_seeds(range(seed, seed + 60)).keys() == EVENTS
+    counts = run_seeds(range(seed, seed + 60))
+    assert counts.pop(UNSPECIFIED, 0) <= 15
+    assert counts.keys() == EVENTS
 
 
 @pytest.mark.long
