@@ -90,7 +90,10 @@ class HourlyRollup:
             self._lake.publish()  # The process that committed last may have died.
             return None
         self._check_s = now_s + CHECK_INTERVAL_S
-        if not self._is_due(snapshot, now_s) or not self._context.coordinator.try_acquire_lease():
+        if not self._is_due(snapshot, now_s):
+            return None
+        if not self._context.coordinator.try_acquire_lease():
+            self._check_s = now_s  # Another process may hold the lease for only a moment.
             return None
         try:
             progress = self._refresh(snapshot)

@@ -435,3 +435,15 @@ def test_hours_equal_a_recomputation_after_random_operations(
     world.restart()
     world.maintain()
     world.check_stored()
+
+
+def test_refresh_that_loses_the_race_for_the_lease_is_tried_again_at_once(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.send(-20, 0)
+    with monkeypatch.context() as patch:
+        patch.setattr(world.commits._coordinator, "try_acquire_lease", lambda: False)
+        world.maintain()
+    assert STORED_HOURS not in world.commits.snapshot().tables
+    world.maintain()
+    world.check_stored()
