@@ -1,0 +1,187 @@
+"""Run a server with a controller, and real agents that accept deployments. All connections go to 127.0.0.1.
+
+    with fleet_under_up(tmp_path) as fleet:        # or fleet_on_mosquitto(tmp_path)
+        pump = fleet.add_device("pump-7", site="north")
+        fleet.write("boiler.py", source)
+        fleet.run("deploy", "boiler.py", "--to", "site=north", "--now")
+        fleet.query("SELECT count(*) AS n FROM readings")
+        pump.kill(); pump.start()
+
+Commands run in `fleet.workspace` with a home folder of their own. All processes are stopped when the block ends.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import lake
+from edgewater.tls.identity import client_context
+
+from .forked import run_bytes
+from .mosquitto import Mosquitto
+from .mqtt_client import MqttClient
+from .ports import free_port
+from .processes import Product, edgewater
+from .required import requires
+from .running_stack import Running
+from .services import EmbeddedLog
+from .wait import DEADLINE_S, until
+
+__all__ = ["Fleet", "fleet_on_mosquitto", "fleet_under_up"]
+
+_HOST = "127.0.0.1"
+_OBSERVER = "observer"
+"""The client that may read all of Mosquitto's topics."""
+
+
+class Fleet:
+    """The server's folders and addresses, its devices, and the commands of its operator."""
+
+    def __init__(self, directory: Path, exits: ExitStack) -> None:
+        self.directory = directory
+        self.workspace = directory / "workspace"
+        self.data_dir = self.workspace / "edgewater-data"
+        """The default directory of commands that run in `workspace`."""
+        self.run_dir = self.data_dir / "run"
+        self.ca_dir = self.data_dir / "ca"
+        self.mqtt_port = 0
+        """The broker's TLS port."""
+        self.devices: dict[str, Product] = {}
+        self.services: dict[str, Product] = {}
+        """The server's processes by name. Under `up` there is only "up"."""
+        self._exits = exits
+        self.workspace.mkdir(parents=True)
+
+    def write(self, name: str, text: str) -> Path:
+        """Write a file in the workspace and return its path."""
+        path = self.workspace / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text, "utf-8")
+        return path
+
+    def run(self, *words: str | Path, status: int = 0, stdin: str = "", timeout_s: float = 3 * DEADLINE_S) -> str:
+        """Run `edgewater WORDS`, check its exit status, and return its standard output followed by its errors."""
+        try:
+            result = run_bytes(
+                edgewater(*words), env=self._environment(), cwd=self.workspace, input=stdin.encode(), timeout=timeout_s
+            )
+        except subprocess.TimeoutExpired:
+            raise AssertionError(f"edgewater {words} did not end\n{self.format_logs()}") from None
+        output = (result.stdout + result.stderr).decode()
+        assert result.returncode == status, f"edgewater {words}: {result.returncode}\n{output}\n{self.format_logs()}"
+        return output
+
+    def _environment(self) -> dict[str, str]:
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
+        return {**inherited, "HOME": str(self.directory / "home")}
+
+    def add_device(
+        self, name: str, *options: str | Path, site: str = "", accepts: bool = True, mqtt_port: int = 0
+    ) -> Product:
+        """Enroll a device, start its agent with `options`, and wait until it is connected.
+
+        `mqtt_port` is the port of a proxy in front of the broker. The returned process can be killed and started again.
+        """
+        folder = self.directory / "devices" / name
+        token = self.run("enroll", name, "--ca", self.ca_dir).splitlines()[0]
+        self.run("agent", "enroll", "-", "--identity", folder / "identity", stdin=token)
+        if site:
+            self.run("devices", "set", name, f"site={site}", "--new")
+        command = edgewater(
+            "agent", "run", "--identity", folder / "identity", "--mqtt", f"mqtts://{_HOST}:{mqtt_port or self.mqtt_port}",
+            "--dir", folder / "spool", "--run-dir", folder, "--http-port", "0", "--spool-commit-interval-s", "0",
+            *(["--accept-deployments"] if accepts else []), *options,
+        )  # fmt: skip
+        agent = self.devices[name] = self._exits.enter_context(Product(folder, f"agent-{name}", command))
+        agent.ready()
+        until(lambda: (agent.status() or {}).get("connected"), what=f"the connection of {name}")
+        return agent
+
+    def start_service(self, name: str, *words: str | Path) -> dict[str, Any]:
+        """Start `edgewater WORDS` as the service `name`, and return its first status."""
+        command = edgewater(*words, "--run-dir", self.run_dir)
+        self.services[name] = self._exits.enter_context(Product(self.run_dir, name, command))
+        return self.services[name].ready()
+
+    def issue(self, name: str) -> Path:
+        """Issue a certificate for 127.0.0.1 and return its folder."""
+        folder = self.directory / "identities" / name.removeprefix("service:")
+        self.run("ca", "issue", name, "--out", folder, "--host", _HOST, "--dir", self.ca_dir)
+        return folder
+
+    def observe_broker(self) -> MqttClient:
+        """Return a client that records every message that passes the broker from now on."""
+        if "up" in self.services:
+            url = (self.services["up"].status() or {})["mqtt_url"]
+            client = MqttClient(_HOST, int(url.rpartition(":")[2]), _OBSERVER)
+        else:
+            client = MqttClient(_HOST, self.mqtt_port, _OBSERVER, tls=client_context(self.issue(_OBSERVER)))
+        self._exits.enter_context(client)
+        assert client.subscribe("#", qos=0)
+        return client
+
+    def query(self, sql: str, parameters: Sequence[object] = ()) -> list[dict[str, Any]]:
+        """Return the result of a query on the lake's latest snapshot."""
+        with lake.open(self.data_dir / "lake") as opened:
+            return opened.query(sql, list(parameters)).dicts()
+
+    def list_logs(self) -> list[Path]:
+        """Return the log files of all services and devices."""
+        return sorted(path for pattern in ("*.stderr", "*.log") for path in self.directory.rglob(pattern))
+
+    def format_logs(self) -> str:
+        """Return the end of the logs of the controller and the devices, for the message of a failure."""
+        paths = [path for path in self.list_logs() if re.match(r"controller|agent-|up\b", path.name)]
+        return "\n".join(f"--- {path.name}\n{path.read_text('utf-8', 'replace')[-2500:]}" for path in paths)
+
+
+@contextmanager
+def fleet_under_up(directory: Path) -> Iterator[Fleet]:
+    """Run the server with `edgewater up`. Commands need no login, because they run on the server."""
+    requires("openssl")
+    with ExitStack() as exits:
+        fleet = Fleet(directory, exits)
+        ca_port, fleet.mqtt_port = free_port(), free_port()
+        # On a loopback address, `up` starts neither a CA nor a controller. The URL keeps the clients on loopback.
+        settings = fleet.write("edgewater.toml", f'[ca]\nport = {ca_port}\nurl = "https://{_HOST}:{ca_port}"\n')
+        up = Running(
+            fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(fleet.mqtt_port), "--config", str(settings)
+        )
+        exits.callback(up.product.kill)
+        fleet.services["up"] = exits.enter_context(up.start().product)
+        yield fleet
+
+
+@contextmanager
+def fleet_on_mosquitto(directory: Path) -> Iterator[Fleet]:
+    """Run each service on its own with a certificate, behind Mosquitto with the generated ACL. Log in as `anna`."""
+    requires("openssl")
+    requires("mosquitto")
+    with ExitStack() as exits:
+        fleet = Fleet(directory, exits)
+        fleet.run("ca", "init", "--dir", fleet.ca_dir)
+        fleet.start_service("ca", "ca", "serve", "--dir", fleet.ca_dir, "--port", "0")
+        broker_identity = fleet.issue("service:mqtt")
+        (broker_identity / "acl").write_text(fleet.run("mqtt", "acl", "--grants", f"{_OBSERVER} read #"), "utf-8")
+        broker = exits.enter_context(Mosquitto(directory / "mosquitto", identity=str(broker_identity)))
+        fleet.mqtt_port = broker.port
+        log_identity = str(fleet.issue("service:log"))
+        log = exits.enter_context(EmbeddedLog(fleet.data_dir / "log", fleet.run_dir, "--identity", log_identity))
+        to_broker, to_log = ("--mqtt", broker.url), ("--bootstrap-servers", log.bootstrap_servers)
+        to_lake = ("--lake", fleet.data_dir / "lake")
+        fleet.start_service(
+            "bridge", "bridge", "run", *to_broker, *to_log, "--identity", fleet.issue("service:bridge"),
+            "--partitions", "2",
+        )  # fmt: skip
+        fleet.start_service(
+            "worker", "worker", "run", *to_log, *to_lake, "--identity", fleet.issue("service:worker"),
+            "--commit-interval-s", "0.5",
+        )  # fmt: skip
+        until((fleet.data_dir / "lake" / "lake.json").exists, what="the lake")
+        yield fleet
