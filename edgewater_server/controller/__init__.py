@@ -1,0 +1,1 @@
+"""The controller, which holds the desired state of every device and takes each revision to the fleet in stages."""
