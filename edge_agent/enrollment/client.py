@@ -33,6 +33,7 @@ from typing import Any
 from edgewater.errors import DecodeError, RetryError, SettingsError, StopError, quote_value
 from edgewater.system.clock import format_utc_minute
 from edgewater.tls.certificate import CertificateInfo
+from edgewater.tls.certificate_names import is_user
 from edgewater.tls.enrollment_messages import (
     CA_SERVICE,
     RESPONSE_BYTES_MAX,
@@ -180,12 +181,15 @@ def _request_renewal(directory: Path, url: str) -> CertificateGrant:
 
 def describe_expired_certificate(holder: CertificateInfo, directory: Path) -> str:
     """Return the error message for a certificate that can no longer be renewed."""
+    command = (
+        "the line that it prints" if is_user(holder.name) else f"`edgewater agent enroll TOKEN --identity {directory}`"
+    )
     return (
         f"the certificate of {holder.name} expired on {format_utc_minute(holder.until_s)}, "
         "and this machine's clock says "
         f"{format_utc_minute(time.time())}; if that is right, "
         f"make a token with `edgewater enroll {holder.name}` where the "
-        f"authority is, and run `edgewater agent enroll TOKEN --identity {directory}` here"
+        f"authority is, and run {command} here"
     )
 
 

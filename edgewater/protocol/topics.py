@@ -19,10 +19,12 @@ from .names import check_device
 from .sharding import shard_of
 
 __all__ = [
+    "DESIRED_TOPIC_PREFIX",
     "LOG_BATCHES",
     "LOG_CHECKPOINTS",
     "LOG_SHARDS",
     "LOG_TABLES",
+    "REPORTED_TOPIC_PREFIX",
     "ack_topic",
     "batch_topic",
     "hello_topic",
@@ -36,6 +38,11 @@ LOG_TABLES = "edgewater.tables"
 LOG_CHECKPOINTS = "edgewater.checkpoints"
 LOG_SHARDS = "edgewater.shards"
 """A topic without records. The bridges' consumer group subscribes to it only to divide the work among its members."""
+
+REPORTED_TOPIC_PREFIX = "edgewater/reported/"
+"""Followed by a device's name, the MQTT topic on which the device sends to the controller."""
+DESIRED_TOPIC_PREFIX = "edgewater/desired/"
+"""Followed by a device's name, the MQTT topic on which the controller sends to the device."""
 
 _ROOT = "edgewater"
 _KINDS = ("batch", "hello", "report")

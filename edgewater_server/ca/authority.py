@@ -26,6 +26,7 @@ from pathlib import Path
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.durable_folders import make_folder
+from edgewater.tls.certificate_names import LOCAL_USER, is_user
 from edgewater.tls.enrollment_messages import (
     SECRET_BYTES,
     CertificateGrant,
@@ -44,7 +45,7 @@ from .rotation import (
     next_step,
 )
 from .sensor_passwords import PASSWORDS, read_sensors
-from .subject_names import HOSTS_MAX, check_host, check_subject_name, is_service
+from .subject_names import HOSTS_MAX, check_host, check_subject_name, is_device
 from .x509 import CertificateSigner, PresentedCertificate, extract_request_key, generate_ca, parse_certificate
 
 __all__ = ["ANY_DEVICE", "CertificateAuthority"]
@@ -117,6 +118,10 @@ class CertificateAuthority:
         """
         if name != ANY_DEVICE:
             check_subject_name(name)
+        if name == LOCAL_USER:
+            raise RejectError(f"{LOCAL_USER} is reserved for the commands on the server itself; choose another name")
+        if is_user(name) and hosts:
+            raise RejectError(f"{name} is a person, whose certificate must not serve at a host; leave out --host")
         hosts = validate_hosts(hosts)
         secret = secrets.token_bytes(SECRET_BYTES)
         with self.store.transaction():
@@ -173,8 +178,9 @@ class CertificateAuthority:
     def _enroll_self_named_device(self, device: str, key: bytes, now_s: int) -> str:
         """Issue a certificate to a device that supplied its own name, and return the serial number."""
         check_subject_name(device)
-        if is_service(device):
-            raise RejectError(f"{device} is a service; make a token for it with `edgewater enroll {device}`")
+        if not is_device(device):
+            kind = "user" if is_user(device) else "service"
+            raise RejectError(f"{device} is a {kind}; make a token for it with `edgewater enroll {device}`")
         existing = self.store.newest_certificate(device, key)
         if existing is not None and existing.revoked_s is None and existing.until_s > now_s:
             return existing.serial  # The device is retrying because it got no response.
@@ -250,7 +256,7 @@ class CertificateAuthority:
             )
             self.store.execute("UPDATE certificates SET replaced = 0 WHERE serial = ?", presented.serial)
         self.store.mark_older_replaced(
-            presented.serial, presented.name, presented.key if is_service(presented.name) else None
+            presented.serial, presented.name, None if is_device(presented.name) else presented.key
         )
         return certificate
 

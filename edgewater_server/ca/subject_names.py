@@ -1,4 +1,5 @@
-"""Validate the names and hosts in certificates. A device uses its own name, and a service uses `service:<role>`.
+"""Validate the names and hosts in certificates. A device has its own name, a service `service:ROLE`, and a person
+`user:NAME`.
 
 Device names cannot contain a colon, so a device called "bridge" cannot be mistaken for the bridge service.
 """
@@ -10,14 +11,16 @@ import re
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import check_device
+from edgewater.tls.certificate_names import USER_PREFIX, is_user
 from edgewater.tls.enrollment_messages import CA_SERVICE
 
-__all__ = ["NAME_CHARACTERS_MAX", "SERVICE_PREFIX", "check_host", "check_subject_name", "is_service"]
+__all__ = ["NAME_CHARACTERS_MAX", "SERVICE_PREFIX", "check_host", "check_subject_name", "is_device", "is_service"]
 
 NAME_CHARACTERS_MAX = 64
 HOSTS_MAX = 20
 SERVICE_PREFIX = "service:"
 _ROLE = re.compile(r"[a-z][a-z0-9_.-]*\Z")
+_USER = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*\Z")
 _HOST = re.compile(
     r"(?=.{1,253}\Z)(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*\Z"
 )
@@ -26,6 +29,11 @@ _HOST = re.compile(
 def is_service(name: str) -> bool:
     """Return True for a service name. Unlike a device name, it can be shared by several machines."""
     return name.startswith(SERVICE_PREFIX)
+
+
+def is_device(name: str) -> bool:
+    """Return True unless `name` is that of a service or a person, who can both have keys on several machines."""
+    return not is_service(name) and not is_user(name)
 
 
 def check_subject_name(name: str) -> str:
@@ -37,8 +45,14 @@ def check_subject_name(name: str) -> str:
             NAME_CHARACTERS_MAX,
             "a certificate cannot hold a longer name; choose a shorter one",
         )
-    if not is_service(name):
+    if is_device(name):
         return check_device(name)
+    if is_user(name):
+        if _USER.match(name.removeprefix(USER_PREFIX)) is None:
+            raise RejectError(
+                f"{quote_value(name)} names no user; write user: and a name of letters, digits, '_', '.', '@', '-'"
+            )
+        return name
     if name == CA_SERVICE:
         raise RejectError(f"{CA_SERVICE} is reserved: devices recognize the CA service by it; choose another role")
     if _ROLE.match(name.removeprefix(SERVICE_PREFIX)) is None:

@@ -12,12 +12,15 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from edgewater.errors import SettingsError
+from edgewater.errors import SettingsError, quote_value
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.values import convert_setting
 from edgewater.system.clock import format_utc_minute
+from edgewater.system.listen_addresses import format_host_port
 from edgewater.text.plurals import count_of
+from edgewater.tls.certificate_names import is_user
 from edgewater.tls.enrollment_messages import parse_ca_url
+from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
 from edgewater_server.ca.settings import CaSettings
 
 if TYPE_CHECKING:
@@ -117,13 +120,15 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
         "Print a one-time token with which a device or service gets its certificate: `edgewater agent enroll TOKEN "
         "--identity DIR` there. The token is a secret until it is used. Without a name, print the command with "
         "which other machines join `edgewater up --host 0.0.0.0`. Their device name defaults to the hostname; "
-        "--device overrides it."
+        "--device overrides it. For user:NAME, print the `edgewater login` command with which that person can deploy "
+        "functions from another machine."
     )
     parser.epilog = (
         "examples:\n  edgewater enroll\n  edgewater enroll pump-7\n  edgewater enroll shelly-7 --password\n"
+        "  edgewater enroll user:anna\n"
         "  edgewater enroll service:mqtt --host mqtt.example --life 10min\n"
     )
-    parser.add_argument("name", metavar="NAME", nargs="?", default="", help="the device, or service:<role>")
+    parser.add_argument("name", metavar="NAME", nargs="?", default="", help="the device, service:<role> or user:<name>")
     parser.add_argument(
         "--password",
         action="store_true",
@@ -138,6 +143,12 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--url", default="", metavar="URL", help="URL of `ca serve` for the device (default: the one it reported)"
+    )
+    parser.add_argument(
+        "--controller",
+        default="",
+        metavar="HOST:PORT",
+        help=f"for a user: the controller (default: that of `edgewater up`, else the CA's host and {CONTROLLER_PORT})",
     )
     parser.set_defaults(run=_enroll)
 
@@ -219,13 +230,15 @@ def _enroll(arguments: argparse.Namespace) -> int:
         )
     host, _ = parse_ca_url(url)
     now_s = _now_s()
+    controller = _controller_address(arguments.controller or authority.store.setting("controller"), host)
     token = authority.create_token(arguments.name, arguments.host, url, life_s, now_s)
-    print(token.text(), flush=True)
-    print(
-        f"valid once, until {format_utc_minute(now_s + life_s)}; on the device: "
-        "edgewater agent enroll TOKEN --identity DIR",
-        file=sys.stderr,
-    )
+    if is_user(arguments.name):
+        line = f"edgewater login {LoginToken(controller, token).text()}"
+        advice = "whoever runs it can deploy any code to the devices that accept deployments"
+    else:
+        line, advice = token.text(), "on the device: edgewater agent enroll TOKEN --identity DIR"
+    print(line, flush=True)
+    print(f"valid once, until {format_utc_minute(now_s + life_s)}; {advice}", file=sys.stderr)
     if host in _THIS_MACHINE:
         print(
             f"the token contains {url}, which only this machine can reach; for other machines: edgewater ca serve "
@@ -233,6 +246,16 @@ def _enroll(arguments: argparse.Namespace) -> int:
             file=sys.stderr,
         )
     return 0
+
+
+def _controller_address(address: str | None, ca_host: str) -> str:
+    if not address:
+        return format_host_port(ca_host, CONTROLLER_PORT)
+    try:
+        host, port = parse_ca_url(f"https://{address}")
+    except SettingsError:
+        raise SettingsError(f"option --controller is {quote_value(address)}; write HOST:PORT") from None
+    return format_host_port(host, port if address.endswith(f":{port}") else CONTROLLER_PORT)
 
 
 def _create_password(authority: CertificateAuthority, name: str) -> int:

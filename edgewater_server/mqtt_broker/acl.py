@@ -11,6 +11,9 @@ the second, local port.
 Anything that no rule grants is denied. Rules are evaluated as in Mosquitto 2.0: a user's own rules come before the
 patterns for all users (where `%u` stands for the user name), and within each group deny rules come first. Patterns do
 not apply to a user name that contains `+` or `#`.
+
+The embedded broker refuses the connection of a person (`user:NAME`). Mosquitto's file cannot select names by prefix, so
+there the patterns apply to a person too. They cover only topics that end in that name, which no service accepts.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from typing import Literal, NamedTuple
 from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.call_messages import CALL_TOPIC_PREFIX, DISCOVERY_TOPIC_PREFIX, REPLY_TOPIC_PREFIX
 from edgewater.protocol.topic_filters import filter_matches, filters_overlap
-from edgewater.protocol.topics import ack_topic, shard_filters
+from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX, ack_topic, shard_filters
 
 __all__ = ["AccessControlList", "AclRule", "Action", "build_rules", "parse_grants"]
 
@@ -32,7 +35,7 @@ ANY_USER = "%u"
 GRANTS_MAX = 1000
 CACHED_DECISIONS_MAX = 20_000
 CACHED_TOPIC_CHARACTERS_MAX = 200
-_SERVICES = ("bridge", "gateway", "operator", "worker")
+_SERVICES = ("bridge", "controller", "gateway", "operator", "worker")
 _ACTIONS_BY_ACCESS: dict[str, tuple[Action, ...]] = {
     "read": ("read",),
     "write": ("publish to",),
@@ -73,6 +76,15 @@ def build_rules(*, mapped: Iterable[str] = (), grants: Iterable[AclRule] = ()) -
             AclRule(name, "write", CALL_TOPIC_PREFIX + "+"),
             AclRule(name, "write", DISCOVERY_TOPIC_PREFIX + "+"),
             AclRule(name, "read", REPLY_TOPIC_PREFIX + "+/+"),
+        ]
+    acl_rules += [
+        AclRule(ANY_USER, "write", REPORTED_TOPIC_PREFIX + ANY_USER),
+        AclRule(ANY_USER, "read", DESIRED_TOPIC_PREFIX + ANY_USER),
+    ]
+    for name in ("service:controller", "service/controller"):
+        acl_rules += [
+            AclRule(name, "read", REPORTED_TOPIC_PREFIX + "+"),
+            AclRule(name, "write", DESIRED_TOPIC_PREFIX + "+"),
         ]
     mapped_filters = sorted(set(mapped))
     for name in ("service:bridge", "service/bridge"):

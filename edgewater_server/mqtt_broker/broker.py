@@ -26,12 +26,13 @@ import logging
 import ssl
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from edgewater.errors import quote_value
 from edgewater.protocol.dead_letter_records import TokenBucket
 from edgewater.protocol.topic_filters import filter_matches
 from edgewater.system.listen_addresses import enable_tcp_keepalive, listen_error
+from edgewater.tls.certificate_names import is_user
 
 from .acl import AccessControlList, Action
 from .amqtt_adapter import AmqttBroker, AMQTTError, BrokerError, MQTTError
@@ -217,6 +218,9 @@ class EmbeddedBroker(AmqttBroker):
             listener = self._tls_listener
             if not writer.name or listener is None or writer.trust != listener.trust:
                 raise MQTTError(f"the certificate of {writer.name!r} has no common name, or must be verified again")
+            if is_user(writer.name):
+                reason = f"presented the certificate of {writer.name}, which is valid only at the controller"
+                await self._refuse(session, writer, reason, _CONNACK_NOT_AUTHORIZED)
         if writer.name is not None:
             session.client_id = f"{writer.name}/{session.client_id}"
         # Every session is clean. CONNACK says "no session present", which MQTT always allows.
@@ -236,11 +240,15 @@ class EmbeddedBroker(AmqttBroker):
             address, session.username, session.password, plain_text=writer.get_ssl_info() is None
         )
         if failure:
-            self._report_rejected_client(address, failure)
-            writer.write(_CONNACK_WRONG_PASSWORD if session.username else _CONNACK_NOT_AUTHORIZED)
-            await writer.close()
-            raise MQTTError(failure)
+            connack = _CONNACK_WRONG_PASSWORD if session.username else _CONNACK_NOT_AUTHORIZED
+            await self._refuse(session, writer, failure, connack)
         writer.name = session.username
+
+    async def _refuse(self, session: Any, writer: ConnectionWriter, reason: str, connack: bytes) -> NoReturn:
+        self._report_rejected_client(str(session.remote_address), reason)
+        writer.write(connack)
+        await writer.close()
+        raise MQTTError(reason)
 
     async def _remove_session(self, client_id: str) -> None:
         """Delete a session and close its connection."""

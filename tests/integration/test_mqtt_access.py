@@ -35,7 +35,7 @@ ACCESS = AccessControlList([*build_rules(mapped=MAPPED, grants=parse_grants(GRAN
 SENSOR = "plug"
 NAMES = [
     "boiler", "pump", "boiler+", "x/y", "lamp", "service:bridge", "service:mapping", "service:worker", "service:new",
-    SENSOR,
+    "service:controller", SENSOR,
 ]  # fmt: skip
 MAPPING = 'name = "home"\ntopic = "home/#"\ndevice = "{1}"\n'
 
@@ -49,7 +49,7 @@ class Site:
         self.server = self.authority.identity(folder / "server", "service:mqtt")
         self.identities = {
             name: self.authority.identity(folder / f"identity-{number}", name)
-            for number, name in enumerate((*NAMES, "watcher", "writer", "thief", "retired"))
+            for number, name in enumerate((*NAMES, "watcher", "writer", "thief", "retired", "user:anna"))
         }
         self.authority.revoke(self.server, self.identities["thief"])
         self.local_port, self.plain_port, self.secure_port = free_port(), free_port(), free_port()
@@ -111,6 +111,7 @@ def topics_to_try(random_: random.Random) -> list[str]:
     found = [make(name) for make in (batch_topic, hello_topic, report_topic, ack_topic) for name in devices]
     others = ["x/y", "boiler/x", "service:new", "service:worker", "service:bridge"]
     found += [f"edgewater/{kind}/7/{name}" for kind in ("batch", "hello") for name in others]
+    found += [f"edgewater/{kind}/{name}" for kind in ("reported", "desired") for name in devices]
     found += ["home/lamp/on", "home/lamp/secret", "home", "plant/pump/set"]
     found += ["edgewater/ack/x/y", "elsewhere", "edgewater"]
     found += [
@@ -222,6 +223,24 @@ def test_broker_rejects_missing_foreign_and_revoked_certificates(site: Site, tmp
     for tls in (nobody, client_context(other), client_context(site.identities["thief"])):
         assert not comes_in(site, tls)
     assert comes_in(site, client_context(site.identities["boiler"]))
+
+
+def test_user_certificate_reaches_no_topic_of_a_device(site: Site) -> None:
+    if site.kind == "embedded":
+        assert not comes_in(site, client_context(site.identities["user:anna"]))
+        return
+    topics = [batch_topic("boiler"), ack_topic("boiler"), "edgewater/reported/boiler", "edgewater/desired/boiler"]
+    with site.client("user:anna") as anna, site.client("watcher") as watcher, site.client("writer") as writer:
+        anna.subscribe("#")
+        watcher.subscribe("#")
+        for topic in topics:
+            anna.publish(topic, b"anna")
+            writer.publish(topic, b"writer")
+        last = ("edgewater/desired/user:anna", b"writer")
+        writer.publish(*last)
+        until(lambda: last in anna.received and last in watcher.received, what="the last message")
+        assert anna.received == [last]
+        assert {payload for _, payload in watcher.received} == {b"writer"}
 
 
 def comes_in(site: Site, tls: ssl.SSLContext) -> bool:
