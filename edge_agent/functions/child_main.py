@@ -20,6 +20,7 @@ import ctypes
 import os
 import signal
 import socket
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -67,7 +68,7 @@ __all__ = [
 UNACKED_BATCHES_MAX = 8
 INPUTS_IN_FLIGHT_MAX = 16
 _REPORT_INTERVAL_S = 1.0
-_LOAD_MESSAGE_TIMEOUT_S = 60.0
+_LOAD_POLL_S = 60.0
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None).prctl
 
@@ -167,6 +168,7 @@ class FunctionRunner:
                     self._receive_pending()  # A Stop must not wait behind more messages that take this long.
             if now_s >= invoker.flush_at_s:
                 self.flush()
+            now_s = self._clock.monotonic_s()  # The agent takes a long silence for a call that hangs.
             if now_s >= report_at_s:
                 self._report_counters()
                 report_at_s = now_s + _REPORT_INTERVAL_S
@@ -301,6 +303,8 @@ class FunctionRunner:
                 left_out=invoker.value_warnings.dropped_count,
                 trouble=self._value_problem,
                 buffered=buffered,
+                calls_with_rows=invoker.calls_with_rows,
+                rows=invoker.rows,
             )
         )
 
@@ -335,12 +339,24 @@ def _create_runner(channel: AgentChannel, load: Load, program: FunctionModule, n
     return FunctionRunner(channel, load, program, SystemClock())
 
 
+def _enter_release(load: Load, output_descriptor: int) -> None:
+    """Prepare this process for a deployed file. This follows the fork, so each release can have its own packages."""
+    os.dup2(output_descriptor, 1)
+    os.dup2(output_descriptor, 2)
+    os.close(output_descriptor)
+    os.chdir(os.path.dirname(load.path))
+    sys.path[:0] = load.import_paths
+
+
 def serve(channel: AgentChannel) -> None:
     """Load the function that the first message names, and run it until Stop."""
-    load = channel.receive(_LOAD_MESSAGE_TIMEOUT_S)
+    while (load := channel.receive(_LOAD_POLL_S)) is None:
+        pass  # A frame with a large configuration arrives in parts.
     if not isinstance(load, Load):
         return
     try:
+        if load.deployed:
+            _enter_release(load, channel.descriptors.pop(0))
         program = load_builtin(load.path) if load.builtin else load_file(Path(load.path))
         name, _ = program.get_function(load.name)
         runner = None if load.check else _create_runner(channel, load, program, name)

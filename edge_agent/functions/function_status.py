@@ -17,17 +17,18 @@ def describe_function(
 ) -> dict[str, Any]:
     """Return the status entry. It includes the mailboxes of `predecessors`, which stay open while a file reloads."""
     declaration = function.declaration
-    http = {"url": url, "requests": function.calls, "errors_4xx": function.refused, "errors_5xx": function.failed}
+    report = function.report
+    http = {"url": url, "requests": report.calls, "errors_4xx": report.refused, "errors_5xx": report.failed}
     return {
-        "name": function.name or function.source.path,
+        "name": function.label,
         **(http if declaration is not None and declaration.http else {}),
         "state": _STATE_WAITING_FOR_SPOOL if function.state == "running" and function.held_rows else function.state,
         "version": function.version.hex(),
         "starts": function.starts,
-        "calls": function.calls,
-        "failed": function.failed,
+        "calls": report.calls,
+        "failed": report.failed,
         "missed": function.missed_total + sum(old.missed_messages for old in predecessors),
-        "values_left_out": function.left_out,
+        "values_left_out": report.left_out,
         "waiting": sum(len(owner.mailbox) for owner in (function, *predecessors) if owner.mailbox is not None),
         "trigger": declaration.trigger if declaration else "",
         "stream": declaration.stream if declaration else "",

@@ -87,6 +87,11 @@ class HttpPorts:
         self._sockets: dict[str, socket.socket] = {}
         self._app_paths = [path for path in paths if may_have_app(path)]
 
+    def reserve(self, path: str, file: str) -> None:
+        """Give the source `path` the next port if its deployed `file` appears to have an app, whenever that loads."""
+        if path not in self._app_paths and may_have_app(file):
+            self._app_paths.append(path)
+
     def open(self, name: str, path: str) -> socket.socket:
         """Return the listening socket of function `name` in file `path`. Raise StopError if its port is unavailable."""
         listener = self._sockets.get(name)

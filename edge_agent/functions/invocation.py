@@ -40,6 +40,8 @@ class FunctionInvoker:
         self.name = name
         self.declaration = declared.declaration
         self.calls = 0
+        self.calls_with_rows = 0
+        self.rows = 0
         self.missed = 0
         self._call: Callable[..., Any] = declared.call
         self._clock = clock
@@ -100,11 +102,20 @@ class FunctionInvoker:
             if isinstance(result, Iterator):
                 # A generator's body is user code too. One row over the limit lets the collector reject the call.
                 result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
+        buffered_before = self._collector.rows
         batches = self._collector.add(result, started_us)
-        return self._yield_and_schedule_flush(batches)
+        return self._yield_and_schedule_flush(batches, buffered_before)
 
-    def _yield_and_schedule_flush(self, batches: Iterator[FunctionBatch]) -> Iterator[FunctionBatch]:
-        yield from batches
+    def _yield_and_schedule_flush(
+        self, batches: Iterator[FunctionBatch], buffered_before: int
+    ) -> Iterator[FunctionBatch]:
+        batched_rows = 0
+        for batch in batches:
+            batched_rows += batch.rows
+            yield batch
+        if new_rows := batched_rows + self._collector.rows - buffered_before:
+            self.rows += new_rows
+            self.calls_with_rows += 1
         if not self._collector.rows:
             self.flush_at_s = _NEVER_S
         elif self.flush_at_s == _NEVER_S:

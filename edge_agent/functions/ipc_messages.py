@@ -19,7 +19,7 @@ import _thread
 import select
 import socket
 import struct
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -62,7 +62,10 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     """Asks the process to run the function `name`, or the first declared function if `name` is empty.
 
     `path` is a file, or the name of a module if `builtin` is set. With `check`, the process only reports the
-    declarations and exits.
+    declarations and exits. `config` overrides the defaults in the file's header.
+
+    A `deployed` file runs in its own folder with `import_paths` on `sys.path`, and prints to the pipe that is passed
+    with this frame (SCM_RIGHTS).
     """
 
     builtin: bool
@@ -71,6 +74,9 @@ class Load(msgspec.Struct, array_like=True, tag="load", frozen=True):
     batch_rows: int
     flush_interval_s: float
     check: bool = False
+    config: dict[str, Any] = msgspec.field(default_factory=dict)
+    deployed: bool = False
+    import_paths: tuple[str, ...] = ()
 
 
 class BatchAck(msgspec.Struct, array_like=True, tag="answer", frozen=True):
@@ -160,6 +166,8 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
         left_out: The number of invalid values that were dropped.
         trouble: Why a value of the most recent call was dropped, if one was.
         buffered: All rows that have not been sent yet, including `held`.
+        calls_with_rows: The number of calls that returned a valid row.
+        rows: The number of valid rows that calls returned.
     """
 
     calls: int
@@ -171,6 +179,8 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     left_out: int = 0
     trouble: str = ""
     buffered: int = 0
+    calls_with_rows: int = 0
+    rows: int = 0
 
 
 FromAgent: TypeAlias = Load | BatchAck | TopicInput | StreamInput | Listen | Call | Stop

@@ -18,10 +18,10 @@ import socket
 import subprocess
 import sys
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import REPLY_MARGIN_S, TIMEOUT_MAX_S, Call, Reply, device_clock_s
@@ -29,8 +29,10 @@ from edgewater.system.backoff import Backoff
 
 from .api import FunctionDeclaration
 from .child_main import INPUTS_IN_FLIGHT_MAX, UNACKED_BATCHES_MAX
+from .deployed_sources import HUNG_AFTER_S, DeployedRun, FunctionCounters
 from .ipc_messages import (
     BatchAck,
+    CounterReport,
     FrameReader,
     FromAgent,
     FromFunction,
@@ -46,6 +48,7 @@ from .ipc_messages import (
     encode,
 )
 from .mailbox import Mailbox
+from .output_capture import OutputCapture
 
 __all__ = ["ROOT", "ChildProcess", "FunctionProcess", "FunctionSource", "ProcessFactory", "start_process"]
 
@@ -56,6 +59,7 @@ _EXIT_TIMEOUT_S = 2.0
 _LOADING_GRACE_S = 0.2
 _RESTART_BACKOFF = Backoff(RESTART_MIN_S, RESTART_MAX_S)
 _RECEIVE_BYTES = 256 * 1024
+_NO_REPORT = CounterReport(0, 0, 0)
 ROOT = Path(__file__).resolve().parents[2]
 # -I keeps the environment and the current folder from affecting imports, so the package's path is passed explicitly. -u
 # makes a function's output appear in the log immediately.
@@ -128,6 +132,10 @@ class FunctionProcess:
     batch_rows: int
     flush_interval_s: float
     start_process: ProcessFactory = start_process
+    deployed: DeployedRun | None = None
+    """The revision that runs in place of `source`, if any."""
+    local_config: Mapping[str, Any] = field(default_factory=dict)
+    """The values of `edgewater.config` if the function is not deployed."""
     state: str = "new"
     version: bytes = b""
     run_number: int = 0
@@ -148,15 +156,13 @@ class FunctionProcess:
     """The rows that the process holds back because the spool has not accepted its earlier batches."""
     buffered_rows: int = 0
     """A lower bound for the rows that the process has not sent yet, from its last report."""
-    calls: int = 0
-    failed: int = 0
-    missed: int = 0
-    refused: int = 0
-    left_out: int = 0
-    trouble: str = ""
-    """Why values of the most recent call were dropped, if any were."""
+    report: CounterReport = _NO_REPORT
+    """The counters that the current process reported last."""
+    silent_since_s: float = 0.0
     rows: int = 0
     last_error: str = ""
+    load_error: str = ""
+    """Why the most recent attempt to start the function failed, if it did."""
     declaration: FunctionDeclaration | None = None
     mailbox: Mailbox | None = None
     inputs_in_flight: deque[TopicInput | StreamInput] = field(default_factory=deque)
@@ -175,11 +181,27 @@ class FunctionProcess:
     """Why the broker does not let the agent subscribe to the function's topic."""
     process: ChildProcess | None = None
     connection: socket.socket | None = None
+    output: OutputCapture | None = None
     reader: FrameReader = field(default_factory=FrameReader)
     unsent: bytearray = field(default_factory=bytearray)
 
-    def start(self, now_s: float) -> socket.socket:
-        """Start the process, and return the socket to poll."""
+    @property
+    def path(self) -> str:
+        """The file that the process loads, or the name of a built-in module."""
+        return self.source.path if self.deployed is None else self.deployed.path
+
+    @property
+    def label(self) -> str:
+        """The function's name, or its file until that is known."""
+        return self.name or self.path
+
+    @property
+    def totals(self) -> FunctionCounters | None:
+        """The counters of a deployed function that has loaded at least once."""
+        return self.deployed.counters[self.name] if self.deployed is not None and self.version else None
+
+    def start(self, now_s: float, on_output: Callable[[str, list[str]], None]) -> socket.socket:
+        """Start the process, and return the socket to poll. `output` must be polled too if it is set."""
         self.process, self.connection = self.start_process()
         self.reader = FrameReader()
         self.state = "starting"
@@ -188,11 +210,29 @@ class FunctionProcess:
         self.unsent.clear()
         self.run_number += 1
         self.starts += 1
-        self.calls = self.failed = self.missed = self.refused = self.held_rows = self.left_out = 0
-        self.trouble = ""
+        self.report = _NO_REPORT
+        self.held_rows = 0
         self.loaded = self.finished = False
-        self.send(Load(self.source.builtin, self.source.path, self.name, self.batch_rows, self.flush_interval_s))
+        if self.deployed is None:
+            self.send(self._build_load_message())
+        else:
+            file_name = os.path.basename(self.path)
+            self.output = OutputCapture(self.deployed.masker, lambda lines: on_output(self.name or file_name, lines))
+            self._send_with_descriptor(self._build_load_message(), self.output.write_descriptor, "its output pipe")
         return self.connection
+
+    def _build_load_message(self) -> Load:
+        deployed = self.deployed and self.deployed.source
+        return Load(
+            self.source.builtin and deployed is None,
+            self.path,
+            self.name,
+            self.batch_rows,
+            self.flush_interval_s,
+            config={**deployed.config, **deployed.secrets} if deployed else dict(self.local_config),
+            deployed=deployed is not None,
+            import_paths=tuple(map(os.path.abspath, deployed.import_paths)) if deployed else (),
+        )
 
     def send(self, message: FromAgent) -> None:
         """Send a message without blocking. Bytes that do not fit stay in `unsent`. A dead process is detected
@@ -204,12 +244,16 @@ class FunctionProcess:
 
     def send_listening_socket(self, listening: socket.socket, message: Listen) -> None:
         """Pass the listening socket of its WSGI app to the process. The agent keeps the socket open too."""
+        self._send_with_descriptor(message, listening.fileno(), "the listening socket")
+
+    def _send_with_descriptor(self, message: Load | Listen, descriptor: int, description: str) -> None:
         if self.connection is not None:
+            frame = encode(message)
             try:
-                # This is the first frame after Load, which the process has read, so the socket's buffer is empty.
-                socket.send_fds(self.connection, [encode(message)], [listening.fileno()])
+                # The process has read all earlier frames, so the socket's buffer is empty.
+                self.unsent += frame[socket.send_fds(self.connection, [frame], [descriptor]) :]
             except OSError as error:
-                self.last_error = f"cannot pass the listening socket to its process: {error}"
+                self.last_error = f"cannot pass {description} to its process: {error}"
                 self.kill()
 
     def send_unsent(self) -> None:
@@ -248,17 +292,55 @@ class FunctionProcess:
     @property
     def problem(self) -> str:
         """The function's current problem, or an empty string if it is healthy."""
-        return self.last_error or self.trouble or self.topic_refused or self.not_run
+        return self.last_error or self.clean_error(self.report.trouble) or self.topic_refused or self.not_run
 
     @property
     def missed_total(self) -> int:
         """The number of skipped timer calls plus the number of missed messages."""
-        return self.missed + self.missed_messages
+        return self.report.missed + self.missed_messages
 
     @property
     def missed_messages(self) -> int:
         """Messages that were dropped from the mailbox or whose call was cut short."""
         return self.lost + (0 if self.mailbox is None else self.mailbox.missed)
+
+    def clean_error(self, text: str) -> str:
+        """Return a text from the process in the form in which it may be logged and reported."""
+        return text if self.deployed is None or not text else self.deployed.clean_error(text)
+
+    def record_error(self, text: str) -> None:
+        """Note an error of the function or of its process."""
+        self.last_error = text
+        if (totals := self.totals) is not None:
+            totals.last_error = text
+
+    def record_report(self, report: CounterReport, now_s: float) -> None:
+        """Take over the counters that the process has reported."""
+        no_new_failures = report.calls > 0 and report.failed == self.report.failed
+        if (no_new_failures or now_s - self.started_at_s >= HEALTHY_RUN_S) and not report.failing:
+            self.last_error = ""  # The function has recovered.
+        if (totals := self.totals) is not None:
+            totals.add_report(report, self.report)
+        self.report = report
+        self.silent_since_s = now_s
+        self.held_rows = report.held
+        self.buffered_rows = report.buffered
+
+    def record_crash(self, reason: str) -> None:
+        """Note that the process has ended without being asked to."""
+        self.record_error(reason)
+        if not self.loaded:
+            self.load_error = reason
+        elif (totals := self.totals) is not None:
+            totals.deaths += 1
+
+    def count_hung_call(self, now_s: float) -> None:
+        """Count a deployed function's call that does not return. Between calls, a process reports every second."""
+        totals = self.totals
+        if totals and self.state == "running" and now_s - self.silent_since_s >= max(HUNG_AFTER_S, totals.interval_s):
+            totals.hung += 1
+            totals.last_error = f"a call has not returned for over {max(HUNG_AFTER_S, totals.interval_s):g} s"
+            self.silent_since_s = now_s
 
     def send_input(self, item: TopicInput | StreamInput) -> None:
         """Send a message or rows to the process. Check `can_accept_input` first."""
@@ -299,6 +381,8 @@ class FunctionProcess:
                 if not self.inputs_in_flight:
                     raise DecodeError("the process acknowledged a message that it was never sent")
                 self.inputs_in_flight.popleft()
+                if (totals := self.totals) is not None:
+                    totals.messages += 1
             elif isinstance(message, Reply):
                 self.call_deadlines_s.pop(message.id, None)
             elif isinstance(message, Stopped):
@@ -327,10 +411,15 @@ class FunctionProcess:
         # A file that is still loading has no rows. If its Loaded is already on the way, `mark_loaded` extends this.
         self.kill_at_s = min(self.kill_at_s, now_s + (timeout_s if self.loaded else min(timeout_s, _LOADING_GRACE_S)))
 
-    def mark_loaded(self, version: bytes) -> None:
+    def mark_loaded(self, version: bytes, now_s: float) -> None:
         """Note that the process has loaded its file and may be calling the function."""
         self.loaded = True
-        self.version = version
+        self.load_error = ""
+        self.silent_since_s = now_s
+        self.version = version if self.deployed is None else self.deployed.source.version
+        if (totals := self.totals) is not None and self.declaration is not None:
+            totals.interval_s = self.declaration.interval_s
+            totals.http = self.declaration.http
         self.kill_at_s = self.stop_by_s
         if self.state != "stopping":
             self.state = "running"
@@ -354,6 +443,9 @@ class FunctionProcess:
         self.kill()
         status = self.process.wait()
         self.process = None
+        if self.output is not None:
+            self.output.close()
+            self.output = None
         self.call_deadlines_s.clear()
         self.unsent.clear()
         self.failures = 1 if now_s - self.started_at_s >= HEALTHY_RUN_S else self.failures + 1

@@ -131,8 +131,14 @@ class ReloadCoordinator:
                 return old.name
         return None
 
-    def finish(self, source: FunctionSource, functions: Sequence[FunctionProcess], now_s: float) -> list[str]:
-        """Note that `source` has loaded, close the mailboxes of removed functions, and return their names."""
+    def finish(
+        self, source: FunctionSource, functions: Sequence[FunctionProcess], now_s: float, *, wait_for_others: bool
+    ) -> list[str]:
+        """Note that `source` has loaded or is gone, close the mailboxes of removed functions, and return their names.
+
+        With `wait_for_others`, they stay open while another file reloads, which may declare a function that looks
+        removed.
+        """
         if source not in self._loading:
             return []
         self._loading.remove(source)
@@ -141,14 +147,16 @@ class ReloadCoordinator:
         for function in functions:
             if function.duplicates - names:
                 self.request(function.source, now_s)
-        if self._postponed or self._stopping or self._loading:
-            return []  # One of these files may still declare a function that looks removed.
-        removed, self._predecessors = self._predecessors, {}
-        for name, (old, missed) in removed.items():
+        others_reload = bool(self._postponed or self._stopping or self._loading)
+        if others_reload and wait_for_others:
+            return []
+        removed = [old.name for old in self.predecessors(source if others_reload else None)]
+        for name in removed:
+            old, missed = self._predecessors.pop(name)
             if old.mailbox is not None:
                 self._mailboxes.close(name)
                 self._losses.add_messages(len(old.mailbox) + old.mailbox.missed - missed, name, "it was removed")
-        return list(removed)
+        return removed
 
 
 def _stop_in_order(functions: Sequence[FunctionProcess], now_s: float) -> None:

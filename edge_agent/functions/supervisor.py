@@ -3,7 +3,7 @@
 Each source (a file or a built-in module) is first started without a function name. That process reports which functions
 the source declares and runs the first one. One more process is then started for each other function. MQTT messages and
 accepted batches reach the functions that subscribe to them through `mailbox.py`. `reloads.py` describes how a file is
-reloaded.
+reloaded, and `source_table.py` how a deployment takes its place.
 
 Guarantees: each batch is passed to `submit`, and acknowledged to its process when `acknowledge_batch()` is called.
 While the spool is full, each function blocks with its last batches, which are lost if the agent stops. Inputs are
@@ -22,15 +22,16 @@ import logging
 import selectors
 import socket
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from edgewater.errors import DecodeError, RejectError
+from edgewater.errors import DecodeError, RejectError, StopError
 from edgewater.protocol.call_messages import Reply
 from edgewater.system.clock import Clock
 
 from .api import FunctionDeclaration
 from .cycle_check import describe_cycle
+from .deployed_sources import DeployedRun, DeployedSource, DeploymentStatus
 from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
 from .ipc_messages import (
@@ -47,8 +48,10 @@ from .ipc_messages import (
 )
 from .losses import LossCounters
 from .mailbox import MailboxRegistry
-from .process_handle import HEALTHY_RUN_S, FunctionProcess, FunctionSource, ProcessFactory, start_process
+from .output_capture import OutputCapture
+from .process_handle import FunctionProcess, FunctionSource, ProcessFactory, start_process
 from .reloads import ReloadCoordinator
+from .source_table import SourceTable
 from .topic_filter import check_filter
 
 __all__ = ["FUNCTIONS_MAX", "BatchToken", "FunctionSource", "FunctionSupervisor", "SetTopicFilters", "SubmitBatch"]
@@ -83,7 +86,11 @@ def _ignore_topic_filters(_filters: tuple[str, ...]) -> None:
 
 
 class FunctionSupervisor:
-    """Runs the functions of the given sources until `stop()` is called."""
+    """Runs the functions of the given sources and of deployments until `stop()` is called.
+
+    `config` has the values of `edgewater.config` for the given sources. With `accepts_deployments`, no error of a
+    function is fatal, so that a deployment can still repair the device.
+    """
 
     def __init__(
         self,
@@ -96,7 +103,12 @@ class FunctionSupervisor:
         want: SetTopicFilters = _ignore_topic_filters,
         http: HttpSettings | None = None,
         start: ProcessFactory = start_process,
+        config: Mapping[str, Any] | None = None,
+        accepts_deployments: bool = False,
     ) -> None:
+        self._sources = SourceTable(sources)
+        self._config = config or {}
+        self._accepts_deployments = accepts_deployments
         self._submit = submit
         self._clock = clock
         self._batch_rows = batch_rows
@@ -122,10 +134,14 @@ class FunctionSupervisor:
         self.resubscribe: Callable[[str], None] = lambda _topic_filter: None
         """Asks the broker to send the retained messages of a topic filter again."""
         self.on_reply: Callable[[Reply], None] = lambda _reply: None
-        self.functions = [self._create_function(source, "") for source in sources]
+        self.on_output: Callable[[str, list[str]], None] = lambda _function, _lines: None
+        """Receives the lines that a deployed function has printed, with its secrets masked."""
+        self.functions = [self._create_function(source, "", None) for source in sources]
 
-    def _create_function(self, source: FunctionSource, name: str) -> FunctionProcess:
-        return FunctionProcess(source, name, self._batch_rows, self._flush_interval_s, self._start)
+    def _create_function(self, source: FunctionSource, name: str, deployed: DeployedRun | None) -> FunctionProcess:
+        return FunctionProcess(
+            source, name, self._batch_rows, self._flush_interval_s, self._start, deployed, self._config
+        )
 
     # -- from other threads ------------------------------------------------------------------------------------
 
@@ -172,6 +188,9 @@ class FunctionSupervisor:
             if key.data is None:
                 self._wake_receive.recv(4096)
                 continue
+            if isinstance(key.data, OutputCapture):
+                key.data.read()
+                continue
             if events & selectors.EVENT_WRITE:
                 key.data.send_unsent()
             if events & selectors.EVENT_READ:
@@ -188,31 +207,70 @@ class FunctionSupervisor:
             self._apply_subscription_result(*self._subscription_results.popleft())
         if not self._stopping:
             for source in self._reloads.advance(self.functions, self._clock.monotonic_s()):
-                others = [function for function in self.functions if function.source != source]
-                self.functions = [*others, self._create_function(source, "")]
-                self.wake()
+                self._replace_functions(source)
         for function in self.functions:
+            function.count_hung_call(now_s)
             self.send_queued_inputs(function)
+
+    def _replace_functions(self, source: FunctionSource) -> None:
+        """Replace the functions of a source, which have no processes, with the code that should run now."""
+        self.functions = [function for function in self.functions if function.source != source]
+        if self._sources.should_run(source):
+            self.functions.append(self._create_function(source, "", self._sources.get_run(source)))
+        else:
+            self._finish_reload(source, wait_for_others=False)
+        self.wake()
 
     def _start_and_kill(self, now_s: float) -> None:
         if not self._stopping:
             self._reloads.extend_deadlines(self.functions, now_s)
         for function in self.functions:
             if function.state in ("new", "waiting") and not self._stopping and now_s >= function.start_at_s:
-                self._selector.register(function.start(now_s), selectors.EVENT_READ, function)
+                self._selector.register(function.start(now_s, self.on_output), selectors.EVENT_READ, function)
+                if function.output is not None:
+                    self._selector.register(function.output, selectors.EVENT_READ, function.output)
             elif now_s >= function.kill_at_s:
                 function.kill()
             elif function.state == "starting" and now_s >= function.started_at_s + LOAD_TIMEOUT_S:
-                function.last_error = (
-                    f"its file {function.source.path} did not finish loading in {LOAD_TIMEOUT_S:g} s; put "
+                function.last_error = function.clean_error(
+                    f"its file {function.path} did not finish loading in {LOAD_TIMEOUT_S:g} s; put "
                     'long-running code, such as a server or a loop, under if __name__ == "__main__"'
                 )
                 function.kill()
 
     def reload_source(self, source: FunctionSource) -> None:
-        """Reload one source during the following polls. The functions of other sources keep running."""
-        self._reloads.request(source, self._clock.monotonic_s())
-        self.wake()
+        """Reload one source during the following polls, unless a deployment hides it. Other sources keep running."""
+        if self._sources.get_run(source) is None:
+            self._reloads.request(source, self._clock.monotonic_s())
+            self.wake()
+
+    def deploy(self, name: str, deployed: DeployedSource) -> None:
+        """Run a revision in place of the previous one, or of the local source `name`, once that has stopped.
+
+        Do nothing if an equal revision is already deployed.
+        """
+        assert self._accepts_deployments, "otherwise a file that cannot load would end the agent"
+        self._ports.reserve(self._sources.find_source(name).path, deployed.path)
+        self._switch(name, deployed)
+
+    def undeploy(self, name: str) -> None:
+        """Stop a deployment, if there is one, and then run the local source that it has hidden."""
+        self._switch(name, None)
+
+    def deployment_status(self, name: str) -> DeploymentStatus | None:
+        """Return the status of a deployment, or None if it is unknown or its removal has finished."""
+        source = self._sources.find_source(name)
+        return self._sources.get_status(source, self.functions, self._reloads.problem(source))
+
+    def _switch(self, name: str, deployed: DeployedSource | None) -> None:
+        source = self._sources.find_source(name)
+        if not self._sources.set_deployment(source, deployed):
+            return
+        if all(function.state == "new" for function in self.functions if function.source == source):
+            self._replace_functions(source)  # Code that is replaced before it has started must not run at all.
+        else:
+            self._reloads.request(source, self._clock.monotonic_s())
+            self.wake()
 
     def send_queued_inputs(self, function: FunctionProcess) -> None:
         """Send a function its queued inputs, and poll its socket for writability if some bytes did not fit."""
@@ -265,35 +323,21 @@ class FunctionSupervisor:
         elif isinstance(message, Reply):
             self.on_reply(message)
         elif isinstance(message, CounterReport):
-            self._handle_report(function, message)
+            function.record_report(message, self._clock.monotonic_s())
         elif isinstance(message, FunctionFailure):
-            function.last_error = f"{message.text} ({message.place})" if message.place else message.text
-            log.warning("function %s: %s", function.name or function.source.path, function.last_error)
+            text = f"{message.text} ({message.place})" if message.place else message.text
+            function.record_error(function.clean_error(text))
+            log.warning("function %s: %s", function.label, function.last_error)
             if message.loading and not self._loaded_once:
                 self._load_errors[function.source.path] = (
                     f"{message.place}: {message.text}" if message.place else message.text
                 )
         elif isinstance(message, ValueWarning):
-            log.warning("function %s: %s (%s)", function.name, message.text, message.place)
+            log.warning("function %s: %s", function.name, function.clean_error(f"{message.text} ({message.place})"))
         elif isinstance(message, Loaded):
             self._handle_loaded(function, message)
         elif isinstance(message, Stopped):
             function.expect_exit(self._clock.monotonic_s())
-
-    def _handle_report(self, function: FunctionProcess, report: CounterReport) -> None:
-        no_new_failures = report.calls > 0 and report.failed == function.failed
-        has_run_long_enough = self._clock.monotonic_s() - function.started_at_s >= HEALTHY_RUN_S
-        if (no_new_failures or has_run_long_enough) and not report.failing:
-            # The function has recovered from its last error.
-            function.last_error = ""
-        function.calls = report.calls
-        function.failed = report.failed
-        function.missed = report.missed
-        function.refused = report.refused
-        function.held_rows = report.held
-        function.buffered_rows = report.buffered
-        function.left_out = report.left_out
-        function.trouble = report.trouble
 
     def _handle_loaded(self, function: FunctionProcess, message: Loaded) -> None:
         self._loaded_once = True
@@ -302,7 +346,7 @@ class FunctionSupervisor:
         if function.rejected:
             return
         if function.state == "stopping":
-            function.mark_loaded(message.version)
+            function.mark_loaded(message.version, self._clock.monotonic_s())
             return
         declaration = message.functions.get(function.name)
         problem = (
@@ -311,18 +355,31 @@ class FunctionSupervisor:
             else self._register_trigger(function, declaration)
         )
         if problem:
-            function.last_error = problem
+            function.last_error = function.load_error = problem
             log.error("function %s: %s", function.name, problem)
             self._reject_function(function)
             return
-        function.mark_loaded(message.version)
-        if function.declaration is not None and function.declaration.http:
-            settings = self._ports.settings
-            listen_message = Listen(settings.body_bytes_max, settings.connections_max)
-            function.send_listening_socket(self._ports.open(function.name, function.source.path), listen_message)
-        else:
+        if self._connect_port(function):
+            function.mark_loaded(message.version, self._clock.monotonic_s())
+            log.info("function %s of version %s runs", function.name, function.version.hex())
+
+    def _connect_port(self, function: FunctionProcess) -> bool:
+        """Pass a WSGI app its listening socket. If the port is unavailable, kill the process and return False."""
+        if function.declaration is None or not function.declaration.http:
             self._ports.release(function.name)
-        log.info("function %s of version %s runs", function.name, function.version.hex())
+            return True
+        try:
+            listening = self._ports.open(function.name, function.source.path)
+        except StopError as error:
+            if not self._accepts_deployments:
+                raise
+            function.record_error(str(error))
+            log.error("function %s: %s", function.name, error)
+            function.kill()
+            return False
+        settings = self._ports.settings
+        function.send_listening_socket(listening, Listen(settings.body_bytes_max, settings.connections_max))
+        return True
 
     def _add_functions(self, first: FunctionProcess, message: Loaded) -> None:
         """Name the first process of a source, and add the other functions that the source declares."""
@@ -332,7 +389,7 @@ class FunctionSupervisor:
             if name in names_in_use:
                 first.duplicates.add(name)
                 first.not_run = f"another file has a function {name} too; rename one of them"
-                log.error("function file %s: %s", first.source.path, first.not_run)
+                log.error("function file %s: %s", first.path, first.not_run)
                 if name == first.name:
                     self._reject_function(first)
                     break
@@ -340,15 +397,20 @@ class FunctionSupervisor:
                 first.not_run = (
                     f"function {name} is not run: the limit is {FUNCTIONS_MAX} per agent; start another agent"
                 )
-                log.error("function file %s: %s", first.source.path, first.not_run)
+                log.error("function file %s: %s", first.path, first.not_run)
             elif name != first.name:
-                self.functions.append(self._create_function(first.source, name))
+                self.functions.append(self._create_function(first.source, name, first.deployed))
                 if first.state == "stopping":
                     self.functions[-1].stop(self._clock.monotonic_s(), 0.0)
         for function in self.functions:
             if function.source == first.source and not function.rejected:
                 self._reloads.hand_over(function, message.functions)
-        if removed := self._reloads.finish(first.source, self.functions, self._clock.monotonic_s()):
+        # Deployments are independent, so one that cannot load must not keep the mailboxes and ports of another open.
+        self._finish_reload(first.source, wait_for_others=not self._accepts_deployments)
+
+    def _finish_reload(self, source: FunctionSource, *, wait_for_others: bool) -> None:
+        now_s = self._clock.monotonic_s()
+        if removed := self._reloads.finish(source, self.functions, now_s, wait_for_others=wait_for_others):
             for name in removed:
                 self._ports.release(name)
             self._set_topic_filters(self._mailboxes.filters)
@@ -397,15 +459,17 @@ class FunctionSupervisor:
     def _handle_exit(self, function: FunctionProcess, protocol_error: str) -> None:
         assert function.connection is not None, "the exit was detected on this connection"
         self._selector.unregister(function.connection)
+        if function.output is not None:
+            self._selector.unregister(function.output)
         stopping = function.state == "stopping"
         status = function.reap(self._clock.monotonic_s())
         if stopping and function.loaded and not (function.finished or function.rejected or function.held_rows):
             log.warning("function %s was stopped before its call had finished; that call has no result", function.name)
         self._reclaim(function)
         if not stopping:
-            function.last_error = protocol_error or function.last_error or f"ended with status {status}"
+            function.record_crash(protocol_error or function.last_error or f"ended with status {status}")
             restart_delay_s = function.start_at_s - self._clock.monotonic_s()
-            name = function.name or function.source.path
+            name = function.label
             log.warning(
                 "function %s: process ended (%s); next start in %.1f s", name, protocol_error or status, restart_delay_s
             )
@@ -434,7 +498,9 @@ class FunctionSupervisor:
 
         It is empty if any source has loaded or still may.
         """
-        if self._loaded_once or len(self._load_errors) < len({function.source.path for function in self.functions}):
+        if self._accepts_deployments or self._loaded_once:
+            return ""
+        if len(self._load_errors) < len({function.source.path for function in self.functions}):
             return ""
         return "; ".join(self._load_errors.values())
 
@@ -484,7 +550,7 @@ class FunctionSupervisor:
         """The problem of the first unhealthy function, or an empty string if all are healthy."""
         for function in self.functions:
             if error := self._get_problem(function):
-                return f"function {function.name or function.source.path}: {error}"
+                return f"function {function.label}: {error}"
         return ""
 
     def _get_problem(self, function: FunctionProcess) -> str:

@@ -143,7 +143,7 @@ class TestRunner:
         found.run()
         assert calls == pytest.approx([0.0, 1.0, 2.0, 3.0, 4.0])
         assert [message.rows for message in channel.of(frames.FunctionBatch)] == [1] * 5
-        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(5, 0, 0)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(5, 0, 0, calls_with_rows=5, rows=5)
 
     def test_calls_within_the_flush_interval_share_a_batch(self) -> None:
         found, channel = runner(lambda: {"level": 1.0}, answering(1.0), interval_s=0.01)
@@ -194,7 +194,7 @@ class TestRunner:
         assert failed.text == "ValueError: no sensor"
         assert Path(__file__).name in failed.place
         assert not failed.loading
-        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 1, 0)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 1, 0, calls_with_rows=1, rows=1)
         assert len(channel.of(frames.FunctionBatch)) == 1
 
     @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()])
@@ -373,7 +373,7 @@ class TestSupervisor:
     ) -> None:
         monkeypatch.setattr("edge_agent.functions.supervisor.FUNCTIONS_MAX", 1)
         found, _ = supervised(TANK + "@every(1)\ndef pump(): pass\n")
-        polled(found, lambda: found.functions[0].calls > 100)
+        polled(found, lambda: found.functions[0].report.calls > 100)
         assert [function.name for function in found.functions] == ["tank"]
         assert "pump is not run" in found.problem
 
@@ -381,7 +381,7 @@ class TestSupervisor:
     def test_stop_flushes_buffered_rows_and_all_processes_exit(self, supervised: Any) -> None:
         found, taken = supervised("@every(60)\ndef tank(): return {'level': 1}\n")
         found.functions[0].flush_interval_s = 60.0
-        polled(found, lambda: found.functions[0].calls)
+        polled(found, lambda: found.functions[0].report.calls)
         found.stop()
         polled(found, lambda: found.has_stopped)
         assert [batch.rows for batch in taken] == [1]
@@ -548,7 +548,7 @@ class TestProtocolBreach:
         ours.setblocking(False)
         with ours, theirs:
             function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
-            function.start(0.0)
+            function.start(0.0, print)
             theirs.sendall(frames.encode(frames.InputAck()))
             with pytest.raises(DecodeError, match="never sent"):
                 function.receive()
@@ -566,7 +566,7 @@ class TestProtocolBreach:
         ours.setblocking(False)
         with theirs:
             function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
-            function.start(0.0)
+            function.start(0.0, print)
             theirs.sendall(data)
             with pytest.raises(DecodeError):
                 function.receive()
@@ -576,7 +576,7 @@ class TestProtocolBreach:
         ours, theirs = socket.socketpair()
         with ours, theirs:
             function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (None, ours))  # type: ignore[arg-type, return-value]
-            function.start(0.0)
+            function.start(0.0, print)
             function.unacked_streams.append("readings")
             function.acknowledge_batch(function.run_number - 1, "")
             assert len(function.unacked_streams) == 1
@@ -588,7 +588,7 @@ class TestProtocolBreach:
         function = FunctionProcess(FunctionSource("x"), "x", 1, 1, start_process=lambda: (EndedProcess(), ours))
         pauses = []
         for _ in range(12):
-            function.start(0.0)
+            function.start(0.0, print)
             function.reap(0.0)
             pauses.append(function.start_at_s)
         assert pauses[:4] == [0.2, 0.4, 0.8, 1.6]

@@ -1,0 +1,50 @@
+"""Mask the values of a deployment's secrets in error messages and printed output.
+
+A secret is recognized as it is, escaped as in `repr()` or JSON, percent-encoded as in a URL, and line by line.
+
+Limits: this guards against accidents. A secret that is shortened or encoded in another way is not recognized.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from urllib.parse import quote, quote_plus
+
+__all__ = ["SecretMasker"]
+
+_MASK = "***"
+_LINE_CHARACTERS_MIN = 4
+"""Shorter lines of a secret, such as the braces of a JSON document, would match too much other text."""
+
+
+def _list_spellings(secret: str) -> set[str]:
+    lines = [line.strip() for line in secret.splitlines()]
+    return {
+        secret,
+        secret.replace("\n", " "),  # Error messages are joined into one line.
+        repr(secret)[1:-1],
+        repr(secret.encode())[2:-1],
+        json.dumps(secret)[1:-1],
+        quote(secret),
+        quote(secret, safe=""),
+        quote_plus(secret),
+        *(line for line in lines if len(line) >= _LINE_CHARACTERS_MIN),
+    }
+
+
+class SecretMasker:
+    """Replaces the given secrets with `***`."""
+
+    def __init__(self, secrets: Iterable[str]) -> None:
+        spellings = {spelling for secret in secrets if secret for spelling in _list_spellings(secret)}
+        # The longest comes first, so that a secret that begins with another one is masked as a whole.
+        ordered = sorted(spellings, key=len, reverse=True)
+        self._pattern = re.compile("|".join(map(re.escape, ordered))) if ordered else None
+        self.characters_max = len(ordered[0]) if ordered else 0
+        """The length of the longest text that is masked."""
+
+    def mask(self, text: str) -> str:
+        """Return `text` with every secret replaced."""
+        return text if self._pattern is None else self._pattern.sub(_MASK, text)
