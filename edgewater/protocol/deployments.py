@@ -1,7 +1,7 @@
 """The messages between devices and the controller. They are msgpack maps, sent at QoS 0, never retained.
 
-    edgewater/reported/<device>   Report, ChunkRequest               from the device
-    edgewater/desired/<device>    SignedState, Chunk, ChunkRefusal   to the device
+    edgewater/reported/<device>   Report, ChunkRequest                              from the device
+    edgewater/desired/<device>    SignedState, Chunk, ChunkRefusal, ReportRequest   to the device
 
 A device reports on connect, on change and every REPORT_INTERVAL_S. If the report's `state_id` is not the current one,
 the controller answers with the device's whole desired state. Repetition repairs the loss of any message.
@@ -25,6 +25,7 @@ from edgewater.limits import KIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.names import check_device
 from edgewater.protocol.releases import Blob, DeploymentName, Digest, Platform
+from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX
 
 __all__ = [
     "BLOCKED",
@@ -46,11 +47,13 @@ __all__ = [
     "Chunk",
     "ChunkRefusal",
     "ChunkRequest",
+    "ControllerMessage",
     "Counters",
     "DeploymentReport",
     "DesiredDeployment",
     "DesiredState",
     "Report",
+    "ReportRequest",
     "SignedState",
     "TrialOptions",
     "bytes_to_sign",
@@ -65,8 +68,6 @@ __all__ = [
     "reported_topic",
 ]
 
-REPORTED_TOPIC_PREFIX = "edgewater/reported/"
-DESIRED_TOPIC_PREFIX = "edgewater/desired/"
 SIGNER_NAME = "service:controller"
 """The common name of the only certificate whose signature devices accept."""
 
@@ -165,6 +166,10 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
     problem: _Text = ""
 
 
+class ReportRequest(msgspec.Struct, tag="ask", frozen=True):
+    """A request for a Report, from a controller that may have missed the last one."""
+
+
 class ChunkRequest(msgspec.Struct, tag="request", frozen=True):
     """A request for part of a manifest or of a file. A device has one request open at a time."""
 
@@ -238,8 +243,10 @@ class SignedState(msgspec.Struct, tag="state", frozen=True):
     certificate: _Pem
 
 
+ControllerMessage = SignedState | Chunk | ChunkRefusal | ReportRequest
+
 _device_decoder = msgspec.msgpack.Decoder(Report | ChunkRequest)
-_controller_decoder = msgspec.msgpack.Decoder(SignedState | Chunk | ChunkRefusal)
+_controller_decoder = msgspec.msgpack.Decoder(ControllerMessage)
 _state_decoder = msgspec.msgpack.Decoder(DesiredState)
 
 
@@ -265,7 +272,7 @@ def bytes_to_sign(device: str, nonce: bytes, state: bytes) -> bytes:
     return _SIGNATURE_PREFIX + msgspec.msgpack.encode((device, nonce, state))
 
 
-def encode(message: Report | ChunkRequest | SignedState | Chunk | ChunkRefusal | DesiredState) -> bytes:
+def encode(message: Report | ChunkRequest | ControllerMessage | DesiredState) -> bytes:
     """Encode a message or a desired state. Raise LimitError if it is too large."""
     data = msgspec.msgpack.encode(message)
     if len(data) > MESSAGE_BYTES_MAX:
@@ -279,9 +286,9 @@ def decode_from_device(payload: bytes) -> Report | ChunkRequest:
     return message
 
 
-def decode_from_controller(payload: bytes) -> SignedState | Chunk | ChunkRefusal:
+def decode_from_controller(payload: bytes) -> ControllerMessage:
     """Decode a message from the controller. Raise DecodeError if it is invalid."""
-    message: SignedState | Chunk | ChunkRefusal = _decode(_controller_decoder, payload, "message from the controller")
+    message: ControllerMessage = _decode(_controller_decoder, payload, "message from the controller")
     return message
 
 
