@@ -1,0 +1,240 @@
+"""Take a revision to its devices in stages, and roll it back if too many fail. See `docs/internals/canary.md`.
+
+The stages reach 1 device, 10 % and all, drawn at random from the connected devices. Each device runs its own trial;
+this module only counts the verdicts. It is pure: it has no I/O and no clock. A `Rollout` can be stored with msgspec.
+
+Guarantees: a further stage starts only when 90 % of the present one have a verdict, or when a user resumes.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from edgewater.errors import RejectError
+from edgewater.protocol.deployments import BLOCKED, FAILED, INCONCLUSIVE, RUNNING, DeploymentReport, TrialOptions
+from edgewater.text.plurals import count_of
+
+__all__ = ["DeviceProgress", "Rollout", "Stage", "StageMember"]
+
+_OFFLINE_WINDOWS = 5
+_OFFLINE_MIN_S = 120.0
+
+
+class DeviceProgress(NamedTuple):
+    """A device that the revision changes. `report` is None unless the device holds its present desired state."""
+
+    connected: bool
+    report: DeploymentReport | None = None
+
+
+class StageMember(msgspec.Struct, omit_defaults=True):
+    """A device that has been given the revision. It is "skipped" if a user resumed the rollout without it."""
+
+    outcome: Literal["", "passed", "failed", "skipped"] = ""
+    offline_since: float | None = None
+
+
+class Stage(msgspec.Struct, omit_defaults=True):
+    """A stage that has started."""
+
+    started_at: float
+    ended_at: float | None = None
+    members: dict[str, StageMember] = {}
+
+    def count(self, outcome: str) -> int:
+        return sum(member.outcome == outcome for member in self.members.values())
+
+
+class Rollout(msgspec.Struct, omit_defaults=True):
+    """The rollout of one revision. Create it with `start()`, and call `advance()` while it `is_active`.
+
+    Attributes:
+        trial: The options of each device's trial, or None for `--now`.
+        attempt: It grows when trials must be repeated. `DesiredDeployment.attempt` must change with it.
+        reason: Why the rollout is paused, was rolled back or waits.
+        failure: The first device that failed and its reason, such as "pump-3: 10 of 10 calls failed ...".
+        stuck: The devices that keep the stage from ending. The pause that they cause ends by itself if they recover.
+    """
+
+    revision: int
+    trial: TrialOptions | None
+    state: Literal["running", "paused", "complete", "rolled back", "superseded"]
+    attempt: int = 0
+    reason: str = ""
+    failure: str = ""
+    stages: list[Stage] = []
+    stage_count: int = 0
+    stuck: list[str] = []
+    paused_by_user: bool = False
+
+    @classmethod
+    def start(cls, revision: int, trial: TrialOptions | None) -> Rollout:
+        """Return a new rollout. Without a trial it has no stages and is complete at once."""
+        return cls(revision, trial, "complete" if trial is None else "running")
+
+    @property
+    def is_active(self) -> bool:
+        return self.state in ("running", "paused")
+
+    def includes(self, device: str) -> bool:
+        """Return True if `device` must get this revision, and False if it must get the last completed one."""
+        return self.state == "complete" or (self.is_active and any(device in stage.members for stage in self.stages))
+
+    def advance(self, devices: Mapping[str, DeviceProgress], now: float, generator: random.Random) -> bool:
+        """Count the verdicts, and start, pause, complete or roll back. Return True if anything has changed.
+
+        `devices` are all devices that accept deployments and that the revision changes, including those that are
+        offline. Do not call this while their connections are unknown, as in the first minute after the controller or
+        the broker has started: a stage would end without them.
+        """
+        if not self.is_active:
+            return False
+        before = msgspec.msgpack.encode(self)
+        self._record_outcomes(devices, now)
+        self._roll_back_if_too_many_failed(devices, now)
+        if self.is_active and not self.paused_by_user:
+            self._advance_stages(devices, now, generator)
+        return msgspec.msgpack.encode(self) != before
+
+    def pause(self, reason: str) -> None:
+        """Give the revision to no further device. Trials in progress go on, and can still cause a rollback."""
+        self._require_active("pause")
+        self.state, self.reason, self.paused_by_user, self.stuck = "paused", reason, True, []
+
+    def resume(self, devices: Mapping[str, DeviceProgress]) -> None:
+        """End a pause. Repeat inconclusive trials, and draw other devices for those that are offline or blocked."""
+        self._require_active("resume")
+        for name in self.stuck:
+            report = self._get_report(devices[name]) if name in devices else None
+            if report is None or report.state != INCONCLUSIVE or not devices[name].connected:
+                self.stages[-1].members[name].outcome = "skipped"
+        self.attempt += bool(self.stuck)
+        self.state, self.reason, self.paused_by_user, self.stuck = "running", "", False, []
+
+    def roll_back(self, reason: str, now: float) -> None:
+        """End the rollout, so that its devices return to the last completed revision."""
+        self._require_active("roll back")
+        self._end("rolled back", reason, now)
+
+    def supersede(self, revision: int, now: float) -> None:
+        """End the rollout, if it is active, because a newer revision takes its place."""
+        if self.is_active:
+            self._end("superseded", f"superseded by revision {revision}", now)
+
+    def _require_active(self, action: str) -> None:
+        if not self.is_active:
+            raise RejectError(f"cannot {action} the rollout of revision {self.revision}: it is {self.state}")
+
+    def _end(self, state: Literal["complete", "rolled back", "superseded"], reason: str, now: float) -> None:
+        self.state, self.reason, self.stuck = state, reason, []
+        if self.stages and self.stages[-1].ended_at is None:
+            self.stages[-1].ended_at = now
+
+    def _get_report(self, device: DeviceProgress) -> DeploymentReport | None:
+        report = device.report
+        return report if report is not None and report.revision == self.revision else None
+
+    def _record_outcomes(self, devices: Mapping[str, DeviceProgress], now: float) -> None:
+        for stage in self.stages:
+            for name, member in list(stage.members.items()):
+                if member.outcome in ("passed", "failed"):
+                    continue
+                if name not in devices:
+                    del stage.members[name]
+                    continue
+                report = self._get_report(devices[name])
+                if devices[name].connected:
+                    member.offline_since = None
+                elif member.offline_since is None:
+                    member.offline_since = now
+                if report is not None and report.state == RUNNING:
+                    member.outcome = "passed"
+                elif report is not None and report.state == FAILED:
+                    member.outcome = "failed"
+                    self.failure = self.failure or f"{name}: {report.reason}"
+
+    def _roll_back_if_too_many_failed(self, devices: Mapping[str, DeviceProgress], now: float) -> None:
+        members = {name: member for stage in self.stages for name, member in stage.members.items()}
+        failed = [name for name, member in members.items() if member.outcome == "failed"]
+        if 10 * len(failed) <= len(members):
+            return
+        reports = [report for name in failed if name in devices and (report := self._get_report(devices[name]))]
+        strikes = max((report.strikes for report in reports), default=0)
+        reason = (
+            f"revision {self.revision} failed {f'{strikes} times ' if strikes > 1 else ''}on {_list_devices(failed)}"
+        )
+        previous = {report.current_revision for report in reports}
+        if strikes > 1 and len(previous) == 1 and 0 not in previous:
+            reason += f", and revision {previous.pop()} worked each time"
+        self._end("rolled back", reason, now)
+
+    def _advance_stages(self, devices: Mapping[str, DeviceProgress], now: float, generator: random.Random) -> None:
+        if not self.stages:
+            if not devices:
+                self._end("complete", "", now)
+                return
+            if not any(device.connected for device in devices.values()):
+                self.reason = f"waiting for a device to connect: {_list_devices(sorted(devices))}"
+                return
+            self.stages.append(Stage(now))
+        while True:
+            sizes = sorted({1, max(1, len(devices) // 10), max(1, len(devices))})
+            self.stage_count = max(len(sizes), len(self.stages))
+            self._draw_members(devices, sizes[min(len(self.stages), len(sizes)) - 1], generator)
+            if not self._has_stage_ended(devices, now):
+                return
+            if len(self.stages) >= len(sizes):
+                self._end("complete", "", now)
+                return
+            self.stages[-1].ended_at = now
+            self.stages.append(Stage(now))
+
+    def _draw_members(self, devices: Mapping[str, DeviceProgress], size: int, generator: random.Random) -> None:
+        """Add connected devices to the present stage until `size` devices have been started in all stages."""
+        started = {name: member for stage in self.stages for name, member in stage.members.items()}
+        missing = size - sum(name in devices and member.outcome != "skipped" for name, member in started.items())
+        if missing > 0:
+            available = sorted(name for name, device in devices.items() if device.connected and name not in started)
+            for name in generator.sample(available, min(missing, len(available))):
+                self.stages[-1].members[name] = StageMember()
+
+    def _has_stage_ended(self, devices: Mapping[str, DeviceProgress], now: float) -> bool:
+        """Return True if 90 % have a verdict. Pause if that cannot happen."""
+        members = {name: member for name, member in self.stages[-1].members.items() if member.outcome != "skipped"}
+        pending = {name: member for name, member in members.items() if not member.outcome}
+        obstacles = {name: self._find_obstacle(devices[name], member, now) for name, member in pending.items()}
+        stuck = sorted(name for name, obstacle in obstacles.items() if obstacle)
+        if 10 * len(stuck) > len(members):
+            others = f" ({count_of(len(stuck) - 1, 'more device')} cannot finish either)" if stuck[1:] else ""
+            self.state, self.stuck = "paused", stuck
+            self.reason = f"stage {len(self.stages)} cannot end: {stuck[0]} {obstacles[stuck[0]]}{others}"
+            return False
+        self.state, self.reason, self.stuck = "running", "", []
+        if devices and not any(stage.count("passed") for stage in self.stages) and not members:
+            # Nobody has tried the revision, and nobody is left to draw.
+            untried = sorted(name for name in devices if not self.includes(name))
+            self.reason = f"waiting for a device to connect: {_list_devices(untried)}" if untried else ""
+            return not untried
+        return 10 * len(pending) <= len(members)
+
+    def _find_obstacle(self, device: DeviceProgress, member: StageMember, now: float) -> str:
+        assert self.trial is not None, "a rollout without a trial has no stages"
+        report = self._get_report(device)
+        if report is not None and report.state == INCONCLUSIVE:
+            return f"has no verdict: {report.reason}"
+        if report is not None and report.state == BLOCKED:
+            return f"cannot install it: {report.reason}"
+        limit_s = max(_OFFLINE_MIN_S, _OFFLINE_WINDOWS * self.trial.window_s)
+        if member.offline_since is not None and now - member.offline_since >= limit_s:
+            return "went offline and has not come back"
+        return ""
+
+
+def _list_devices(names: list[str]) -> str:
+    if len(names) > 3:
+        return f"{', '.join(names[:2])} and {len(names) - 2:,} more devices"
+    return f"{', '.join(names[:-1])} and {names[-1]}" if names[1:] else names[0]
