@@ -50,7 +50,13 @@ from .clock.correction import create_clock_corrector
 from .functions.http_ports import HttpSettings
 from .functions.loader import check_syntax
 from .functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
-from .settings import PRIORITY_DEFAULT, AgentSettings, resolve_device_name, validate_agent_settings
+from .settings import (
+    PRIORITY_DEFAULT,
+    AgentSettings,
+    parse_function_config,
+    resolve_device_name,
+    validate_agent_settings,
+)
 from .spool.spool import NewBatch, Spool, SpoolSettings
 from .stream_names import StreamNameChecker
 from .systemd_notify import SystemdNotifier
@@ -130,6 +136,7 @@ class Agent:
                 settings.http_host, settings.http_port, settings.http_body_bytes_max, settings.http_connections_max
             ),
             start=self._fork_server.start,
+            config=parse_function_config(settings.function_config),
         )
         self.sender = Sender(
             self._spool,

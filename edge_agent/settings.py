@@ -9,6 +9,7 @@ import socket
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from edge_agent.spool.sessions import PRIORITIES
 from edgewater import limits
@@ -26,6 +27,7 @@ __all__ = [
     "AgentSettings",
     "accepts_gateway_calls",
     "default_device_name",
+    "parse_function_config",
     "parse_priorities",
     "resolve_device_name",
     "validate_agent_settings",
@@ -64,6 +66,9 @@ class AgentSettings:
     dir: Path = setting(Path("edgewater-agent"), help="folder of the spool; each agent needs its own")
     run_dir: str = setting("", help="folder for the status file; empty: none is written")
     functions: str = setting("", help="built-in functions to run, separated by commas (host); without files: host")
+    function_config: str = setting(
+        "", help="values of `edgewater.config` for files that are not deployed, in TOML syntax: limit=85, unit='C'"
+    )
     spool_bytes_max: int = setting(
         256 * limits.MIB, help="maximum size of the spool", minimum=8 * limits.MIB, maximum=1 << 50
     )
@@ -175,6 +180,29 @@ def parse_priorities(text: str) -> dict[str, int]:
     return priorities
 
 
+def parse_function_config(text: str) -> dict[str, Any]:
+    """Parse a string such as `limit=85, unit='C'`. Raise SettingsError if it is invalid."""
+    if not text.strip():
+        return {}
+    import tomllib
+
+    from edgewater.scripts.header import check_config_value
+
+    try:
+        values: dict[str, Any] = tomllib.loads(f"values = {{ {text.strip()} }}")["values"]
+        for key, value in values.items():
+            check_config_value(key, value)
+    except RejectError as error:
+        raise SettingsError(f"function_config: {error}") from None
+    except (ValueError, RecursionError):
+        # The text is not quoted, because it may contain a secret.
+        raise SettingsError(
+            "function_config is not valid TOML; separate values with commas and put text in quotes, "
+            "as limit=85, unit='C'"
+        ) from None
+    return values
+
+
 def validate_agent_settings(settings: AgentSettings) -> Mapping[str, int]:
     """Check the constraints between settings, and return the priorities by stream.
 
@@ -195,4 +223,5 @@ def validate_agent_settings(settings: AgentSettings) -> Mapping[str, int]:
             f"spool_bytes_max is {settings.spool_bytes_max}, less than twice unacked_bytes_max "
             f"({settings.unacked_bytes_max}); raise it, or lower unacked_bytes_max"
         )
+    parse_function_config(settings.function_config)
     return parse_priorities(settings.stream_priorities)

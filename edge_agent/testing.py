@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from types import ModuleType
@@ -26,6 +26,7 @@ from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
 
+from .functions import function_config
 from .functions.loader import DeclaredFunction, load_file, load_module
 from .functions.topic_filter import check_topic, matches
 
@@ -49,6 +50,7 @@ class FunctionKit:
         *sources: Paths of function files, or imported modules.
         batch_rows: The maximum number of rows in a batch, like the agent's setting of that name.
         start_us: The start of the simulated clock, in microseconds since 1970 UTC. The default is 2025-01-01.
+        config: Values for `edgewater.config`, including secrets. They override the defaults in each file's header.
 
     Raises:
         RejectError: No source is given, or the agent would reject the functions (for example, a duplicate name).
@@ -71,30 +73,45 @@ class FunctionKit:
         [('temperature', 71.5), ('temperature', 71.5)]
     """
 
-    def __init__(self, *sources: Source, batch_rows: int = BATCH_ROWS, start_us: int = START_US) -> None:
+    def __init__(
+        self,
+        *sources: Source,
+        batch_rows: int = BATCH_ROWS,
+        start_us: int = START_US,
+        config: Mapping[str, Any] | None = None,
+    ) -> None:
         if not sources:
             raise RejectError('FunctionKit needs a function file or a module, as FunctionKit("boiler.py")')
         self._clock = ManualClock(start_us)
         self._works: dict[str, FunctionInvoker] = {}
         self._locations: dict[str, tuple[str, str]] = {}
+        self._configs: dict[str, function_config.FileConfig] = {}
+        self._app_config: function_config.FileConfig | None = None
         self._rows: dict[str, list[dict[str, Any]]] = {}
         self.app: Callable[..., Any] | None = None
         """The WSGI application of the first source that has one."""
         for source in sources:
-            self._load(source, batch_rows)
+            self._load(source, batch_rows, config)
         if cycle := describe_cycle({name: invoker.declaration for name, invoker in self._works.items()}):
             raise RejectError(cycle)
 
-    def _load(self, source: Source, batch_rows: int) -> None:
-        program = load_module(source) if isinstance(source, ModuleType) else load_file(Path(source))
+    def _load(self, source: Source, batch_rows: int, config: Mapping[str, Any] | None) -> None:
+        previous_config = function_config.config.active
+        try:
+            program = load_module(source, config) if isinstance(source, ModuleType) else load_file(Path(source), config)
+            if self.app is None and program.app is not None:
+                self.app, self._app_config = program.app, program.config
+        finally:
+            # The test calls the app itself, so the app's values apply whenever no function runs.
+            function_config.config.active = self._app_config or previous_config
         path = str(getattr(source, "__file__", source)) if isinstance(source, ModuleType) else str(Path(source))
-        self.app = self.app or program.app
         for name, declared in program.functions.items():
             if declared.declaration.http:
                 continue
             if name in self._works:
                 raise RejectError(f"two files have a function {name}; rename one of them")
             self._works[name] = self._create_invoker(name, declared, batch_rows)
+            self._configs[name] = program.config
             self._locations[name] = path, locate_function(path, declared.call)
 
     def _create_invoker(self, name: str, declared: DeclaredFunction, batch_rows: int) -> FunctionInvoker:
@@ -188,6 +205,8 @@ class FunctionKit:
         """Close the event loops of async functions."""
         for invoker in self._works.values():
             invoker.close()
+        if self._app_config is not None and function_config.config.active is self._app_config:
+            function_config.config.active = None
 
     def __enter__(self) -> Self:
         return self
@@ -206,6 +225,7 @@ class FunctionKit:
                 self._deliver_batches(invoker, invoker.flush())
 
     def _invoke(self, invoker: FunctionInvoker, call: Callable[[], Iterator[FunctionBatch]]) -> None:
+        previous_config, function_config.config.active = function_config.config.active, self._configs[invoker.name]
         try:
             batches = list(call())
         except Exception as error:
@@ -213,6 +233,8 @@ class FunctionKit:
             location = locate_error(error, path, line)
             error.add_note(f"the agent would say: function {invoker.name}: {format_user_error(error)} ({location})")
             raise
+        finally:
+            function_config.config.active = previous_config
         self._deliver_batches(invoker, batches)
 
     def _deliver_batches(self, invoker: FunctionInvoker, batches: Iterable[FunctionBatch]) -> None:

@@ -6,8 +6,8 @@
     def boiler():
         return {"temperature": 71.5, "pressure": 1.8}
 
-Use `every`, `on_topic`, `on_stream`, `readings` and `Message` to write functions that run on a device. Use `Job` to
-write stream jobs, `open` to query the tables, and `edgewater.testing` to test functions and jobs.
+Use `every`, `on_topic`, `on_stream`, `readings`, `Message` and `config` to write functions that run on a device. Use
+`Job` to write stream jobs, `open` to query the tables, and `edgewater.testing` to test functions and jobs.
 
 Each name is imported on first use, so a device needs none of the server's libraries. The types are in `__init__.pyi`.
 """
@@ -15,10 +15,12 @@ Each name is imported on first use, so a device needs none of the server's libra
 from __future__ import annotations
 
 # `from edgewater import *` omits `Job`, which a device cannot import, and `open`, which would shadow the builtin.
+# It also omits `config`, which would shadow a user's module or variable of that name.
 __all__ = ["Message", "every", "on_stream", "on_topic", "readings"]
 
 _MODULES = dict.fromkeys(__all__, "edge_agent.functions.api") | {
     "Job": "stream_jobs.jobs.job",
+    "config": "edge_agent.functions.function_config",
     "open": "lake.api",
     "testing": "",
 }

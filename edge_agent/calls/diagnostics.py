@@ -1,10 +1,14 @@
 """The agent's diagnostic calls: `@logs` returns its recent log lines, and `@support` adds its settings and status.
 
-Limits: LINES_MAX lines of up to CHARACTERS_MAX characters are kept in memory.
+The lines include what deployed functions print.
+
+Limits: LINES_MAX lines of the agent and OUTPUT_LINES_MAX printed lines are kept in memory, separately, so that a
+function that prints a lot does not displace the agent's lines. A line is cut after CHARACTERS_MAX characters.
 """
 
 from __future__ import annotations
 
+import itertools
 import logging
 import os
 import re
@@ -13,7 +17,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import asdict
-from typing import Any
+from typing import Any, NamedTuple
 
 from edge_agent.settings import AgentSettings
 from edgewater.cli.dispatch import version_text
@@ -23,7 +27,9 @@ from edgewater.protocol.call_messages import Call, Reply, json_reply
 __all__ = ["DiagnosticsHandler", "redact_secrets"]
 
 LINES_MAX = 300
+OUTPUT_LINES_MAX = 200
 CHARACTERS_MAX = 500
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f]")
 _MASKED_KEYS = r"(?i:password|passwd|secret|token|credentials?|[_-]key|apikey)"
 _SECRET_ASSIGNMENT = re.compile(rf"""({_MASKED_KEYS}["']?\s*[=:]\s*|(?i:bearer|basic) )("[^"]*"|'[^']*'|[^\s&,;]+)""")
 
@@ -51,6 +57,17 @@ def redact_secrets(value: Any) -> Any:
     return redact(value)
 
 
+def _cut(text: str) -> str:
+    """Shorten a printed line in bytes, so that binary output cannot make a reply exceed its size limit."""
+    return _CONTROL_CHARACTER.sub("\N{REPLACEMENT CHARACTER}", text).encode()[:CHARACTERS_MAX].decode(errors="ignore")
+
+
+class _Line(NamedTuple):
+    number: int
+    time_s: float
+    text: str
+
+
 class DiagnosticsHandler(logging.Handler):
     """A logging handler that buffers recent lines and answers the diagnostic calls."""
 
@@ -62,20 +79,40 @@ class DiagnosticsHandler(logging.Handler):
             **asdict(settings),
             "mqtt": redact_url(settings.mqtt),
             "join": settings.join.partition("#")[0],
+            "function_config": settings.function_config and "***",
         }
         self._status = status
-        self._lines: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
+        self._lines: deque[_Line] = deque(maxlen=LINES_MAX)
+        self._output: deque[_Line] = deque(maxlen=OUTPUT_LINES_MAX)
+        self._numbers = itertools.count(1)
+        self._id_prefix = f"{os.urandom(4).hex()}-"
 
     def emit(self, record: logging.LogRecord) -> None:
         text = redact_secrets(f"{record.levelname} {record.getMessage()}")[:CHARACTERS_MAX]
-        self._lines.append({"id": str(time.monotonic_ns()), "at": record.created, "text": text})
+        self._lines.append(_Line(next(self._numbers), record.created, text))
+
+    def add_output(self, function: str, lines: list[str]) -> None:
+        """Keep the lines that a deployed function has printed."""
+        now_s = time.time()
+        for line in lines[-OUTPUT_LINES_MAX:]:
+            # Redaction is slow, so it waits until someone asks. The margin keeps a password that is cut recognizable.
+            self._output.append(_Line(next(self._numbers), now_s, f"PRINT {function}: {line[: 2 * CHARACTERS_MAX]}"))
+
+    def _list_lines_after(self, line_id: str) -> list[dict[str, Any]]:
+        number = line_id.removeprefix(self._id_prefix)
+        after = int(number) if number != line_id and number.isdecimal() and len(number) < 20 else 0
+        new_output = [line for line in self._output if line.number > after]
+        redacted = redact_secrets([line.text for line in new_output])
+        lines = [line for line in list(self._lines) if line.number > after]
+        lines += [_Line(line.number, line.time_s, _cut(text)) for line, text in zip(new_output, redacted, strict=True)]
+        return [
+            {"id": f"{self._id_prefix}{line.number}", "at": line.time_s, "text": line.text} for line in sorted(lines)
+        ]
 
     def build_reply(self, call: Call) -> Reply:
-        """Return the log lines after the one whose id is the call's query, or all lines if that id is not buffered."""
-        lines = list(self._lines)
-        first = next((index + 1 for index, line in enumerate(lines) if line["id"] == call.query), 0)
+        """Return the log lines after the one whose id is the call's query, or all if that is from another run."""
         report: dict[str, Any] = {}
         if call.function == "@support":
             report = {"edgewater": version_text(), "python": sys.version, "system": list(os.uname())}
             report |= redact_secrets({"at": time.time(), "settings": self._settings, "status": self._status()})
-        return json_reply(call.id, {**report, "log": lines[first:]})
+        return json_reply(call.id, {**report, "log": self._list_lines_after(call.query)})

@@ -43,6 +43,7 @@ class CallHandler:
         supervisor.resubscribe = sender.resubscribe
         if self._calls_enabled:
             logging.getLogger().addHandler(self._diagnostics)
+            supervisor.on_output = self._diagnostics.add_output
 
     def set_function_filters(self, filters: tuple[str, ...]) -> None:
         """Set the topic filters of the `on_topic` functions."""

@@ -357,7 +357,7 @@ def serve(channel: AgentChannel) -> None:
     try:
         if load.deployed:
             _enter_release(load, channel.descriptors.pop(0))
-        program = load_builtin(load.path) if load.builtin else load_file(Path(load.path))
+        program = load_builtin(load.path) if load.builtin else load_file(Path(load.path), load.config)
         name, _ = program.get_function(load.name)
         runner = None if load.check else _create_runner(channel, load, program, name)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded

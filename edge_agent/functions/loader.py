@@ -17,8 +17,8 @@ import importlib
 import os
 import sys
 import types
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +28,7 @@ from edgewater.system.last_good_files import compile_source, locate, version_of
 
 from .api import FunctionDeclaration, get_declaration
 from .cycle_check import describe_cycle
+from .function_config import FileConfig, config
 
 __all__ = [
     "FILE_BYTES_MAX",
@@ -58,10 +59,11 @@ class DeclaredFunction:
 
 @dataclass(frozen=True, slots=True)
 class FunctionModule:
-    """The functions of one file by name, in order, and the file's 8-byte version."""
+    """The functions of one file by name, in order, with the file's 8-byte version and configuration."""
 
     functions: dict[str, DeclaredFunction]
     version: bytes
+    config: FileConfig = field(default_factory=FileConfig)
 
     def get_function(self, name: str) -> tuple[str, DeclaredFunction]:
         """Return the named function, or the first one if `name` is empty. Raise RejectError if it does not exist."""
@@ -98,7 +100,7 @@ def _find_wsgi_app(module: types.ModuleType, functions: dict[str, DeclaredFuncti
     return {}
 
 
-def _collect_functions(module: types.ModuleType, source: bytes, where: str) -> FunctionModule:
+def _collect_functions(module: types.ModuleType, source: bytes, where: str, file_config: FileConfig) -> FunctionModule:
     functions: dict[str, DeclaredFunction] = {}
     for name, value in list(vars(module).items()):
         declaration = get_declaration(value)
@@ -107,7 +109,7 @@ def _collect_functions(module: types.ModuleType, source: bytes, where: str) -> F
     functions |= _find_wsgi_app(module, functions)
     if not functions:
         raise RejectError(_NOTHING_DECLARED.format(where))
-    program = FunctionModule(functions, version_of(source))
+    program = FunctionModule(functions, version_of(source), file_config)
     if cycle := describe_cycle(program.declarations):
         raise RejectError(f"{where}: {cycle}")
     return program
@@ -161,8 +163,10 @@ def _check_stem(path: Path) -> None:
         )
 
 
-def load_file(path: Path) -> FunctionModule:
+def load_file(path: Path, overrides: Mapping[str, Any] | None = None) -> FunctionModule:
     """Execute the file as a module named after it, with its folder on `sys.path` as for a script.
+
+    From now on, `edgewater.config` has the defaults of the file's header and the `overrides`.
 
     Raise RejectError if it declares no function, and StopError if it cannot be read. The file's own exceptions
     propagate.
@@ -175,9 +179,10 @@ def load_file(path: Path) -> FunctionModule:
     module = types.ModuleType(path.stem)
     module.__file__ = str(path)
     sys.modules[module.__name__] = module
+    config.active = file_config = FileConfig(str(path), source, overrides)
     with _disable_flask_run():
         exec(compile_source(source, path), vars(module))  # noqa: S102 - running the user's file is what this is for
-    return _collect_functions(module, source, str(path))
+    return _collect_functions(module, source, str(path), file_config)
 
 
 @contextlib.contextmanager
@@ -196,14 +201,15 @@ def _disable_flask_run() -> Iterator[None]:
             os.environ[_FLASK_CLI_VARIABLE] = previous
 
 
-def load_module(module: types.ModuleType) -> FunctionModule:
+def load_module(module: types.ModuleType, overrides: Mapping[str, Any] | None = None) -> FunctionModule:
     """Return the functions of a module that is already imported."""
     file = getattr(module, "__file__", None)
-    return _collect_functions(module, Path(file).read_bytes() if file else b"", f"module {module.__name__}")
+    source = Path(file).read_bytes() if file else b""
+    return _collect_functions(module, source, f"module {module.__name__}", FileConfig(file or "", source, overrides))
 
 
 def load_builtin(name: str) -> FunctionModule:
     """Return the functions of a built-in module, such as `host`."""
     module = importlib.import_module(f"{__package__}.{name}")
     assert module.__file__ is not None, "built-in functions are files"
-    return _collect_functions(module, Path(module.__file__).read_bytes(), f"built-in {name}")
+    return _collect_functions(module, Path(module.__file__).read_bytes(), f"built-in {name}", FileConfig())

@@ -13,7 +13,7 @@ import lake
 from tests.house.sources import ROOT
 from tests.kit.wait import DEADLINE_S
 
-NAMES = ["Job", "Message", "every", "on_stream", "on_topic", "open", "readings", "testing"]
+NAMES = ["Job", "Message", "config", "every", "on_stream", "on_topic", "open", "readings", "testing"]
 
 
 def run(code: str, *options: str) -> subprocess.CompletedProcess[str]:

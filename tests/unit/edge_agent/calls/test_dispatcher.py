@@ -124,7 +124,9 @@ def test_calls_are_denied_by_default_from_devices_and_through_open_brokers_or_ga
 
 def test_support_bundle_redacts_secrets_but_keeps_the_broker_address(monkeypatch) -> None:
     monkeypatch.setenv("PLC_PASSWORD", "hunter4")
-    settings = AgentSettings(mqtt="mqtt://a:hunter1@one,mqtt://b:hunter2@two", join="hub:8883#hunter3")
+    settings = AgentSettings(
+        mqtt="mqtt://a:hunter1@one,mqtt://b:hunter2@two", join="hub:8883#hunter3", function_config="pin='hunter5'"
+    )
     body = (
         DiagnosticsHandler(settings, lambda: {"last_error": "hunter4 is wrong"})
         .build_reply(call_messages.Call("@support"))

@@ -1,0 +1,96 @@
+"""`edgewater.config`, the read-only mapping with the configuration and secrets of the running function file.
+
+    from edgewater import config
+
+    limit = config["limit"]
+
+The defaults are the `config` table in the file's header (`edgewater/scripts/header.py`). A deployment, the agent's
+setting `function_config` or `FunctionKit(config=...)` overrides them. Values never change while a process runs.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from edgewater.errors import quote_value
+
+__all__ = ["FileConfig", "FunctionConfig", "MissingConfigError", "config"]
+
+
+class MissingConfigError(KeyError):
+    """`config` has no value for a key."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])  # KeyError would put the whole message in quotes.
+
+
+class FileConfig:
+    """The values for one function file. Its header is parsed on first use, so other files pay nothing for it."""
+
+    def __init__(self, path: str = "", source: bytes = b"", overrides: Mapping[str, Any] | None = None) -> None:
+        self._path = path
+        self._source = source if b"///" in source else b""
+        self._overrides = dict(overrides or {})
+
+    @cached_property
+    def values(self) -> dict[str, Any]:
+        """The header's defaults with the overrides applied. Raise RejectError if the header is invalid."""
+        if not self._source:
+            return self._overrides
+        from edgewater.scripts.header import parse_header
+
+        header = parse_header(self._source, self._path)
+        if header.warning:
+            print(header.warning, file=sys.stderr)
+        return header.config | self._overrides
+
+
+class FunctionConfig(Mapping[str, Any]):
+    """A view of the values of the file whose code is running.
+
+    Example:
+        >>> from edgewater import config
+        >>> config.get("limit", 90)
+        90
+    """
+
+    def __init__(self) -> None:
+        self.active: FileConfig | None = None
+        """Set by the loader, and by the test kit before each call."""
+
+    @cached_property
+    def _script_config(self) -> FileConfig:
+        """The defaults of a file that is run as `python boiler.py`."""
+        file = getattr(sys.modules.get("__main__"), "__file__", None)
+        return FileConfig(file, Path(file).read_bytes()) if file and Path(file).is_file() else FileConfig()
+
+    @property
+    def _values(self) -> dict[str, Any]:
+        return (self.active or self._script_config).values
+
+    def __getitem__(self, key: str) -> Any:
+        if key in self._values:
+            return self._values[key]
+        next_step = (
+            'to read it while a file is imported in a test, pass its path, as FunctionKit("boiler.py")'
+            if self.active is None and not self._values
+            else "give it a default under `config` in the file's header, or use `edgewater config set`"
+        )
+        known = ", ".join(sorted(self._values)) or "none"
+        raise MissingConfigError(f"config has no key {quote_value(key)} (it has {known}); {next_step}")
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def __repr__(self) -> str:
+        return f"<edgewater.config with the keys {sorted(self._values)}>"  # Some values are secrets.
+
+
+config = FunctionConfig()
