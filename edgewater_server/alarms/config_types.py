@@ -16,6 +16,7 @@ from edgewater.errors import StopError
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.tables import escape_text
+from lake.devices.expectation import is_retired
 
 from .schedules import WeeklySchedule
 
@@ -90,7 +91,11 @@ class DeviceFilter:
     patterns: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
     def __call__(self, device: str, details: Mapping[str, str]) -> bool:
-        """Return True if `device`, whose registry values are `details`, is selected."""
+        """Return True if `device`, whose registry values are `details`, is selected and not retired."""
+        return not is_retired(details) and self.matches(device, details)
+
+    def matches(self, device: str, details: Mapping[str, str]) -> bool:
+        """Return True if the patterns select `device`, even if it is retired."""
         return all(
             _compile_globs(any_of)(device if key == "device" else details.get(key, "")) for key, any_of in self.patterns
         )

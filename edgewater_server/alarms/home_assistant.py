@@ -18,6 +18,7 @@ from typing import Any
 
 from edgewater.system.clock import Clock
 from edgewater_server.status.device_stats import PresenceList
+from lake.devices.expectation import is_retired
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
 
@@ -121,8 +122,9 @@ class HomeAssistantPublisher:
             if entry["silent"] or (entry["device"] in is_silent and not entry["ended"]):
                 is_silent[entry["device"]] = entry["silent"]
         for device, is_offline in (is_silent | dict.fromkeys(silent_devices, True)).items():
-            state = "offline" if is_offline else "online"
-            if self._availability.get(device) != state and self._device_filter(device, device_details(device)):
+            details = device_details(device)
+            state = "offline" if is_offline or is_retired(details) else "online"
+            if self._availability.get(device) != state and self._device_filter.matches(device, details):
                 self._availability[device] = state
                 yield f"{self._get_topic(device)}/availability", state
 

@@ -23,6 +23,7 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater_server.status.device_stats import DevicePresence
+from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
 
@@ -102,7 +103,7 @@ class NoDataEvaluator:
         for alarm in rules:
             sites = defaultdict[str, dict[str, _Time]](dict)
             for name, at in last_seen.items():
-                if device_details(name).get("expected") != "no" and not (name in devices and devices[name]["ended"]):
+                if not may_be_silent(device_details(name)) and not (name in devices and devices[name]["ended"]):
                     sites[device_details(name).get(alarm.together, "")][name] = at
             for occurrence in [item for item in self._silent.values() if item.alarm.name == alarm.name]:
                 members = sites.get(occurrence.site, {}) if is_complete or occurrence.site in sites else None
@@ -150,7 +151,7 @@ class NoDataEvaluator:
                 self.is_changed = True
             return seen.wall_s, None
         if occurrence.device:
-            if device_details(occurrence.device).get("expected") == "no":
+            if may_be_silent(device_details(occurrence.device)):
                 return now.wall_s, NOT_EXPECTED
         elif members is not None and not any(alarm.watches(name, device_details(name)) for name in names):
             return now.wall_s, NOT_WATCHED if names else NOT_EXPECTED

@@ -12,6 +12,7 @@ __all__ = [
     "NOT_EXPECTED",
     "NOT_WATCHED",
     "OUTSIDE_HOURS",
+    "RETIRED_DEVICE",
     "RULE_CHANGED",
     "AlarmKey",
     "Occurrence",
@@ -22,6 +23,7 @@ __all__ = [
 NOT_EXPECTED = "it is not expected any more"
 NOT_WATCHED = "it is not watched any more"
 OUTSIDE_HOURS = "its hours are over"
+RETIRED_DEVICE = "it was retired"
 RULE_CHANGED = "its rule was changed"
 
 AlarmKey = tuple[str, str, str, str]

@@ -21,12 +21,13 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from lake.devices.expectation import is_retired
 from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 
 from .config import AlarmConfig
 from .config_types import DeviceDetails, sanitize_field
-from .occurrence import NOT_WATCHED, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
+from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 from .threshold_rules import SeriesEvaluation
 
@@ -122,7 +123,7 @@ class AlarmTracker:
                 or not same
                 or (entry.device and not rule.watches(entry.device, device_details(entry.device)))
             ):
-                self._end(entry, now, NOT_WATCHED)
+                self._end(entry, now, RETIRED_DEVICE if is_retired(device_details(entry.device)) else NOT_WATCHED)
 
     def _list_holding(self) -> list[AlarmRecord]:
         return [*self.open.values(), *self.closed.values()]

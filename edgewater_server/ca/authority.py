@@ -276,13 +276,13 @@ class CertificateAuthority:
 
     # Revocation
 
-    def revoke(self, name: str, now_s: int) -> int:
+    def revoke(self, name: str, now_s: int, *, missing_ok: bool = False) -> int:
         """Revoke all certificates and unused tokens of `name`, and return the number of certificates revoked.
 
         Tokens that are valid for any device are revoked too, because the device still knows the token it enrolled with.
 
         Raises:
-            RejectError: `name` has no certificate or token.
+            RejectError: `name` has no certificate or token, unless `missing_ok` is set.
         """
         with self.store.transaction():
             serials = [
@@ -292,6 +292,8 @@ class CertificateAuthority:
             ]
             tokens = self.store.execute("DELETE FROM tokens WHERE name = ? AND until_s > ? RETURNING name", name, now_s)
             if not serials and not tokens:
+                if missing_ok:
+                    return 0
                 raise RejectError(f"{name} has no certificate and no token; `edgewater ca list` shows all names")
             for serial in serials:
                 self.store.execute("UPDATE certificates SET revoked_s = ? WHERE serial = ?", now_s, serial)

@@ -12,7 +12,7 @@ from edgewater.tls.join_token import JoinToken
 
 from .authority import ANY_DEVICE, CertificateAuthority
 
-__all__ = ["JOIN_TOKEN_LIFE_S", "create_join_command"]
+__all__ = ["JOIN_TOKEN_LIFE_S", "create_join_command", "create_replacement_command"]
 
 JOIN_TOKEN_LIFE_S = 24 * 3600
 
@@ -35,3 +35,13 @@ def create_join_command(authority: CertificateAuthority, life_s: int, now_s: int
     return (
         f"edgewater agent run boiler.py --join {JoinToken(parse_mqtt_url(f'mqtts://{broker_address}'), token).text()}"
     )
+
+
+def create_replacement_command(authority: CertificateAuthority, device: str, life_s: int, now_s: int) -> str:
+    """Return the command that installs the agent on new hardware, with a one-time token for `device`."""
+    token = authority.create_token(device, (), authority.store.setting("url"), life_s, now_s)
+    if broker_address := authority.store.setting("mqtt"):
+        options = f"--join {JoinToken(parse_mqtt_url(f'mqtts://{broker_address}'), token).text()}"
+    else:
+        options = f"--mqtt mqtts://BROKER --token {token.text()}"
+    return f"sudo edgewater agent install --device {device} {options}"

@@ -14,7 +14,6 @@ import io
 import itertools
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.devices.registry import RegistryEntry
 
-__all__ = ["add_registry_commands", "add_subcommand"]
+__all__ = ["add_registry_commands", "add_subcommand", "check_devices_exist"]
 
 FILE_BYTES_MAX = 64 * MIB
 _FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
@@ -92,7 +91,7 @@ def add_subcommand(commands: Any, name: str, run: Any, summary: str, examples: s
 
 
 def _set(arguments: argparse.Namespace) -> int:
-    from lake.devices.registry import update_registry
+    from edgewater_server.status.expectations import change_registry
 
     changes = {}
     for text in arguments.changes:
@@ -101,13 +100,15 @@ def _set(arguments: argparse.Namespace) -> int:
             raise RejectError(f"{quote_value(text)} has no value; write KEY=VALUE, like site=north")
         changes[key.strip()] = value.strip()
     with open_stack_lake(arguments.dir) as lake:
-        _check_devices_exist(lake, {arguments.device: ""}, arguments.new)
-        update_registry(lake, {arguments.device: changes}, datetime.now(UTC))
+        check_devices_exist(lake, {arguments.device: ""}, arguments.new)
+        change_registry(arguments.dir, lake, {arguments.device: changes})
     print(f"{arguments.device}: {count_of(len(changes), 'change')}")
     return 0
 
 
-def _check_devices_exist(lake: Commits, devices: Mapping[str, str], new: bool) -> None:
+def check_devices_exist(
+    lake: Commits, devices: Mapping[str, str], new: bool, advice: str = "To register it in advance, add --new"
+) -> None:
     """Raise RejectError if a device is neither registered nor has sent data, unless `new` is set.
 
     `devices` maps each name to its file position, which is used as the prefix of the error message.
@@ -127,9 +128,7 @@ def _check_devices_exist(lake: Commits, devices: Mapping[str, str], new: bool) -
         suggestion = f"; did you mean {matches[0]}?" if matches else ";"
         if where and _DATE.fullmatch(device):
             suggestion = "; did a spreadsheet convert its name to a date? Import that column as text."
-        raise RejectError(
-            f"{where}{quote_value(device)} has never sent anything{suggestion} To register it in advance, add --new"
-        )
+        raise RejectError(f"{where}{quote_value(device)} has never sent anything{suggestion} {advice}")
 
 
 def _show(arguments: argparse.Namespace) -> int:
@@ -139,7 +138,7 @@ def _show(arguments: argparse.Namespace) -> int:
     with open_stack_lake(arguments.dir) as lake:
         entry = read_registry(lake.snapshot(), arguments.device).get(arguments.device)
         if entry is None:
-            _check_devices_exist(lake, {arguments.device: ""}, new=False)
+            check_devices_exist(lake, {arguments.device: ""}, new=False)
     lines = [f"{escape_text(key)}={escape_text(value)}" for key, value in (entry.values if entry else {}).items()]
     print("\n".join(lines) or f"nothing is registered for {escape_text(arguments.device)}")
     return 0
@@ -170,18 +169,19 @@ def _escape_formula(text: str) -> str:
 
 
 def _import(arguments: argparse.Namespace) -> int:
-    from lake.devices.registry import read_registry, update_registry
+    from edgewater_server.status.expectations import change_registry
+    from lake.devices.registry import read_registry
 
     path: Path = arguments.file
     lines = _read_csv_rows(path)
     with open_stack_lake(arguments.dir) as lake:
         entries = read_registry(lake.snapshot())
-        _check_devices_exist(lake, {row["device"]: f"{path}:{line}: " for line, row in lines}, arguments.new)
+        check_devices_exist(lake, {row["device"]: f"{path}:{line}: " for line, row in lines}, arguments.new)
         for line, row in lines:
             _check_unchanged(f"{path}:{line}: ", row, entries.get(row["device"]))
         changes = {row["device"]: _get_changed_values(row, entries.get(row["device"])) for _, row in lines}
         changed = {device: values for device, values in changes.items() if values}
-        update_registry(lake, changed, datetime.now(UTC))
+        change_registry(arguments.dir, lake, changed)
     print(f"{len(changed):,} of {count_of(len(lines), 'device')} changed")
     return 0
 

@@ -13,10 +13,12 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from edgewater_server.cli.device_lifecycle import add_lifecycle_commands
 from edgewater_server.cli.device_registry import add_registry_commands
 from edgewater_server.cli.device_removal import add_removal_commands
 from edgewater_server.cli.gateway import add_support_command
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
+from lake.devices.expectation import is_retired
 
 if TYPE_CHECKING:
     from edgewater_server.status.device_list import ListedDevice
@@ -47,6 +49,7 @@ def add_devices_command(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(run=_run)
     commands = parser.add_subparsers(dest="devices_command", metavar="COMMAND")
     add_registry_commands(commands)
+    add_lifecycle_commands(commands)
     add_removal_commands(commands)
     add_support_command(commands)
 
@@ -86,7 +89,7 @@ def _print_device_table(devices: list[ListedDevice], now_s: float) -> None:
                 seen,
                 f"{device['rows']:,}",
                 _format_reading_names(device["readings"]),
-                escape_text(device["trouble"]),
+                escape_text(device["trouble"]) or ("(retired)" if is_retired(device.get("register", {})) else ""),
             ]
         )
     if not any(row[-1] for row in rows[1:]):

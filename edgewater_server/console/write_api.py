@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -10,8 +9,8 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater_server.alarms.table import acknowledge_alarm, close_alarm, mute_alarm
+from edgewater_server.status.expectations import change_registry
 from edgewater_server.status.reader import open_stack_lake
-from lake.devices.registry import update_registry
 
 __all__ = ["apply_change"]
 
@@ -38,6 +37,6 @@ def apply_change(directory: Path, action: str, body: bytes, user: str) -> None:
         elif action == "close":
             close_alarm(lake, request.alarm, user)
         elif request.device:
-            update_registry(lake, {request.device: request.values}, datetime.now(UTC))
+            change_registry(directory, lake, {request.device: request.values})
         else:
             raise RejectError("the change names no device")

@@ -100,7 +100,7 @@ def _parse_presence(entry: StatusFields) -> DevicePresence | None:
         "device": as_string(entry.get("device")),
         "seen_at": seen_at,
         "ended": entry.get("ended") is True,
-        "silent": entry.get("silent") is True,
+        "silent": entry.get("silent") is True or entry.get("excused") is True,
         "regular": entry.get("regular") is True,
         "usual_s": as_number(entry.get("usual_s")) or 0,
     }
@@ -118,7 +118,7 @@ def _parse_device(entry: StatusFields, service: str) -> DeviceStats:
         "backlog_bytes": as_int(entry.get("backlog_bytes")) if reported else None,
         "rows_dropped": as_int(entry.get("rows_dropped")) if reported else None,
         "problem": as_string(entry.get("problem")),
-        "ended": entry.get("ended") is True,
+        "ended": entry.get("ended") is True or entry.get("excused") is True,
         "silent": entry.get("silent") is True,
         "usual_s": as_number(entry.get("usual_s")),
     }

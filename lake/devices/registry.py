@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
+from lake.devices.expectation import RETIRED
 from lake.devices.registry_tables import (
     ALL_DEVICES,
     DEVICE_FIELDS,
@@ -150,7 +151,7 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
         row = {"device": device, "changed_at": now}
         for key, value in values.items():
             if key in DEVICE_FIELDS:
-                row[key] = _parse_yes_or_no(value) if key == "expected" and value else value
+                row[key] = _parse_expected(device, value) if key == "expected" and value else value
             elif match := _LABEL.fullmatch(key):
                 labels[match[1]] = None
                 row[f"label_{match[1]}"] = value
@@ -192,7 +193,11 @@ def _check_limit(key: str, setting: str, value: str) -> None:
         raise RejectError(f"{key}={quote_value(value)} is not a number")
 
 
-def _parse_yes_or_no(value: str) -> str:
+def _parse_expected(device: str, value: str) -> str:
+    if value.lower() == RETIRED:
+        if device == ALL_DEVICES:
+            raise RejectError("devices are retired one by one: edgewater devices remove NAME")
+        return RETIRED
     if value.lower() not in _BOOLEAN_WORDS:
         raise RejectError(f"expected={quote_value(value)} is neither yes nor no")
     return _BOOLEAN_WORDS[value.lower()]

@@ -12,8 +12,10 @@ import time
 from pathlib import Path
 
 from edgewater.limits import MIB
+from edgewater.system.file_versions import FileVersion, file_version
 from edgewater.system.status_file import StatusFile, read_status
 
+from .expectations import EXPECTATIONS_FILE, read_expectations
 from .tracker import PresenceTracker
 
 __all__ = ["ALL_BYTES_MAX", "ALL_DEVICES", "PresenceFiles"]
@@ -33,6 +35,8 @@ class PresenceFiles:
         self._folder = Path(run_dir, ALL_DEVICES) if run_dir else None
         self._complete_file: StatusFile | None = None
         self._all_at_s = 0.0
+        self._run_dir = Path(run_dir) if run_dir else None
+        self._expectations_version: FileVersion = None
         if self._folder is not None:
             summary = read_status(run_dir, self._name) or {}
             complete = read_status(self._folder, self._name, ALL_BYTES_MAX)
@@ -49,6 +53,9 @@ class PresenceFiles:
     def write(self, now_us: int) -> None:
         """Write the summary and, if it is requested and due, the complete list."""
         started_s = time.monotonic()
+        if self._run_dir and (version := file_version(self._run_dir / EXPECTATIONS_FILE)) != self._expectations_version:
+            self._expectations_version = version
+            self._devices.expectations = read_expectations(self._run_dir)
         fields = self._devices.status_fields(now_us)
         has_more = fields["known"] > len(fields["devices"])
         if has_more and started_s >= self._all_at_s and self._folder is not None and self._folder.is_dir():

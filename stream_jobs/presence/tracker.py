@@ -4,6 +4,9 @@ A device is silent once it has missed SILENT_TIMES of its usual intervals. An ag
 device that sends on events rather than on a schedule is silent only after IRREGULAR_US. A device is never silent if it
 reported a clean shutdown, was seen only once, or sent everything in one burst, as a replayed file does.
 
+The silence of a device that is not expected is `excused`, and counts as no problem. A retired device is forgotten. If
+it sends again, that is its problem.
+
 A device's clock is reported as wrong if it is off by about the same amount in two successive transmissions. Rows of a
 backlog do not look like that, because they catch up.
 
@@ -30,6 +33,8 @@ from edgewater.protocol.health_reports import HealthReport
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
+from .expectations import Expectations
+
 __all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "PresenceTracker"]
 
 SHOWN_MAX = 500
@@ -45,6 +50,9 @@ _BURST_US = 1_000_000
 _REPORT_INTERVAL_US = 10_000_000
 _CLOCK_OFFSET_MAX_US = 120_000_000
 _CLOCK_JITTER_US = 10_000_000
+_IN_FLIGHT_US = 30_000_000
+"""How long after a device's retirement its messages may still arrive."""
+_RETIRED_PROBLEM = "it is retired, but sends again; stop it, or run `edgewater devices set {} expected=yes`"
 
 
 @dataclass(slots=True)
@@ -148,6 +156,9 @@ class PresenceTracker:
         self._watches = itertools.count()
         self._silent: dict[str, _DevicePresence] = {}
         self._wrong_clocks_us: dict[str, int] = {}
+        self.expectations = Expectations()
+        self._excused: set[str] = set()
+        """The silent devices that are not expected, as of the last status."""
 
     def load_previous(self, fields: Mapping[str, Any], now_us: int) -> None:
         """Load the devices from the previous process's status, so that a device that never returns is reported as
@@ -175,11 +186,7 @@ class PresenceTracker:
         if device is None:
             device = self._devices[name] = _DevicePresence(name, time_us)
             if len(self._devices) > self._devices_max:
-                _, evicted = self._devices.popitem(last=False)
-                evicted.forgotten = True
-                self._silent.pop(evicted.name, None)
-                self._wrong_clocks_us.pop(evicted.name, None)
-                self._count_report(evicted, -1)
+                self._forget(next(iter(self._devices)))
         else:
             device.record_message(time_us)
             self._devices.move_to_end(name)
@@ -187,6 +194,28 @@ class PresenceTracker:
                 self._silent.pop(name, None)
             self._schedule_silence_check(device, time_us)
         return device
+
+    def _forget(self, name: str) -> None:
+        device = self._devices.pop(name)
+        device.forgotten = True
+        self._silent.pop(name, None)
+        self._wrong_clocks_us.pop(name, None)
+        self._count_report(device, -1)
+
+    def _apply_expectations(self) -> set[str]:
+        """Forget retired devices and excuse silent ones. Return the retired devices that send again."""
+        default, expected = self.expectations.default, self.expectations.expected
+        returned = set()
+        for name in self.expectations.retired_us.keys() & self._devices.keys():
+            device = self._devices[name]
+            is_gone = name in self._silent or device.ended or device.indirect
+            if is_gone or device.seen_us <= self.expectations.retired_us[name] + _IN_FLIGHT_US:
+                self._forget(name)
+            else:
+                returned.add(name)
+        candidates = expected.keys() & self._silent.keys() if default else self._silent.keys()
+        self._excused = {name for name in candidates if not expected.get(name, default)}
+        return returned
 
     def _schedule_silence_check(self, device: _DevicePresence, now_us: int) -> None:
         """Schedule a check for the earliest time at which the device may be silent. Later messages do not reschedule
@@ -272,18 +301,22 @@ class PresenceTracker:
     def status_fields(self, now_us: int = 0) -> dict[str, Any]:
         """Return the totals and the most relevant devices for the status file, with silence evaluated at `now_us`."""
         self._run_silence_checks(now_us)
+        returned = self._apply_expectations()
+        excused_problems = len(self._excused & self._with_problem.keys())
         return {
             "known": len(self._devices),
-            "silent": len(self._silent),
+            "silent": len(self._silent) - len(self._excused),
             "with_backlog": self._backlogs,
-            "with_problem": len(self._with_problem),
+            "with_problem": len(self._with_problem)
+            - excused_problems
+            + sum(name not in self._with_problem for name in returned),
             "backlog_batches": self._backlog_batches,
             "backlog_bytes": self._backlog_bytes,
             "wrong_clocks": [
                 {"device": name, "offset_s": round(offset_us / 1e6)}
                 for name, offset_us in itertools.islice(self._wrong_clocks_us.items(), WARNINGS_MAX)
             ],
-            "devices": self._list_most_relevant(),
+            "devices": self._list_most_relevant(returned),
         }
 
     def list_all(self) -> list[dict[str, Any]]:
@@ -293,11 +326,12 @@ class PresenceTracker:
             for name, device in reversed(self._devices.items())
         ]
 
-    def _list_most_relevant(self) -> list[dict[str, Any]]:
+    def _list_most_relevant(self, returned: set[str]) -> list[dict[str, Any]]:
         unhealthy = itertools.chain(reversed(self._with_problem.values()), reversed(self._with_backlog.values()))
         prioritized = sorted(itertools.islice(unhealthy, SHOWN_MAX), key=lambda device: device.severity, reverse=True)
         if self._silent:
-            prioritized = [*itertools.islice(self._silent.values(), SHOWN_MAX), *prioritized]
+            silent = (device for name, device in self._silent.items() if name not in self._excused)
+            prioritized = [*itertools.islice(silent, SHOWN_MAX), *prioritized]
             prioritized = list({device.name: device for device in prioritized}.values())
         names = {device.name for device in prioritized}
         recently_seen = (device for name, device in reversed(self._devices.items()) if name not in names)
@@ -306,7 +340,9 @@ class PresenceTracker:
         for device in itertools.islice(itertools.chain(prioritized, recently_seen), SHOWN_MAX):
             fields = device.status_fields()
             if device.name in self._silent:
-                fields["silent"] = True
+                fields["excused" if device.name in self._excused else "silent"] = True
+            if device.name in returned:
+                fields["problem"] = _RETIRED_PROBLEM.format(device.name)
             bytes_left -= len(json.dumps(fields)) + 1
             if bytes_left < 0:
                 break

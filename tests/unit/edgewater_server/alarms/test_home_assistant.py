@@ -34,6 +34,7 @@ class Home:
         )
         self._publisher = HomeAssistantPublisher(DeviceFilter(), "home", at, self._clock)
         self._retained = {}
+        self.expected = {}
 
     def publish(self, after_s=PUBLISH_INTERVAL_S, alarmed=(), **states: str) -> dict[str, str]:
         """Run the publisher with these devices in the bridge's list, and return each sensor's availability."""
@@ -41,7 +42,7 @@ class Home:
         devices = [{"device": name, "silent": to == "silent", "ended": to == "ended"} for name, to in states.items()]
         self._publisher.enqueue_updates(
             self._snapshot,
-            lambda device: {"x.unit": self._units[device]},
+            lambda device: {"x.unit": self._units[device], "expected": self.expected.get(device, "yes")},
             self._outbox,
             read_utc(self._clock),
             presence={"devices": devices},
@@ -63,6 +64,13 @@ def test_sensor_is_unavailable_only_while_its_device_is_silent(tmp_path) -> None
     assert home.publish(a="alive", b="alive", alarmed=["b"]) == {"a": "online", "b": "offline"}
     assert home.publish(3600, a="alive", b="alive") == {"a": "online", "b": "online"}
     assert home.publish(a="ended") == {"a": "offline", "b": "offline"}
+
+
+def test_sensor_of_a_retired_device_is_unavailable(tmp_path) -> None:
+    home = Home(tmp_path, a="", b="")
+    assert home.publish(a="alive") == {"a": "online", "b": "online"}
+    home.expected["a"] = "retired"
+    assert home.publish() == {"a": "offline", "b": "online"}
 
 
 def test_device_class_is_set_only_where_the_unit_tells_it(tmp_path) -> None:

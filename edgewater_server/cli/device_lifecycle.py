@@ -1,0 +1,139 @@
+"""The commands `edgewater devices replace` and `edgewater devices remove`, which keep a device's name and history.
+
+Guarantees: both change nothing without a confirmation or `--yes`. They revoke first, and can be repeated after an
+interruption.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from edgewater.cli.confirmation import add_yes_option, confirm
+from edgewater.errors import StopError
+from edgewater.protocol.names import check_device
+from edgewater.system.clock import format_utc_minute
+from edgewater.text.plurals import count_of
+from edgewater_server.cli.device_registry import add_subcommand, check_devices_exist
+from edgewater_server.status.reader import observe_stack, open_stack_lake
+from lake.devices.expectation import RETIRED, is_retired
+
+if TYPE_CHECKING:
+    from edgewater_server.ca.authority import CertificateAuthority
+    from lake.commits import Commits
+
+__all__ = ["add_lifecycle_commands"]
+
+
+def add_lifecycle_commands(commands: Any) -> None:
+    """Add `replace` and `remove` to the subcommands of `edgewater devices`."""
+    replace = add_subcommand(
+        commands,
+        "replace",
+        _replace,
+        "revoke a device's certificate, and print the command with which new hardware takes over its name",
+        "  edgewater devices replace pump-7\n",
+    )
+    remove = add_subcommand(
+        commands,
+        "remove",
+        _remove,
+        "retire a device: revoke its certificate or password and end its alarms, but keep its rows",
+        "  edgewater devices remove pump-7\n",
+    )
+    for parser in (replace, remove):
+        parser.add_argument("device", help="the device's id")
+        parser.add_argument("--ca", type=Path, metavar="DIR", help="the CA's directory (default: that of the stack)")
+        add_yes_option(parser)
+
+
+def _remove(arguments: argparse.Namespace) -> int:
+    from edgewater_server.status.expectations import change_registry
+
+    device, authority = check_device(arguments.device), _open_authority(arguments)
+    with open_stack_lake(arguments.dir) as lake:
+        _confirm_revocation(arguments, lake, authority, f"Retire {device}?")
+        if authority is None:
+            print(f"There is no CA in {arguments.dir}. If you run one elsewhere: edgewater ca revoke {device}")
+        is_complete = authority is None or _revoke(authority, device)
+        change_registry(arguments.dir, lake, {device: {"expected": RETIRED}})
+    print(f"Retired {device}: its alarms end, and it gets no deployments. Its rows stay.")
+    return 0 if is_complete else 1
+
+
+def _replace(arguments: argparse.Namespace) -> int:
+    from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, create_replacement_command
+    from edgewater_server.status.expectations import change_registry
+    from lake.devices.registry import read_registry
+
+    device, authority = check_device(arguments.device), _open_authority(arguments)
+    if authority is None or not authority.store.setting("url"):
+        raise StopError(
+            f"no CA has served in {arguments.ca or arguments.dir}. Name its directory with --ca; without certificates, "
+            f"stop the old machine and start the new one with --device {device}"
+        )
+    if device in authority.reserved_names():
+        raise StopError(
+            f"{device} has no certificate to replace. If it has a password: edgewater enroll {device} --password"
+        )
+    with open_stack_lake(arguments.dir) as lake:
+        _confirm_revocation(arguments, lake, authority, f"Lock out the present hardware of {device}?")
+        is_complete = _revoke(authority, device)
+        entry = read_registry(lake.snapshot(), device).get(device)
+        if entry is not None and is_retired(entry.values):
+            change_registry(arguments.dir, lake, {device: {"expected": "yes"}})
+            print(f"{device} is not retired any more.")
+    now_s = int(time.time())
+    print(f"Run this on the new hardware, once, until {format_utc_minute(now_s + JOIN_TOKEN_LIFE_S)}:")
+    print(f"  {create_replacement_command(authority, device, JOIN_TOKEN_LIFE_S, now_s)}")
+    print("Add its function files, or --accept-deployments.")
+    return 0 if is_complete else 1
+
+
+def _open_authority(arguments: argparse.Namespace) -> CertificateAuthority | None:
+    from edgewater_server.ca.database import DATABASE
+
+    if arguments.ca is None and not (arguments.dir / "ca" / DATABASE).exists():
+        return None
+    from edgewater_server.ca.authority import CertificateAuthority
+
+    return CertificateAuthority(arguments.ca or arguments.dir / "ca")
+
+
+def _confirm_revocation(
+    arguments: argparse.Namespace, lake: Commits, authority: CertificateAuthority | None, question: str
+) -> None:
+    """Raise RejectError for an unknown device. Otherwise warn of its unsent rows, and ask."""
+    from edgewater_server.status.device_stats import collect_device_stats
+
+    device = arguments.device
+    is_stack = (arguments.dir / "run").is_dir()
+    devices = collect_device_stats(observe_stack(arguments.dir))["devices"] if is_stack else []
+    live = next((entry for entry in devices if entry["device"] == device), None)
+    if live is None and not (
+        authority and (authority.store.certificates(device) or device in authority.reserved_names())
+    ):
+        check_devices_exist(lake, {device: ""}, new=False, advice="`edgewater devices` lists all")
+    if live is not None and live["backlog_batches"]:
+        batches = count_of(live["backlog_batches"], "batch", "batches")
+        print(f"At its last report, {device} had not sent {batches}. It cannot send anything once it is revoked.")
+    confirm(question, arguments.yes)
+
+
+def _revoke(authority: CertificateAuthority, device: str) -> bool:
+    """Revoke whatever admits the device. Return False if a server on this machine could not be told."""
+    from edgewater_server.ca.local_certificates import CertificateFolders
+    from edgewater_server.ca.sensor_passwords import PASSWORDS, remove_sensor
+
+    now_s = int(time.time())
+    if remove_sensor(authority.directory / PASSWORDS, device):
+        print(f"Revoked the password of {device}.")
+    if count := authority.revoke(device, now_s, missing_ok=True):
+        print(f"Revoked {count_of(count, 'certificate')} of {device}, and the join commands, since it may know one.")
+    problems = CertificateFolders(authority).refresh(now_s)
+    for problem in problems:
+        print(problem, file=sys.stderr)
+    return not problems
