@@ -1,0 +1,177 @@
+"""Resolve requirements for another machine with uv, and download their wheels with pip.
+
+pip cannot resolve alone, because it evaluates environment markers for the machine on which it runs. Both programs use
+the indexes that pip is configured with, and keep downloads in their own caches.
+
+Guarantees: nothing is built from source, so no code of a package runs on this machine.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import importlib.util
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from edgewater.errors import RejectError, StopError
+from edgewater.protocol.releases import Platform
+
+from .platforms import format_marker, get_uv_platform, list_wheel_tags
+from .requirements import AGENT_PACKAGES
+
+__all__ = ["WheelResolver"]
+
+_TIMEOUT_S = 1800
+_OUTPUT_LINES_SHOWN = 12
+_PIN = re.compile(r"^[A-Za-z0-9._-]+==[^\s;]+", re.MULTILINE)
+_UV_VARIABLES_KEPT = ("UV_CACHE_DIR", "UV_HTTP_TIMEOUT", "UV_NATIVE_TLS", "UV_OFFLINE", "UV_SYSTEM_CERTS")
+"""uv's other settings could make it choose versions that pip's indexes lack."""
+
+
+class WheelResolver:
+    """Downloads wheels into `folder`, from pip's indexes and from the folders or pages in `find_links`."""
+
+    def __init__(self, folder: Path, find_links: Sequence[str] = ()) -> None:
+        self._folder = folder
+        self._find_links = find_links
+        for location in find_links:
+            if "://" not in location and not os.path.exists(location):
+                raise RejectError(f"--find-links {location} does not exist; give a folder of wheels, or a URL")
+
+    def fetch_wheels(self, requirements: Sequence[str], platform: Platform, pins: Sequence[str] = ()) -> list[Path]:
+        """Return the wheels for `requirements`, preferring the versions in `pins` (`name==version`).
+
+        Raise RejectError if there is no set of wheels for the platform, and StopError if uv or pip cannot work.
+        """
+        folder = self._folder / f"{platform.machine}-{platform.python}-{platform.libc}"
+        folder.mkdir()
+        if resolved := self._resolve(requirements, platform, pins, folder):
+            self._download(resolved, platform, folder)
+        return sorted(folder.glob("*.whl"))
+
+    def _resolve(self, requirements: Sequence[str], platform: Platform, pins: Sequence[str], folder: Path) -> list[str]:
+        inputs, output, overrides = (folder / name for name in ("requirements.in", "pins.txt", "overrides.txt"))
+        inputs.write_text("\n".join(requirements), "utf-8")
+        # uv keeps the versions that it finds in its output file, as far as the requirements allow.
+        output.write_text("\n".join(pins), "utf-8")
+        overrides.write_text("".join(f"{name}; sys_platform == 'none'\n" for name in AGENT_PACKAGES), "utf-8")
+        settings = "[tool.uv]\n"
+        if uv_platform := get_uv_platform(platform):
+            target = f"--python-platform={uv_platform}"
+        else:
+            # A universal resolution, limited to one environment, is the only way to name any other machine.
+            target, marker = "--universal", format_marker(platform)
+            settings += f'environments = ["{marker}"]\nrequired-environments = ["{marker}"]\n'
+        (folder / "pyproject.toml").write_text(settings, "utf-8")
+        result = _run(
+            "uv", "pip", "compile", str(inputs), target, "--python-version", platform.python,
+            "--python", sys.executable, "--only-binary", ":all:", "--overrides", str(overrides),
+            "--output-file", str(output), "--project", str(folder),
+            "--index-strategy", "unsafe-best-match",  # This is how pip chooses among several indexes.
+            "--no-header", "--no-annotate", "--no-python-downloads", "--quiet", "--color", "never",
+            *(["--no-index"] if self._pip_settings.get("no-index", "").lower() in ("1", "true", "yes", "on") else []),
+            *(f"--find-links={link}" for link in (*self._list_pip_links(), *self._find_links)),
+            environment=self._make_uv_environment(),
+        )  # fmt: skip
+        if result.returncode != 0:
+            raise _explain_failure(result.stderr, platform, is_missing="No solution found" in result.stderr)
+        return [pin for pin in _PIN.findall(output.read_text("utf-8")) if pin.partition("=")[0] not in AGENT_PACKAGES]
+
+    def _download(self, pins: Sequence[str], platform: Platform, folder: Path) -> None:
+        result = _run(
+            "pip", "download", "--quiet", "--no-input", "--disable-pip-version-check", "--no-deps",
+            "--only-binary=:all:", "--implementation=cp", f"--python-version={platform.python}", f"--dest={folder}",
+            *(f"--platform={tag}" for tag in list_wheel_tags(platform)),
+            *(f"--find-links={link}" for link in self._find_links), *pins,
+        )  # fmt: skip
+        if result.returncode != 0:
+            raise _explain_failure(result.stderr, platform, is_missing="No matching distribution" in result.stderr)
+
+    @functools.cached_property
+    def _pip_settings(self) -> dict[str, str]:
+        """The settings of `pip download`, from pip's files and environment variables."""
+        result = _run("pip", "config", "list")
+        if result.returncode != 0:
+            raise StopError(
+                f"pip's configuration cannot be read; correct it:\n{_shorten(result.stderr + result.stdout)}"
+            )
+        return {
+            key: ast.literal_eval(value)
+            for section in ("global", "download", ":env:")
+            for key, value in re.findall(rf"(?m)^{section}\.([\w-]+)=(.*)$", result.stdout)
+        }
+
+    def _list_pip_links(self) -> list[str]:
+        # pip ignores a folder that does not exist, whereas uv fails.
+        links = self._pip_settings.get("find-links", "").split()
+        return [link for link in links if "://" in link or os.path.exists(link)]
+
+    def _make_uv_environment(self) -> dict[str, str]:
+        """Return uv's environment. It carries the indexes, because other users can read a password in an argument."""
+        environment = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith("UV_") or name in _UV_VARIABLES_KEPT
+        }
+        environment["XDG_CONFIG_HOME"] = str(self._folder)  # It has no uv.toml.
+        for key, name in (
+            ("index-url", "UV_DEFAULT_INDEX"),
+            ("extra-index-url", "UV_INDEX"),
+            ("trusted-host", "UV_INSECURE_HOST"),
+        ):
+            if value := self._pip_settings.get(key):
+                environment[name] = " ".join(value.split())
+        for key, name in (("cert", "SSL_CERT_FILE"), ("client-cert", "SSL_CLIENT_CERT"), ("proxy", "ALL_PROXY")):
+            if value := self._pip_settings.get(key):
+                environment[name] = value
+        return environment
+
+
+def _run(
+    program: str, *arguments: str, environment: Mapping[str, str] | None = None
+) -> subprocess.CompletedProcess[str]:
+    if importlib.util.find_spec(program) is None:
+        raise StopError(
+            f"deploying dependencies needs {program}, which is not installed: pip install 'edgewater[deploy]'"
+        )
+    try:
+        return subprocess.run(
+            [sys.executable, "-P", "-m", program, *arguments],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            timeout=_TIMEOUT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise StopError(f"{program} did not finish in {_TIMEOUT_S // 60} minutes; check the package index") from None
+
+
+def _explain_failure(output: str, platform: Platform, *, is_missing: bool) -> Exception:
+    if not is_missing:
+        return StopError(
+            f"the wheels for {platform} could not be fetched, and nothing was deployed:\n{_shorten(output)}\n"
+            "check the network and pip's index (`pip config list`)"
+        )
+    piwheels = (
+        "\n- for Raspberry Pi OS, use piwheels: PIP_EXTRA_INDEX_URL=https://www.piwheels.org/simple"
+        if platform.machine.startswith("armv")
+        else ""
+    )
+    return RejectError(
+        f"the dependencies have no wheels for {platform}, and nothing was deployed:\n{_shorten(output)}\n"
+        f"if the names and versions are right, you can:{piwheels}\n"
+        "- build the wheel on such a device (`pip wheel NAME -w FOLDER`), and add --find-links FOLDER\n"
+        "- install the package on the devices (`apt install python3-NAME`), and remove it from the header"
+    )
+
+
+def _shorten(output: str) -> str:
+    return "\n".join([line.strip() for line in output.splitlines() if line.strip()][:_OUTPUT_LINES_SHOWN])

@@ -1,0 +1,32 @@
+"""Build small wheels, and keep pip and uv away from every package index."""
+
+from __future__ import annotations
+
+import os
+import zipfile
+from collections.abc import Sequence
+from pathlib import Path
+
+__all__ = ["build_wheel", "offline_pip_variables"]
+
+
+def build_wheel(folder: Path, name: str, version: str, tag: str = "py3-none-any", requires: Sequence[str] = ()) -> Path:
+    """Write a wheel whose one module has the attributes VERSION and TAG."""
+    folder.mkdir(parents=True, exist_ok=True)
+    path, info = folder / f"{name}-{version}-{tag}.whl", f"{name}-{version}.dist-info"
+    files = {
+        f"{name}.py": f"VERSION = {version!r}\nTAG = {tag!r}\n",
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+        + "".join(f"Requires-Dist: {requirement}\n" for requirement in requires),
+        f"{info}/WHEEL": f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n",
+        f"{info}/RECORD": "",
+    }
+    with zipfile.ZipFile(path, "w") as wheel:
+        for file_name, text in files.items():
+            wheel.writestr(zipfile.ZipInfo(file_name), text)
+    return path
+
+
+def offline_pip_variables(cache: Path) -> dict[str, str]:
+    """Return environment variables with which only `--find-links` provides packages."""
+    return {"PIP_CONFIG_FILE": os.devnull, "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": "", "UV_CACHE_DIR": str(cache)}
