@@ -11,13 +11,13 @@ Limits: each socket has a backlog of BACKLOG_MAX. Clients wait while an app fail
 from __future__ import annotations
 
 import logging
-import re
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError, quote_value
+from edgewater.scripts.wsgi import mentions_app
 from edgewater.system.last_good_files import locate
 
 __all__ = ["BACKLOG_MAX", "HttpPorts", "HttpSettings", "get_socket_url", "may_have_app", "open_listening_socket"]
@@ -25,9 +25,6 @@ __all__ = ["BACKLOG_MAX", "HttpPorts", "HttpSettings", "get_socket_url", "may_ha
 LOOPBACK = ("127.", "localhost", "::1", "ip6-localhost")
 BACKLOG_MAX = 512
 _PORT_MAX = 65_535
-_APP_NAME_PATTERN = re.compile(
-    rb"(?m)^(?:app|application)\b|^def (?:app|application)\b|^from\b.*\bimport\b.*\b(?:app|application)\b"
-)
 
 log = logging.getLogger("edgewater.functions.http")
 
@@ -45,7 +42,7 @@ class HttpSettings:
 def may_have_app(path: str) -> bool:
     """Return True if a function file appears to define or import the name `app` or `application`."""
     try:
-        return _APP_NAME_PATTERN.search(locate(Path(path)).read_bytes()) is not None
+        return mentions_app(locate(Path(path)).read_bytes())
     except OSError:
         return False
 

@@ -35,9 +35,11 @@ _SYNONYMS = {
     "logs": "journal tail output",
     "doctor": "check diagnose test debug fix repair",
     "functions new": "new init create make",
+    "deploy": "push publish release",
+    "deployments rollback": "rollback revert undo",
     "jobs": "job",
     "lake tables": "tables table schema describe columns",
-    "settings": "config configure configuration options",
+    "settings": "configure configuration options",
     "agent install": "install service systemd daemon",
     "--version": "version",
 }

@@ -40,6 +40,7 @@ _EXTRAS = {
     "crc32c": "stream",
     "waitress": "http",
     "cryptography": "ca",
+    "packaging": "deploy",
 }
 """The extra that installs each third-party top-level module."""
 

@@ -42,6 +42,20 @@ COMMANDS = {
     "agent": ("edge_agent.cli.agent:add_commands", "run or install the agent, which runs functions on a device"),
     "enroll": ("edgewater_server.cli.ca:add_enroll_command", "create a one-time token for a new device"),
     "ca": ("edgewater_server.cli.ca:add_ca_commands", "manage the CA, which issues device and service certificates"),
+    "deploy": ("edgewater_server.cli.deploy:add_deploy_command", "send a function to devices, in stages with rollback"),
+    "deployments": (
+        "edgewater_server.cli.deployments:add_deployments_commands",
+        "show, pause, roll back and remove deployed functions",
+    ),
+    "config": (
+        "edgewater_server.cli.deployment_config:add_config_commands",
+        "set a deployed function's values for devices or groups",
+    ),
+    "secrets": (
+        "edgewater_server.cli.deployment_config:add_secrets_commands",
+        "set a deployed function's passwords and keys",
+    ),
+    "login": ("edge_agent.cli.login:add_login_command", "log in to deploy from another machine than the server"),
     "mapping": ("stream_jobs.cli.mapping:add_commands", "ingest MQTT messages from third-party devices"),
     "gateway": (
         "edgewater_server.cli.gateway:add_gateway_command",
@@ -82,6 +96,7 @@ GROUPS = {
     "get started": ("up", "import", "query", "console", "demo"),
     "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
+    "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
     "process and store data": ("jobs", "lake", "backup", "restore"),
     "configure": ("settings", "ca", "completion"),
     "run services separately, or in a cluster": ("mqtt", "log", "bridge", "worker", "shards", "kafka", "cluster"),

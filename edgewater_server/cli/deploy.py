@@ -1,0 +1,157 @@
+"""The command `edgewater deploy`, which builds a release of a function file, uploads it and follows its rollout."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from edgewater.errors import RejectError
+from edgewater.text.escaping import escape_text
+from edgewater.text.units import format_size
+
+from .controller_options import (
+    TARGETS_HELP,
+    add_dir_option,
+    add_rollout_options,
+    connect,
+    get_rollout_options,
+    print_line,
+    print_rows,
+)
+
+if TYPE_CHECKING:
+    from edgewater.protocol.releases import Manifest, Platform
+    from edgewater_server.controller.api_types import TargetDevice
+    from edgewater_server.controller.client import ControllerClient
+    from edgewater_server.releases.build import Release
+
+__all__ = ["add_deploy_command"]
+
+_EXAMPLES = """\
+examples:
+  edgewater deploy boiler.py --to site=north
+  edgewater deploy boiler.py                    to the devices that have it now
+  edgewater deploy boiler.py --to all --dry-run
+"""
+
+
+def add_deploy_command(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `edgewater deploy` to its parser."""
+    parser.description = (
+        "Sends a function file, with the packages and files that its PEP 723 header names, to one device, then to 10 % "
+        "and then to all. If it fails its trial there, the devices return to the previous revision. The exit status is "
+        "1 if the rollout is rolled back or pauses, or if a device fails. Ctrl-C detaches, and the rollout goes on."
+    )
+    parser.epilog = _EXAMPLES
+    parser.add_argument("file", type=Path, help="the function file, after which the deployment is named")
+    parser.add_argument("--to", metavar="TARGETS", help=f"{TARGETS_HELP} (default: the present targets)")
+    add_rollout_options(parser)
+    parser.add_argument("--upgrade", action="store_true", help="choose the newest packages instead of the pinned ones")
+    parser.add_argument(
+        "--platform",
+        action="append",
+        default=[],
+        metavar="MACHINE/PYTHON",
+        help="also build for devices that have not reported yet, such as aarch64/3.11; can be repeated",
+    )
+    parser.add_argument(
+        "--find-links",
+        action="append",
+        default=[],
+        metavar="FOLDER",
+        help="a folder or URL with more wheels, besides pip's indexes; can be repeated",
+    )
+    add_dir_option(parser)
+    parser.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    import tempfile
+
+    from edgewater.protocol.releases import decode_manifest, release_version
+    from edgewater_server.controller.api_types import DeployRequest
+    from edgewater_server.releases.build import build_release, read_source
+    from edgewater_server.releases.platforms import parse_platform
+    from edgewater_server.releases.upload import upload_release
+
+    from .rollout_progress import describe_devices, follow_rollout
+
+    source = read_source(arguments.file)
+    if source.header.warning:
+        print(f"edgewater: warning: {escape_text(source.header.warning)}", file=sys.stderr)
+    extra_platforms = [parse_platform(text) for text in arguments.platform]
+    client = connect(arguments)
+    releases = _list_releases(client, source.name)
+    if arguments.to is None and not releases:
+        raise RejectError(f"{source.name} is not deployed anywhere; add --to with {TARGETS_HELP}")
+    devices = client.list_targets(source.name, arguments.to)
+    manifests = {digest: decode_manifest(client.read_manifest(digest)) for digest in set(releases)}
+    # The pins are those that the targeted devices run, so that a trial of --upgrade elsewhere does not spread.
+    in_use = [digest for digest in releases if any(device.release == digest for device in devices)] or releases
+    with tempfile.TemporaryDirectory(prefix="edgewater-deploy-") as folder:
+        release = build_release(
+            source,
+            [*filter(None, map(_get_platform, devices)), *extra_platforms],
+            Path(folder),
+            previous=manifests[in_use[-1]] if in_use and not arguments.upgrade else None,
+            find_links=arguments.find_links,
+        )
+        if not arguments.dry_run:
+            upload_release(client, release)
+    request = DeployRequest(release=release.digest, to=arguments.to, **get_rollout_options(arguments))
+    result = client.deploy(source.name, request)
+    print_line(
+        f"{source.name} revision {result.revision}{'' if result.changed else ' (unchanged)'}, "
+        f"version {release_version(release.digest)}: {describe_devices(result.devices)}"
+    )
+    _print_release(release, result.devices, manifests, dry_run=arguments.dry_run)
+    return 0 if arguments.dry_run else follow_rollout(client, source.name, result)
+
+
+def _list_releases(client: ControllerClient, name: str) -> list[str]:
+    """Return the releases that the deployment's targets get, the newest last."""
+    statuses = (status for status in client.list_deployments() if status.name == name)
+    return [target.release for status in statuses for target in status.targets if target.release]
+
+
+def _get_platform(device: TargetDevice) -> Platform | None:
+    """Return the platform that the device has reported, if it is complete enough to choose wheels for."""
+    import msgspec
+
+    from edgewater.protocol.releases import Platform
+
+    platform = msgspec.convert(device.platform or {}, Platform)
+    return platform if platform.machine and platform.python else None
+
+
+def _print_release(
+    release: Release, devices: Sequence[TargetDevice], manifests: dict[str, Manifest], *, dry_run: bool
+) -> None:
+    from edgewater.protocol.releases import Platform
+    from edgewater_server.releases.build import count_download_bytes, list_pins
+
+    from .rollout_progress import get_target_state
+
+    platforms_by_pins: dict[str, list[str]] = {}
+    for build in release.manifest.builds:
+        pins = ", ".join(list_pins(build.wheels)).replace("==", " ") or "no packages"
+        platforms_by_pins.setdefault(pins, []).append(str(build.platform))
+    for pins, platforms in platforms_by_pins.items():
+        print_line(f"built for {' and '.join(dict.fromkeys(platforms))}: {pins}")
+    kinds = {
+        device.device: (_get_platform(device) or Platform(), device.release) for device in devices if device.accepts
+    }
+    sizes = {kind: count_download_bytes(release, kind[0], manifests.get(kind[1])) for kind in set(kinds.values())}
+    if dry_run:
+        rows = [["DEVICE", "STATE", "PLATFORM", "DOWNLOAD"]]
+        for device in devices:
+            kind = kinds.get(device.device)
+            details = [str(kind[0]), format_size(sizes[kind])] if kind else ["-", "-"]
+            rows.append([device.device, get_target_state(device), *details])
+        print_rows(rows)
+        print_line("dry run: nothing was changed")
+    elif any(sizes.values()):
+        print_line(f"at most {format_size(max(sizes.values()))} to download per device")

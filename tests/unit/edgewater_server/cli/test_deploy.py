@@ -1,0 +1,259 @@
+"""The commands `deploy`, `deployments`, `config` and `secrets`, against a controller that plays back its states."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from edgewater.cli.main import main
+from edgewater.errors import RetryError
+from edgewater_server.cli import rollout_progress
+from edgewater_server.controller import client
+from edgewater_server.controller.api_types import (
+    ChangeResult,
+    ConfigValue,
+    Counters,
+    DeploymentStatus,
+    DeviceDeployment,
+    RevisionInfo,
+    RolloutStatus,
+    StageStatus,
+    Target,
+    TargetDevice,
+)
+from edgewater_server.releases.resolver import WheelResolver
+from tests.kit.wheels import build_wheel
+
+HOSTILE = "KeyError\x1b[2J\x9b\u202e\nforged"
+PLATFORM = {"machine": "aarch64", "python": "3.11", "libc": "glibc", "libc_version": "2.36"}
+PASSED = StageStatus(devices=1, passed=1, failed=0, started_at=0, ended_at=12)
+OPEN = replace(PASSED, passed=0, ended_at=None)
+
+
+def make_status(state: str, device_state: str, *stages: StageStatus, **rollout) -> DeploymentStatus:
+    detail = HOSTILE if device_state in ("failed", "blocked") else ""
+    pump = DeviceDeployment(device="pump-7", deployment="boiler", desired=4, reported=4, state=device_state)
+    return DeploymentStatus(
+        name="boiler",
+        revision=3,
+        targets=[],
+        rollout=RolloutStatus(**{"revision": 4, "state": state, "stages": list(stages), "stage_count": 1, **rollout}),
+        states={device_state: 1, "offline": 1},
+        devices=[
+            replace(pump, detail=detail, stage=1, after=Counters(20, 0, 118)),
+            replace(pump, device="pump-19", reported=3, state="offline", last_seen_at=time.time() - 23.01 * 86_400),
+        ],
+    )
+
+
+class FakeController:
+    identity = Path("identities/local")
+
+    def __init__(self) -> None:
+        self.statuses: list = [make_status("complete", "running", PASSED)]
+        self.devices = [
+            TargetDevice(device="pump-7", online=True, accepts=True, platform=PLATFORM),
+            TargetDevice(device="pump-19", online=False, accepts=True, platform=PLATFORM),
+        ]
+        self.targets: list[Target] = []
+        self.files: dict = {}
+        self.requests: list = []
+        self.changed = True
+
+    def get_deployment(self, name):
+        status = self.statuses.pop(0) if self.statuses[1:] else self.statuses[0]
+        if isinstance(status, BaseException):
+            raise status
+        return status
+
+    def list_deployments(self):
+        return [replace(make_status("paused", "failed", OPEN, reason=HOSTILE), targets=self.targets)]
+
+    def list_targets(self, name, to=None):
+        return self.devices
+
+    def find_missing_files(self, digests):
+        return sorted(set(digests) - set(self.files))
+
+    def upload_file(self, digest, content):
+        self.files[digest] = content
+
+    def read_manifest(self, release):
+        return self.files[release]
+
+    def deploy(self, name, request):
+        self.targets.append(Target(request.to, request.release))
+        return self.configure(name, request)
+
+    def configure(self, name, request):
+        self.requests.append(request)
+        return ChangeResult(revision=4, changed=self.changed, devices=self.devices)
+
+    roll_back = remove = configure
+
+    def get_history(self, name):
+        return [RevisionInfo(revision=4, at=0, user="anna", change="version 07aa", state="superseded", reason=HOSTILE)]
+
+    def get_config(self, name):
+        return [ConfigValue(key="limit", to="all", value="85"), ConfigValue(key="api_key", to="pump-7", secret=True)]
+
+
+@pytest.fixture
+def controller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeController:
+    fake = FakeController()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(client, "find_controller", lambda directory: fake)
+    monkeypatch.setattr(rollout_progress, "_POLL_MIN_S", 0)
+    monkeypatch.setattr(rollout_progress, "_POLL_MAX_S", 0)
+    Path("boiler.py").write_text("x = 1\n")
+    return fake
+
+
+@pytest.fixture
+def run(controller: FakeController, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch):
+    def run(line: str, *words: str, status: int = 0, stdin: bytes = b"") -> str:
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
+        result = main([*line.split(), *words])
+        output = "".join(capsys.readouterr())
+        assert result == status, output
+        assert output.replace("\n", "").isprintable()
+        assert "\nforged" not in output
+        return output
+
+    return run
+
+
+def test_deploy_follows_the_stages_across_a_restart_of_the_controller(run, controller: FakeController) -> None:
+    controller.statuses[:0] = [make_status("running", "trial", OPEN), RetryError("away"), RetryError("away")]
+    first, size, *rest = run("deploy boiler.py --to site=north --trial 1h --allow-silent").splitlines()
+    [request] = controller.requests
+    assert (request.to, request.trial_s, request.allow_silent, request.now) == ("site=north", 3600, True, False)
+    assert first == f"boiler revision 4, version {request.release[:16]}: 2 devices, 1 offline (pump-19)"
+    assert size == f"at most {len(controller.files[request.release]) + 6} B to download per device"
+    assert rest == [
+        "away; trying again",
+        "stage 1/1  pump-7  passed in 12 s: 118 rows, 0 errors",
+        "complete; to be updated on return: pump-19",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("statuses", "exit_status", "text"),
+    [
+        ([make_status("rolled back", "failed", reason=HOSTILE, rolled_back_to=3)], 1, "rolled back to revision 3: Key"),
+        ([make_status("paused", "blocked", OPEN, reason=HOSTILE)], 1, "`edgewater deployments resume boiler`"),
+        ([make_status("running", "trial", revision=5)], 1, "revision 5 has taken its place; revision 4 is superseded"),
+        ([make_status("complete", "updating"), make_status("complete", "failed")], 1, "not running it: pump-7"),
+        ([make_status("complete", "updating"), make_status("complete", "running")], 0, "complete; to be updated"),
+        ([KeyboardInterrupt()], 130, "detached; the rollout goes on"),
+    ],
+)
+def test_exit_status_tells_the_outcome(run, controller: FakeController, statuses, exit_status: int, text: str) -> None:
+    controller.statuses = statuses
+    assert text in run("deploy boiler.py --to all", status=exit_status)
+
+
+def test_unchanged_deployment_does_not_report_an_earlier_rollback_as_its_own(run, controller: FakeController) -> None:
+    controller.changed = False
+    controller.statuses = [make_status("rolled back", "running", PASSED, revision=5)]
+    output = run("deploy boiler.py --to all")
+    assert "revision 4 (unchanged)" in output
+    assert "rolled back" not in output
+
+
+def test_deploy_does_not_wait_forever_for_devices_or_the_controller(run, controller, monkeypatch) -> None:
+    monkeypatch.setattr(rollout_progress, "_UNREACHABLE_MAX_S", 0)
+    controller.statuses = [RetryError("away")]
+    assert "The rollout is stored" in run("deploy boiler.py --to all", status=1)
+    del controller.devices[0]
+    assert "no device is connected" in run("deploy boiler.py --to all")
+
+
+def test_dry_run_lists_devices_and_uploads_nothing(run, controller: FakeController) -> None:
+    controller.devices.append(TargetDevice(device="old", online=False, accepts=False))
+    output = run("deploy boiler.py --to all --dry-run")
+    assert (controller.files, controller.requests[0].dry_run) == ({}, True)
+    rows = [line.split() for line in output.splitlines()]
+    assert rows[2][:3] == ["pump-7", "online", "aarch64/3.11"]
+    assert rows[4] == ["old", "not", "accepting", "deployments", "-", "-"]
+
+
+def test_first_deployment_needs_targets_and_an_ignored_header_is_reported(run) -> None:
+    Path("boiler.py").write_text("# /// script\n# dependencies = []\n")
+    output = run("deploy boiler.py", status=1)
+    assert "add --to" in output
+    assert "warning: boiler.py:1: this script header is ignored" in output
+
+
+def test_pins_are_those_of_the_targeted_devices_until_an_upgrade(run, controller, tmp_path, monkeypatch) -> None:
+    versions = iter(["1.0", "2.0"])
+    monkeypatch.setattr(WheelResolver, "fetch_wheels", lambda *_: [build_wheel(tmp_path, "probe", next(versions))])
+    Path("boiler.py").write_text('# /// script\n# dependencies = ["probe"]\n# ///\n')
+    assert "built for aarch64/3.11: probe 1.0" in run("deploy boiler.py --to all")
+    assert "probe 2.0" in run("deploy boiler.py --to pump-19 --upgrade")
+    controller.devices = [replace(controller.devices[0], release=controller.targets[0].release)]
+    assert "probe 1.0" in run("deploy boiler.py --to pump-7")
+
+
+def test_explicit_directory_never_falls_back_to_the_login(run, controller: FakeController) -> None:
+    controller.identity = client.get_login_folder()
+    assert "no controller runs in typo" in run("deployments list --dir typo", status=1)
+
+
+@pytest.mark.parametrize("command", ["list", "status boiler", "history boiler"])
+def test_text_from_devices_is_escaped_in_tables_and_kept_in_json(run, controller, command: str) -> None:
+    controller.statuses = [make_status("paused", "failed", OPEN, reason=HOSTILE)]
+    assert r"KeyError\x1b[2J" in run(f"deployments {command}")
+    result = json.loads(run(f"deployments {command} --json"))
+    assert result.get("rollout", result)["reason"] == HOSTILE
+
+
+def test_status_lists_exceptions_and_counts_the_devices_that_are_alike(run, controller: FakeController) -> None:
+    [status] = controller.statuses
+    status.devices.extend(replace(status.devices[0], device=f"other-{number}") for number in range(19))
+    assert [" ".join(line.split()) for line in run("deployments status boiler").splitlines()[2:]] == [
+        "pump-19 4 3 offline for 23 d 0 h",
+        "20 devices 4 4 running",
+    ]
+
+
+def test_rollback_and_removal_wait_for_the_devices(run, controller: FakeController) -> None:
+    for line in ("deployments rollback boiler.py 2", "deployments remove boiler --from pump-7"):
+        controller.statuses = [make_status("complete", "removing"), make_status("complete", "blocked")]
+        assert "pump-7: blocked" in run(line, status=1)
+    assert controller.requests == [2, "pump-7"]
+
+
+def test_config_values_are_json_or_else_text(run, controller: FakeController) -> None:
+    run(f'config set boiler a=85 b=true c=[1,"x"] d=007 e=x=y f="1" g= h={10**20} --to site=north')
+    expected = {"a": 85, "b": True, "c": [1, "x"], "d": "007", "e": "x=y", "f": "1", "g": "", "h": str(10**20)}
+    assert (controller.requests[0].values, controller.requests[0].to) == (expected, "site=north")
+    assert "cannot be used as JSON" in run("config set boiler a=[1,", status=1)
+    assert "is not KEY=VALUE" in run("config set boiler limit", status=1)
+    assert "is not KEY=VALUE in UTF-8" in run("config set boiler a=\udcff", status=1)
+    assert run("config list boiler").split() == ["KEY", "TO", "VALUE", "limit", "all", '"85"']
+
+
+def test_secret_comes_from_standard_input_and_is_never_printed(run, controller: FakeController) -> None:
+    assert "hunter" not in run("secrets set boiler api_key", stdin=b" hunter\n2\r\n")
+    assert "hunter" not in run("secrets set boiler api_key=hunter2", status=1)
+    for content, message in ((b"\n", "empty"), (b"\xff", "not UTF-8"), (b"x" * 40_000, "more than 32768")):
+        assert message in run("secrets set boiler api_key", status=1, stdin=content)
+    run("secrets unset boiler api_key")
+    assert [(request.secrets, request.unset) for request in controller.requests] == [
+        ({"api_key": " hunter\n2"}, []),
+        ({}, ["api_key"]),
+    ]
+    assert run("secrets list boiler").split() == ["KEY", "TO", "api_key", "pump-7"]
+
+
+@pytest.mark.parametrize("line", ["deploy f.py --trial 5", "deploy f.py --trial 1h --now", "deployments remove boiler"])
+def test_invalid_command_line_exits_with_status_2(controller: FakeController, line: str) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(line.split())
