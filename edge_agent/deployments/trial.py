@@ -68,7 +68,7 @@ class Trial(msgspec.Struct, omit_defaults=True):
     strikes: int = 0
     windows: int = 0
     reason: str = ""
-    """Why the last window of the candidate did not pass."""
+    """Why the last window of the candidate did not pass, or why the first one takes long."""
     fault: _Fault | None = None
     """It is set while the previous revision runs as a control."""
     waited_s: float | None = None
@@ -83,7 +83,7 @@ class Trial(msgspec.Struct, omit_defaults=True):
     def check_after_s(self) -> float:
         """The longest time until the next `observe()`. Also call it when the connection is made or lost."""
         elapsed_s = 0.0 if self.window is None else self.window.observed_s - self.window.started_s
-        delay_s = min(60.0, max(1.0, elapsed_s / 3))
+        delay_s = min(300.0, max(1.0, elapsed_s / 3))
         return min(delay_s, max(0.1, self._length_s - elapsed_s)) if elapsed_s < self._length_s else delay_s
 
     def create_baseline(self) -> Baseline:
@@ -174,6 +174,8 @@ class Trial(msgspec.Struct, omit_defaults=True):
         has_enough_calls = calls >= CALLS_MIN or (self.before is None and elapsed_s >= EXTENSION_MAX * self._length_s)
         is_complete = has_enough_calls and self._is_complete(functions, window)
         if self._length_s and not is_complete and elapsed_s < self._length_s + _OVERDUE_S:
+            if not has_enough_calls and elapsed_s >= 2 * self._length_s:
+                self.reason = self.reason or f"the trial needs {CALLS_MIN} calls; deploy with --now to skip it"
             return False
         has_worked = any(function.counts.succeeded for function in functions.values()) and not any(
             function.has_stopped_working for function in functions.values()

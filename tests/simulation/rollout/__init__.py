@@ -1,0 +1,1 @@
+"""A seeded simulation of rollouts, with the real code of trials and stages. See `docs/internals/canary.md`."""

@@ -1,0 +1,29 @@
+"""Edits that each remove one rule from the trial or the rollout. The simulation must detect every one."""
+
+from __future__ import annotations
+
+from tests.simulation.lake_transaction.sabotages import Edit
+
+__all__ = ["SABOTAGES"]
+
+_TRIAL = "edge_agent.deployments.trial:Trial."
+_RULES = "edge_agent.deployments.trial_rules:FunctionWindow."
+_ROLLOUT = "edgewater_server.controller.rollout:Rollout."
+
+SABOTAGES = {
+    "one strike fails a candidate": Edit(f"{_TRIAL}_evaluate_control", "self.strikes >= STRIKES_MAX", "self.strikes"),
+    "no control window runs": Edit(
+        f"{_TRIAL}_evaluate_control", "is_good = control_fault is None", "is_good, self.fault = True, _Fault('')"
+    ),
+    "the baseline's errors are ignored": Edit(
+        f"{_RULES}_find_errors", "_smooth_rate(before.failed, before.calls)", "0.001"
+    ),
+    "errors are ignored": Edit(f"{_RULES}_find_errors", "failed < 2", "True"),
+    "silence is ignored": Edit(f"{_RULES}find_fault", "or self._find_silence()", ""),
+    "the link is ignored": Edit(f"{_TRIAL}_advance_window", "now_s, connected\n", "now_s, True\n"),
+    "the first stage has a tenth of the fleet": Edit(f"{_ROLLOUT}_advance_stages", "sorted({1, ", "sorted({"),
+    "a stage ends without verdicts": Edit(f"{_ROLLOUT}_has_stage_ended", "10 * len(pending) <= len(members)", "True"),
+    "a failed canary is tolerated": Edit(
+        f"{_ROLLOUT}_roll_back_if_too_many_failed", "10 * len(failed) <= len(members)", "len(failed) <= 1"
+    ),
+}
