@@ -19,7 +19,6 @@ from .controller_options import (
     connect,
     get_rollout_options,
     print_line,
-    print_rows,
 )
 
 if TYPE_CHECKING:
@@ -133,7 +132,7 @@ def _print_release(
     from edgewater.protocol.releases import Platform
     from edgewater_server.releases.build import count_download_bytes, list_pins
 
-    from .rollout_progress import get_target_state
+    from .rollout_progress import print_dry_run
 
     platforms_by_pins: dict[str, list[str]] = {}
     for build in release.manifest.builds:
@@ -146,12 +145,7 @@ def _print_release(
     }
     sizes = {kind: count_download_bytes(release, kind[0], manifests.get(kind[1])) for kind in set(kinds.values())}
     if dry_run:
-        rows = [["DEVICE", "STATE", "PLATFORM", "DOWNLOAD"]]
-        for device in devices:
-            kind = kinds.get(device.device)
-            details = [str(kind[0]), format_size(sizes[kind])] if kind else ["-", "-"]
-            rows.append([device.device, get_target_state(device), *details])
-        print_rows(rows)
-        print_line("dry run: nothing was changed")
+        cells = {device: [str(kind[0]), format_size(sizes[kind])] for device, kind in kinds.items()}
+        print_dry_run(devices, ["PLATFORM", "DOWNLOAD"], cells)
     elif any(sizes.values()):
         print_line(f"at most {format_size(max(sizes.values()))} to download per device")

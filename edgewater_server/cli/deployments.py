@@ -129,10 +129,16 @@ def _history(arguments: argparse.Namespace) -> int:
 
 
 def _roll_back(arguments: argparse.Namespace) -> int:
+    from msgspec.structs import replace
+
     from .rollout_progress import report_change
 
     client = connect(arguments)
-    return report_change(client, arguments.name, client.roll_back(arguments.name, arguments.revision))
+    # The earlier revision may have had fewer targets, and the others must remove the deployment.
+    present = client.list_targets(arguments.name)
+    result = client.roll_back(arguments.name, arguments.revision)
+    devices = {device.device: device for device in (*present, *result.devices)}
+    return report_change(client, arguments.name, replace(result, devices=list(devices.values())))
 
 
 def _remove(arguments: argparse.Namespace) -> int:

@@ -9,7 +9,7 @@ import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from edgewater.errors import RetryError
 from edgewater.text.escaping import escape_text
@@ -27,7 +27,7 @@ from edgewater_server.controller.client import ControllerClient
 
 from .controller_options import print_line, print_rows
 
-__all__ = ["describe_devices", "follow_rollout", "format_names", "get_target_state", "report_change"]
+__all__ = ["describe_devices", "follow_rollout", "print_dry_run", "report_change"]
 
 _POLL_MIN_S, _POLL_MAX_S = 0.2, 2.0
 _UNREACHABLE_MAX_S = 120.0
@@ -37,13 +37,13 @@ _PROBLEM_STATES = ("failed", "blocked", "inconclusive")
 _BUSY_STATES = ("waiting", "updating", "trial", "removing")
 
 
-def format_names(names: Sequence[str]) -> str:
+def _format_names(names: Sequence[str]) -> str:
     """Return the first few names, and the number of the others."""
     more = len(names) - _NAMES_SHOWN
     return ", ".join(names) if more <= 1 else f"{', '.join(names[:_NAMES_SHOWN])} and {more:,} more"
 
 
-def get_target_state(device: TargetDevice) -> str:
+def _get_target_state(device: TargetDevice) -> str:
     return "not accepting deployments" if not device.accepts else "online" if device.online else "offline"
 
 
@@ -51,8 +51,8 @@ def describe_devices(devices: Sequence[TargetDevice]) -> str:
     """Return a text such as `21 devices, 1 offline (pump-19)`."""
     text = count_of(len(devices), "device")
     for state in ("offline", "not accepting deployments"):
-        if names := [device.device for device in devices if get_target_state(device) == state]:
-            text += f", {len(names):,} {state} ({format_names(names)})"
+        if names := [device.device for device in devices if _get_target_state(device) == state]:
+            text += f", {len(names):,} {state} ({_format_names(names)})"
     return text
 
 
@@ -62,13 +62,23 @@ def report_change(client: ControllerClient, name: str, result: ChangeResult, *, 
     print_line(f"{name} revision {result.revision}{unchanged}: {describe_devices(result.devices)}")
     if not dry_run:
         return follow_rollout(client, name, result)
-    print_rows([["DEVICE", "STATE"], *([device.device, get_target_state(device)] for device in result.devices)])
-    print_line("dry run: nothing was changed")
+    print_dry_run(result.devices, [], {})
     return 0
+
+
+def print_dry_run(devices: Sequence[TargetDevice], columns: Sequence[str], cells: Mapping[str, Sequence[str]]) -> None:
+    """Print the devices with their states, and with `cells` in further `columns`."""
+    rows = [[d.device, _get_target_state(d), *cells.get(d.device, ["-"] * len(columns))] for d in devices]
+    print_rows([["DEVICE", "STATE", *columns], *rows])
+    online = sum(_get_target_state(device) == "online" for device in devices)
+    print_line(f"dry run: {count_of(online, 'device')} online; nothing was changed")
 
 
 def follow_rollout(client: ControllerClient, name: str, result: ChangeResult) -> int:
     """Print the progress until the rollout ends or pauses. Return 0 unless it stops short or a device fails."""
+    if not any(device.accepts for device in result.devices):
+        print_line("no device that accepts deployments matches yet; check the targets, and --accept-deployments")
+        return 0
     if not any(device.online and device.accepts for device in result.devices):
         print_line(f"no device is connected; `edgewater deployments status {name}` shows when one gets it")
         return 0
@@ -181,7 +191,7 @@ class _ProgressPrinter:
             if members and stage.passed:
                 rows, errors = sum(d.after.rows for d in members), sum(d.after.errors for d in members)
                 outcome += f": {count_of(rows, 'row')}, {count_of(errors, 'error')}"
-            who = format_names([device.device for device in members]) or count_of(stage.devices, "device")
+            who = _format_names([device.device for device in members]) or count_of(stage.devices, "device")
             self.print(f"stage {number}/{rollout.stage_count}  {who}  {outcome}")
 
     def _print_summary(self, devices: Sequence[DeviceDeployment]) -> int:
@@ -192,7 +202,7 @@ class _ProgressPrinter:
             (("offline",), "to be updated on return"),
         ):
             if names := [device.device for device in devices if device.state in states]:
-                parts.append(f"{text}: {format_names(names)}")
+                parts.append(f"{text}: {_format_names(names)}")
         self.print("; ".join(parts))
         return int(any(device.state in _PROBLEM_STATES for device in devices))
 

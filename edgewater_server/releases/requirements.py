@@ -23,7 +23,7 @@ def list_requirements(dependencies: Iterable[str]) -> tuple[str, ...]:
 
     Raise RejectError if a dependency is invalid or names a URL.
     """
-    requirements = set()
+    requirements: set[str] = set()
     for text in dependencies:
         try:
             requirement = Requirement(text)

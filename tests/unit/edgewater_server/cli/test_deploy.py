@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from edgewater.cli.login_folder import get_login_folder
 from edgewater.cli.main import main
 from edgewater.errors import RetryError
 from edgewater_server.cli import rollout_progress
@@ -95,7 +96,10 @@ class FakeController:
         self.requests.append(request)
         return ChangeResult(revision=4, changed=self.changed, devices=self.devices)
 
-    roll_back = remove = configure
+    def roll_back(self, name, revision):
+        return replace(self.configure(name, revision), devices=[])
+
+    remove = configure
 
     def get_history(self, name):
         return [RevisionInfo(revision=4, at=0, user="anna", change="version 07aa", state="superseded", reason=HOSTILE)]
@@ -173,6 +177,19 @@ def test_deploy_does_not_wait_forever_for_devices_or_the_controller(run, control
     assert "The rollout is stored" in run("deploy boiler.py --to all", status=1)
     del controller.devices[0]
     assert "no device is connected" in run("deploy boiler.py --to all")
+    controller.devices.clear()
+    assert "check the targets" in run("deploy boiler.py --to typo")
+
+
+def test_terminal_gets_a_progress_line_without_the_controls_of_a_device(controller, capsys, monkeypatch) -> None:
+    downloading = make_status("running", "updating", OPEN)
+    downloading.devices[0] = replace(downloading.devices[0], detail=HOSTILE)
+    controller.statuses.insert(0, downloading)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert main(["deploy", "boiler.py", "--to", "all"]) == 0
+    shown = capsys.readouterr().out.split("\r\x1b[K")
+    assert shown[1].startswith(r"stage 1/1  pump-7: updating, KeyError\x1b[2J")
+    assert shown[1].isprintable()
 
 
 def test_dry_run_lists_devices_and_uploads_nothing(run, controller: FakeController) -> None:
@@ -202,8 +219,14 @@ def test_pins_are_those_of_the_targeted_devices_until_an_upgrade(run, controller
 
 
 def test_explicit_directory_never_falls_back_to_the_login(run, controller: FakeController) -> None:
-    controller.identity = client.get_login_folder()
+    controller.identity = get_login_folder()
     assert "no controller runs in typo" in run("deployments list --dir typo", status=1)
+
+
+def test_login_without_a_valid_token_says_how_to_get_one(run, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    assert "edgewater enroll user:NAME" in run("login", status=1)
+    assert "hunter" not in run("login 127.0.0.1:1#hunter2", status=1)
 
 
 @pytest.mark.parametrize("command", ["list", "status boiler", "history boiler"])
