@@ -11,7 +11,8 @@ sender then continues until every accepted batch is durable in the message log o
 ends the drain. On SIGUSR1, changed function files are reloaded while the functions of other files keep running.
 
 The syntax of each function file is checked before anything starts. If no source can be loaded, the agent exits, because
-the user must fix it. If some sources load, they run and the others are retried.
+the user must fix it. If some sources load, they run and the others are retried. An agent that accepts
+deployments (see `edge_agent/deployments/service.py`) keeps running even if nothing loads.
 
 Guarantees: see `edge_agent/spool/spool.py` and `edge_agent/uplink/send_window.py`. Messages are delivered to functions
 at most once (see `edge_agent/functions/supervisor.py`). The agent can be killed at any time and resumes from its spool.
@@ -19,6 +20,7 @@ at most once (see `edge_agent/functions/supervisor.py`). The agent can be killed
 
 from __future__ import annotations
 
+import functools
 import logging
 import random
 import secrets
@@ -26,7 +28,7 @@ import signal
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from edge_agent.calls.handler import CallHandler
 from edge_agent.clock.system_clock import LinuxClocks
@@ -63,6 +65,9 @@ from .systemd_notify import SystemdNotifier
 from .uplink.reconnect import ReconnectPolicy
 from .uplink.sender import Sender
 
+if TYPE_CHECKING:
+    from .deployments.service import DeploymentService
+
 __all__ = ["Agent"]
 
 BUILTINS = ("host",)
@@ -74,7 +79,7 @@ _STATUS_INTERVAL_S = 0.5
 log = logging.getLogger("edgewater.agent")
 
 
-def resolve_sources(files: Sequence[str], builtins: str) -> list[FunctionSource]:
+def resolve_sources(files: Sequence[str], builtins: str, *, default_to_host: bool = True) -> list[FunctionSource]:
     """Return the sources to run: the files in order, then the built-in functions. The default is `host`.
 
     Raise SettingsError for an unknown built-in function, and StopError for a file that is unreadable or does not
@@ -86,7 +91,7 @@ def resolve_sources(files: Sequence[str], builtins: str) -> list[FunctionSource]
             raise SettingsError(f"there is no built-in function {name}; known: {', '.join(BUILTINS)}")
     for file in files:
         check_syntax(Path(file))
-    if not files and not names:
+    if default_to_host and not files and not names:
         names = [BUILTINS[0]]
     return [FunctionSource(str(Path(file).resolve())) for file in files] + [
         FunctionSource(name, builtin=True) for name in names
@@ -108,7 +113,7 @@ class Agent:
         self._stream_names = StreamNameChecker(self.device, self._priorities)
         self._clock = SystemClock()
         self._connect = AgentConnectionFactory(settings, self.device)
-        sources = resolve_sources(files, settings.functions)
+        sources = resolve_sources(files, settings.functions, default_to_host=not settings.accept_deployments)
         rng = random.SystemRandom()
         self._identity = CertificateRenewer(Path(settings.identity), self._clock, rng) if settings.identity else None
         endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")
@@ -131,11 +136,12 @@ class Agent:
             self._clock,
             batch_rows=settings.batch_rows,
             flush_interval_s=settings.flush_interval_s,
-            want=lambda filters: self._calls.set_function_filters(filters),  # noqa: PLW0108 - there is no sender yet
+            want=functools.partial(self._set_topic_filters, "functions"),
             http=HttpSettings(
                 settings.http_host, settings.http_port, settings.http_body_bytes_max, settings.http_connections_max
             ),
             start=self._fork_server.start,
+            accepts_deployments=settings.accept_deployments,
             config=parse_function_config(settings.function_config),
         )
         self.sender = Sender(
@@ -145,12 +151,14 @@ class Agent:
             connect=self._connect,
             clock=self._clock,
             answer=self._supervisor.acknowledge_batch,
-            subscribed=self._supervisor.on_subscription_result,
+            subscribed=self._on_subscription_result,
             commit_interval_s=settings.spool_commit_interval_s,
             clock_keeper=create_clock_corrector(self._spool, LinuxClocks(), settings.clock_wait_s),
         )
         self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
-        self._connect.on_message = self._calls.on_message
+        self._connect.on_message = self._on_message
+        self._topic_filters: dict[str, tuple[str, ...]] = {}
+        self._deployments = self._create_deployment_service() if settings.accept_deployments else None
         self._source_hashes = {source: _hash_source(source) for source in sources if not source.builtin}
         self._renew = False
         self._status = StatusFile(settings.run_dir or None, f"agent-{self.device}")
@@ -158,6 +166,30 @@ class Agent:
         self._notifier = SystemdNotifier()
         self._sender_iterations = 0
         self._stop_signal_count = 0
+
+    def _create_deployment_service(self) -> DeploymentService:
+        # A device that has not opted in pays nothing for deployments.
+        from .deployments.link import ControllerLink
+        from .deployments.service import DeploymentService
+
+        link = ControllerLink(self.device, self.sender, functools.partial(self._set_topic_filters, "deployments"))
+        return DeploymentService(self._settings, self._supervisor, link, self._clock)
+
+    def _set_topic_filters(self, owner: str, filters: tuple[str, ...]) -> None:
+        self._topic_filters[owner] = filters
+        self._calls.set_function_filters(sum(self._topic_filters.values(), ()))
+
+    def _on_message(self, topic: str, payload: bytes, retained: bool, filters: tuple[str, ...]) -> None:
+        if self._deployments is not None and topic == self._deployments.link.topic:
+            self._deployments.on_message(payload)
+        else:
+            self._calls.on_message(topic, payload, retained, filters)
+
+    def _on_subscription_result(self, topic_filter: str, refused: str) -> None:
+        if self._deployments is not None and topic_filter == self._deployments.link.topic:
+            self._deployments.on_subscription_result(refused)
+        else:
+            self._supervisor.on_subscription_result(topic_filter, refused)
 
     def _submit(self, token: BatchToken, function: str, version: bytes, batch: FunctionBatch) -> None:
         new_batch = NewBatch(
@@ -222,6 +254,8 @@ class Agent:
                 max(0.0, min(self._status_at_s - self._clock.monotonic_s(), self._calls.time_to_next_deadline_s))
             )
             self._calls.dispatch()
+            if self._deployments is not None and state == "running":
+                self._deployments.poll()
             if self._supervisor.all_functions_stopped:
                 self._fork_server.close()
             if self._supervisor.fatal_load_error:
@@ -276,7 +310,10 @@ class Agent:
 
     def _write_status(self, state: str) -> None:
         certificate_problem = "" if self._identity is None else self._identity.problem
-        self.sender.health_reporter.other_problem = certificate_problem or self._supervisor.problem
+        deployment_problem = "" if self._deployments is None else self._deployments.problem
+        self.sender.health_reporter.other_problem = (
+            certificate_problem or self._supervisor.problem or deployment_problem
+        )
         self._status.write(**self.get_status_fields(state))
 
     def get_status_fields(self, state: str) -> dict[str, Any]:
@@ -318,6 +355,7 @@ class Agent:
                 (function.name, function.declaration) for function in self._supervisor.functions
             ),
             **self._get_identity_fields(),
+            **({} if self._deployments is None else {"deployments": self._deployments.get_status_fields()}),
         }
 
     def _get_identity_fields(self) -> dict[str, Any]:

@@ -129,6 +129,12 @@ class AgentSettings:
     weight: float = setting(
         1.0, help="this device's share of calls under the weighted and hash strategies", minimum=0, maximum=1000
     )
+    accept_deployments: bool = setting(
+        False, help="run the functions that `edgewater deploy` sends; needs a certificate from Edgewater's CA"
+    )
+    deployments_identity: str = setting(
+        "", help="folder with the certificate for deployments, if the broker uses another login; empty: identity"
+    )
     drain_timeout_s: float = setting(
         0.0,
         help="after SIGTERM, keep sending for this long; the exit status is 3 if batches remain",
@@ -218,6 +224,11 @@ def validate_agent_settings(settings: AgentSettings) -> Mapping[str, int]:
         check_device(resolve_device_name(settings))
     except RejectError as error:
         raise SettingsError(f"device: {error}") from None
+    if settings.accept_deployments and not (settings.identity or settings.deployments_identity):
+        raise SettingsError(
+            "accept_deployments needs a certificate, with which the device checks who deploys; use --join, or run "
+            "`edgewater agent enroll` and set identity or deployments_identity"
+        )
     if settings.spool_bytes_max < 2 * settings.unacked_bytes_max:
         raise SettingsError(
             f"spool_bytes_max is {settings.spool_bytes_max}, less than twice unacked_bytes_max "

@@ -99,9 +99,9 @@ class Downloader:
                 self._changed.notify()
 
     def on_connected(self) -> None:
-        """Repeat the open request now, because its reply was lost with the previous connection."""
+        """Repeat the open request now, because its reply was lost with the old connection. Measure the link anew."""
         with self._changed:
-            self._reconnected = True
+            self._reconnected, self._pacer = True, ChunkPacer()
             self._changed.notify()
 
     def interrupt(self, interrupted: bool = True) -> None:

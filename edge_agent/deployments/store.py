@@ -72,11 +72,11 @@ class ReleaseStore:
         self._unfinished = folder / "unfinished"
 
     def find(self, release: Blob) -> InstalledRelease | None:
-        """Return the release if it is installed for this platform."""
+        """Return the release if it is installed for this platform. Otherwise `install()` finds out why not."""
         try:
             manifest = self._read_manifest(release)
             installed = self._locate(release, manifest, select_wheels(manifest, self._platform))
-        except (FileNotFoundError, RejectError):
+        except (OSError, RejectError):
             return None
         complete = installed.path.is_file() and (installed.packages is None or installed.packages.is_dir())
         return installed if complete else None

@@ -1,0 +1,213 @@
+"""The agent's entry point to deployments: accept signed states from the controller, and report to it.
+
+    network thread -> on_message() -> worker (openssl) -> reconciler -> workers (disk, downloads) and the supervisor
+
+The main thread calls `poll()` whenever it wakes, which is at least twice a second. Deployments add no timer and no
+thread of their own while nothing changes.
+
+Guarantees: a desired state takes effect only if it is signed for this device and its present nonce. The nonce changes
+at each start, after each accepted state and every NONCE_LIFE_S.
+
+Limits: reports are at least REPORT_GAP_S apart, and one signature is checked at a time.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import random
+import secrets
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from edge_agent.enrollment.renewal import CertificateRenewer
+from edge_agent.functions.supervisor import FunctionSupervisor
+from edge_agent.settings import AgentSettings, resolve_device_name
+from edgewater.errors import DecodeError, EdgewaterError, SettingsError, quote_value
+from edgewater.protocol import deployments as protocol
+from edgewater.protocol.deployments import DeploymentReport, Report, ReportRequest, SignedState
+from edgewater.system.clock import Clock
+from edgewater.tls.identity import read_certificate_info
+from edgewater.tls.identity_files import CERTIFICATE
+
+from .device_platform import detect_platform
+from .downloads import Downloader
+from .installer import ReleaseInstaller
+from .link import ControllerLink
+from .reconciler import Assignment, Reconciler, clip_text
+from .signatures import decrypt_secrets, verify_state
+from .state import Revision
+from .store import ReleaseStore
+from .worker import Worker
+
+__all__ = ["DeploymentService"]
+
+STORE_FOLDER = "deployments"
+"""The folder of the state and the releases, inside the spool's folder."""
+NONCE_LIFE_S = 600.0
+REPORT_GAP_S = 1.0
+PROGRESS_INTERVAL_S = 10.0
+_STEP_S = 0.25
+_SETTLED_STEP_S = 5.0
+
+log = logging.getLogger("edgewater.deployments")
+
+
+class DeploymentService:
+    """The deployments of one agent. Unless noted otherwise, call the methods from the main thread."""
+
+    def __init__(
+        self, settings: AgentSettings, supervisor: FunctionSupervisor, link: ControllerLink, clock: Clock
+    ) -> None:
+        """Deploy the stored revisions. Raise StopError if the device has no certificate or the state is unreadable."""
+        self.link = link
+        self._device = resolve_device_name(settings)
+        self._identity = Path(settings.deployments_identity or settings.identity)
+        self._renewer = self._create_renewer(settings, clock)
+        self._wake = supervisor.wake
+        self._clock = clock
+        self._platform = detect_platform()
+        self._downloader = Downloader(link.send, clock)
+        self._verifier = Worker(self._wake)
+        folder = settings.dir.absolute() / STORE_FOLDER
+        installer = ReleaseInstaller(ReleaseStore(folder, self._platform), self._downloader, Worker(self._wake), clock)
+        self._reconciler = Reconciler(folder, supervisor, installer, Worker(self._wake), clock)
+        self._change_nonce()
+        self._incoming: SignedState | None = None
+        self._reported: object = None
+        self._reported_at_s = self._step_at_s = float("-inf")
+        self._deployments: tuple[DeploymentReport, ...] = self._reconciler.describe()
+
+    def _create_renewer(self, settings: AgentSettings, clock: Clock) -> CertificateRenewer | None:
+        """Return a renewer for a certificate that only deployments use. The agent renews its own."""
+        if self._identity == Path(settings.identity):
+            return None
+        name = read_certificate_info(self._identity).name
+        if name != self._device:
+            raise SettingsError(
+                f"this device is {quote_value(self._device)}, but the certificate in deployments_identity is for "
+                f"{quote_value(name)}; set device to that name, or enroll under the device's name"
+            )
+        return CertificateRenewer(self._identity, clock, random.SystemRandom())
+
+    # -- from other threads ------------------------------------------------------------------------------------
+
+    def on_message(self, payload: bytes) -> None:
+        """Take a message from the controller. The network thread calls this."""
+        self.link.has_worked = True
+        try:
+            message = protocol.decode_from_controller(payload)
+        except DecodeError as error:
+            log.debug("%s", error)  # A newer controller may know more kinds of messages.
+            return
+        if isinstance(message, SignedState) and message.nonce == self._nonce:
+            self._incoming = message
+            self._wake()
+        elif isinstance(message, SignedState | ReportRequest):
+            self._request_report()
+        else:
+            self._downloader.on_reply(message)
+
+    def on_subscription_result(self, refused: str) -> None:
+        """Report on each new connection. The sender's thread calls this."""
+        self.link.on_subscription_result(refused)
+        self._downloader.on_connected()
+        self._request_report()
+
+    def _request_report(self) -> None:
+        self._report_requested = True
+        self._wake()
+
+    # -- from the main thread ----------------------------------------------------------------------------------
+
+    def poll(self) -> None:
+        """Do what is due. This does not block."""
+        now_s = self._clock.monotonic_s()
+        self.link.poll(now_s)
+        has_news = self._verifier.finish() | self._reconciler.finish_jobs()
+        if self._incoming is not None and not self._verifier.busy:
+            signed, self._incoming = self._incoming, None
+            if signed.nonce == self._nonce:
+                self._verifier.start(functools.partial(self._open_state, signed), self._accept, self._refuse)
+        if not (has_news or self._report_requested or now_s >= self._step_at_s):
+            return
+        if self._renewer is not None:
+            self._renewer.poll(self.link.connected)
+        self._reconciler.step(self.link.connected)
+        # What is reported must survive a power cut, and the nonce must outlast the report.
+        if not (self._reconciler.is_saving or self._verifier.busy):
+            self._deployments = self._reconciler.describe()
+            self._report_if_due(now_s)
+        self._step_at_s = now_s + (_SETTLED_STEP_S if self._reconciler.is_settled else _STEP_S)
+
+    def _open_state(self, signed: SignedState) -> tuple[str, dict[str, Assignment | None]]:
+        """Verify a state and decrypt its secrets. This runs in a worker."""
+        state = verify_state(signed, self._device, signed.nonce, self._identity)
+        assignments: dict[str, Assignment | None] = dict.fromkeys(entry.name for entry in state.deployments)
+        for entry in state.deployments:
+            if entry.release is not None:
+                # The values must be the same after they have been saved as JSON.
+                config = msgspec.json.decode(msgspec.json.encode(entry.config), type=dict[str, Any])
+                decrypted = decrypt_secrets(entry.secrets, self._identity)
+                revision = Revision(entry.revision, entry.release, config, decrypted, entry.attempt)
+                assignments[entry.name] = Assignment(revision, entry.trial)
+        return state.id, assignments
+
+    def _accept(self, opened: tuple[str, dict[str, Assignment | None]]) -> None:
+        self._change_nonce()
+        self._reconciler.accept(*opened)
+
+    def _refuse(self, error: EdgewaterError) -> None:
+        refusal = f"the desired state is refused: {error}"
+        if refusal != self._refusal:
+            log.warning("%s", refusal)
+        self._refusal = refusal
+
+    def _change_nonce(self) -> None:
+        """Choose and report a new nonce. If a state that was refused is still desired, it comes again."""
+        self._refusal, self._report_requested = "", True
+        self._nonce = secrets.token_bytes(protocol.NONCE_BYTES)
+        self._nonce_expires_at_s = self._clock.monotonic_s() + NONCE_LIFE_S
+
+    def _report_if_due(self, now_s: float) -> None:
+        if now_s >= self._nonce_expires_at_s:
+            self._change_nonce()
+        problem = clip_text(self._refusal or self._reconciler.problem)
+        # Counters change all the time, so they wait for the interval.
+        essentials = [problem] + [
+            (item.name, item.revision, item.state, item.version, item.reason, item.strikes)
+            for item in self._deployments
+        ]
+        in_progress = any(item.state in (protocol.DOWNLOADING, protocol.TRIAL) for item in self._deployments)
+        interval_s = PROGRESS_INTERVAL_S if in_progress else protocol.REPORT_INTERVAL_S
+        self._report_requested |= essentials != self._reported or now_s >= self._reported_at_s + interval_s
+        if self._report_requested and now_s >= self._reported_at_s + REPORT_GAP_S:
+            self._report_requested, self._reported, self._reported_at_s = False, essentials, now_s
+            state_id = self._reconciler.state.id
+            self.link.send(
+                Report(self._nonce, self._platform, state_id, self._deployments, self._read_certificate(), problem)
+            )
+
+    def _read_certificate(self) -> str:
+        try:
+            return (self._identity / CERTIFICATE).read_text("ascii", "replace")
+        except OSError as error:
+            log.warning("cannot read the certificate in %s: %s", self._identity, error.strerror)
+            return ""
+
+    @property
+    def problem(self) -> str:
+        """Why deployments do not reach this device, or ""."""
+        certificate_problem = "" if self._renewer is None else self._renewer.problem
+        return self.link.problem or self._refusal or self._reconciler.problem or certificate_problem
+
+    def get_status_fields(self) -> dict[str, Any]:
+        """Return the entry `deployments` of the agent's status file."""
+        fields = ("name", "revision", "state", "current_revision", "version", "reason")
+        return {
+            "problem": self.problem,
+            "state_id": self._reconciler.state.id,
+            "deployments": [{field: getattr(item, field) for field in fields} for item in self._deployments],
+        }

@@ -1,0 +1,165 @@
+"""The record of a device's deployments, and the file `state.json` that holds it.
+
+Guarantees: the file is replaced atomically and durably. It contains secrets, so only its owner can read it.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from edgewater.errors import StopError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.deployments import Counters, TrialOptions
+from edgewater.protocol.releases import Blob, DeploymentName
+from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.durable_folders import make_folder
+
+from .baseline import Baseline
+from .trial import Trial
+
+__all__ = ["STATE_FILE", "Deployment", "DeviceState", "Revision", "read_state", "write_state"]
+
+STATE_FILE = "state.json"
+STATE_FORMAT = 1
+
+log = logging.getLogger("edgewater.deployments")
+
+
+class Revision(msgspec.Struct, frozen=True):
+    """A revision as this device runs it, with its secrets decrypted."""
+
+    number: int
+    release: Blob
+    config: dict[str, Any] = {}
+    secrets: dict[str, str] = {}
+    attempt: int = 0
+
+    def __repr__(self) -> str:
+        return f"<revision {self.number} of release {self.release.digest[:16]}>"
+
+    def has_same_content(self, other: Revision | None) -> bool:
+        """Return True if a function could not tell the two revisions apart."""
+        return other is not None and _encode_content(self) == _encode_content(other)
+
+
+def _encode_content(revision: Revision) -> bytes:
+    # In JSON, unlike in Python, 1 differs from true.
+    return msgspec.json.encode((revision.release, revision.config, revision.secrets), order="sorted")
+
+
+class Deployment(msgspec.Struct, omit_defaults=True):
+    """The revisions of one deployment. It has a current revision, a candidate, or both.
+
+    Attributes:
+        current: The last revision that passed.
+        previous: The release before that of `current`. It is kept so that a rollback needs no download.
+        candidate: The desired revision, until it passes. One that has failed stays here, so it is not tried again.
+        options: How the candidate is judged.
+        trial: The candidate's trial, from the moment at which its release is installed.
+        baseline: The recent calls of `current`.
+        before: The baseline that `current` was compared with.
+    """
+
+    current: Revision | None = None
+    previous: Blob | None = None
+    candidate: Revision | None = None
+    options: TrialOptions | None = None
+    trial: Trial | None = None
+    baseline: Baseline = msgspec.field(default_factory=Baseline)
+    before: Counters = Counters()
+
+    def __post_init__(self) -> None:
+        if self.candidate is None and (self.current is None or self.trial is not None):
+            raise ValueError("a deployment without a candidate must have a current revision and no trial")
+
+    @property
+    def verdict(self) -> str:
+        """The result of the candidate's trial, or "" if there is none."""
+        return "" if self.trial is None else self.trial.verdict
+
+    @property
+    def releases(self) -> set[Blob]:
+        """The releases that must stay on disk."""
+        kept = {revision.release for revision in (self.current, self.candidate) if revision is not None}
+        return kept if self.previous is None else kept | {self.previous}
+
+    def assign(self, revision: Revision, options: TrialOptions | None) -> None:
+        """Make `revision` the desired one. A trial of the same content continues, and is not repeated unless asked."""
+        if revision.has_same_content(self.current):
+            self.current, self.candidate, self.options, self.trial = revision, None, None, None
+            return
+        old = self.candidate
+        if old is None or not revision.has_same_content(old):
+            keeps_trial = False
+        elif self.verdict:
+            keeps_trial = (revision.number, revision.attempt) == (old.number, old.attempt)
+        else:
+            keeps_trial = options == self.options
+        self.candidate, self.options = revision, options
+        if not keeps_trial:
+            self.trial = None
+
+    def start_trial(self) -> None:
+        """Start the trial of a candidate whose release is installed."""
+        self.trial = Trial(self.options, None if self.current is None else self.baseline.period)
+
+    def promote_candidate(self) -> None:
+        """Make a candidate that has passed the current revision."""
+        assert self.candidate is not None, "a trial is about a candidate"
+        assert self.trial is not None, "a candidate passes through a trial"
+        if self.current is not None and self.current.release != self.candidate.release:
+            self.previous = self.current.release
+        self.before = Counters() if self.trial.before is None else self.trial.before.totals
+        self.baseline = self.trial.create_baseline()
+        self.current, self.candidate, self.options, self.trial = self.candidate, None, None, None
+
+
+class DeviceState(msgspec.Struct):
+    """The content of `state.json`. `id` is that of the last desired state that the device has accepted."""
+
+    format: int = STATE_FORMAT
+    id: str = ""
+    deployments: dict[DeploymentName, Deployment] = {}
+
+    @property
+    def releases(self) -> set[Blob]:
+        """The releases that must stay on disk."""
+        return {release for deployment in self.deployments.values() for release in deployment.releases}
+
+
+class _Format(msgspec.Struct):
+    format: int
+
+
+def read_state(folder: Path) -> DeviceState:
+    """Read the state. A missing or damaged file gives an empty state, which the controller fills again.
+
+    Raise StopError if the file cannot be read or has a newer format.
+    """
+    path = folder / STATE_FILE
+    try:
+        data = path.read_bytes()
+        found = msgspec.json.decode(data, type=_Format).format
+        if found > STATE_FORMAT:
+            raise StopError(f"{path} has format {found}, this program knows {STATE_FORMAT}; upgrade the agent")
+        return msgspec.json.decode(data, type=DeviceState)
+    except FileNotFoundError:
+        return DeviceState()
+    except OSError as error:
+        raise StopError(f"cannot read {path}: {error.strerror}; check its owner and the disk") from None
+    except DECODE_ERRORS as error:
+        log.error("%s is damaged (%s); deployments start again when the controller is reached", path, error)
+        return DeviceState()
+
+
+def write_state(folder: Path, data: bytes) -> None:
+    """Replace the file with a DeviceState in JSON. Raise OSError on failure."""
+    make_folder(folder)
+    folder.chmod(0o700)
+    temporary = folder / f"{STATE_FILE}.new"
+    with open_replacement(folder / STATE_FILE, Sync.FILE_AND_FOLDER, mode=0o600, temporary=temporary) as file:
+        file.write(data)

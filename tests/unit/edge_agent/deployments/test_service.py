@@ -1,0 +1,194 @@
+"""Which desired states a device accepts, with the real openssl, and when it reports."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+import pytest
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from edge_agent.deployments.service import NONCE_LIFE_S, DeploymentService
+from edge_agent.settings import AgentSettings, validate_agent_settings
+from edgewater.errors import SettingsError
+from edgewater.protocol import deployments as protocol
+from edgewater.protocol.deployments import ChunkRequest, DesiredDeployment, DesiredState, Report, SignedState
+from edgewater.system.clock import ManualClock
+from tests.kit.deployed_device import NAME, PlayedSupervisor, ReleaseServer
+from tests.kit.identities import DAY_S, TestedAuthority
+from tests.kit.required import requires
+from tests.kit.wait import until
+
+
+class World:
+    """A device, and the link and controller that the test plays for it."""
+
+    connected = True
+    problem = ""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.ca = TestedAuthority(folder, int(time.time()) - 2 * DAY_S)
+        self.controller = self.ca.identity(folder / "controller", "service:controller")
+        self.identity = self.ca.identity(folder / "identity", "pump-7")
+        self.files = ReleaseServer()
+        self.clock = ManualClock()
+        self.supervisor = PlayedSupervisor(self.clock)
+        self.reports: list[Report] = []
+        self.service = self.start(identity=str(self.identity))
+        self.service.poll()
+
+    def start(self, **settings: Any) -> DeploymentService:
+        all_settings = AgentSettings(dir=self.folder, accept_deployments=True, **settings)
+        return DeploymentService(all_settings, cast("Any", self.supervisor), cast("Any", self), self.clock)
+
+    def poll(self, now_s: float) -> None:
+        """The link has nothing to do."""
+
+    def send(self, message: Report | ChunkRequest) -> None:
+        decoded = protocol.decode_from_device(protocol.encode(message))
+        if isinstance(decoded, Report):
+            self.reports.append(decoded)
+        else:
+            self.service.on_message(protocol.encode(self.files.answer(decoded)))
+
+    def sign(self, signer: Path | None = None, device: str = "pump-7", **fields: Any) -> SignedState:
+        signer = signer or self.controller
+        entry = DesiredDeployment(NAME, 1, self.files.add_release({"boiler.py": b"# good"}), **fields)
+        state, nonce = protocol.encode(DesiredState("one", (entry,))), self.reports[-1].nonce
+        key = load_pem_private_key((signer / "key.pem").read_bytes(), None)
+        assert isinstance(key, ec.EllipticCurvePrivateKey)
+        signature = key.sign(protocol.bytes_to_sign(device, nonce, state), ec.ECDSA(hashes.SHA256()))
+        return SignedState(nonce, state, signature, (signer / "certificate.pem").read_text())
+
+    def step(self, seconds: float = 1) -> Report:
+        self.clock.advance(seconds)
+        self.service.poll()
+        return self.reports[-1]
+
+    def deliver(self, signed: SignedState) -> Report:
+        """Return the first report that shows a problem or a running deployment."""
+        self.service.on_message(protocol.encode(signed))
+        until(lambda: self.step().problem or any(item.verdict for item in self.reports[-1].deployments))
+        return self.reports[-1]
+
+    def assert_refused(self, signed: SignedState, reason: str) -> None:
+        report = self.deliver(signed)
+        assert reason in report.problem
+        assert self.service.get_status_fields() == {"problem": report.problem, "state_id": "", "deployments": []}
+        assert not self.supervisor.started
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> World:
+    requires("openssl")
+    return World(tmp_path)
+
+
+def encrypt(secrets: dict[str, str], identity: Path) -> bytes:
+    command = ["openssl", "cms", "-encrypt", "-binary", "-aes256", "-outform", "DER", str(identity / "certificate.pem")]
+    return subprocess.run(command, input=protocol.encode_secrets(secrets), capture_output=True, check=True).stdout
+
+
+def test_signed_state_runs_with_its_configuration_and_secrets(world: World) -> None:
+    assert world.reports[0].certificate == (world.identity / "certificate.pem").read_text()
+    report = world.deliver(world.sign(config={"limit": 85}, secrets=encrypt({"key": "hunter2"}, world.identity)))
+    assert (report.state_id, report.problem, report.deployments[0].state) == ("one", "", "running")
+    source = world.supervisor.sources[NAME]
+    assert (source.config, source.secrets) == ({"limit": 85}, {"key": "hunter2"})
+    assert "hunter2" not in repr((world.reports, world.service.get_status_fields()))
+
+
+def test_altered_state_is_refused(world: World) -> None:
+    signed = world.sign(config={"mode": "safe"})
+    altered = msgspec.structs.replace(signed, state=signed.state.replace(b"safe", b"evil"))
+    world.assert_refused(altered, "its signature does not match")
+
+
+def test_state_for_another_device_is_refused(world: World) -> None:
+    world.assert_refused(world.sign(device="pump-8"), "its signature does not match")
+
+
+def test_state_of_an_earlier_run_is_refused_even_if_it_claims_the_new_nonce(world: World) -> None:
+    signed = world.sign()
+    world.service = world.start(identity=str(world.identity))
+    world.assert_refused(msgspec.structs.replace(signed, nonce=world.step().nonce), "its signature does not match")
+
+
+def test_replayed_state_only_causes_a_report(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    signed = world.sign()
+    nonce = world.deliver(signed).nonce
+    count = len(world.reports)
+    monkeypatch.setattr("edge_agent.deployments.worker.Worker.start", lambda *_: pytest.fail("it was looked at"))
+    world.service.on_message(protocol.encode(signed))
+    assert (world.step().nonce, len(world.reports)) == (nonce, count + 1)
+    assert nonce != signed.nonce
+
+
+@pytest.mark.parametrize("name", ["pump-8", "service:mqtt", "user:anna"])
+def test_other_holder_of_a_certificate_cannot_sign(world: World, name: str) -> None:
+    signer = world.ca.identity(world.folder / "other", name)
+    world.assert_refused(world.sign(signer), f"it is signed by '{name}', not by service:controller")
+
+
+def test_controllers_certificate_does_not_vouch_for_a_key_that_follows_it(world: World) -> None:
+    signed = world.sign(world.identity)
+    both = (world.controller / "certificate.pem").read_text() + signed.certificate
+    world.assert_refused(msgspec.structs.replace(signed, certificate=both), "its signature does not match")
+
+
+def test_foreign_signer_is_refused_even_if_the_system_trusts_it(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    foreign = TestedAuthority(world.folder / "foreign", world.ca.now_s)
+    signer = foreign.identity(world.folder / "other", "service:controller")
+    system = world.folder / "system"
+    system.mkdir()
+    (system / "ca.pem").write_text(foreign.authority.authorities)
+    subprocess.run(["openssl", "rehash", str(system)], check=True, capture_output=True)
+    (world.identity / "revoked.pem").unlink()  # The missing revocation list would refuse the signer too.
+    monkeypatch.setenv("SSL_CERT_DIR", str(system))
+    monkeypatch.setenv("SSL_CERT_FILE", str(signer / "authorities.pem"))
+    world.assert_refused(world.sign(signer), "not trusted: unable to get local issuer certificate")
+
+
+def test_revoked_signer_is_refused(world: World) -> None:
+    world.ca.authority.revoke("service:controller", world.ca.now_s)
+    (world.identity / "revoked.pem").write_text(world.ca.authority.revoked)
+    world.assert_refused(world.sign(), "not trusted: certificate revoked")
+
+
+def test_expired_signer_is_refused(world: World) -> None:
+    world.ca.now_s -= 100 * DAY_S
+    world.assert_refused(world.sign(world.ca.identity(world.folder / "old", "service:controller")), "has expired")
+
+
+def test_secrets_for_another_key_are_refused(world: World) -> None:
+    world.assert_refused(world.sign(secrets=encrypt({"key": "x"}, world.controller)), "cannot be decrypted")
+
+
+def test_idle_device_reports_once_a_minute_and_changes_its_nonce(world: World) -> None:
+    world.service.on_message(b"\xc1 not a message")
+    for _ in range(int(NONCE_LIFE_S) - 1):
+        world.step()
+    assert (len(world.reports), len({report.nonce for report in world.reports})) == (10, 1)
+    assert world.step().nonce != world.reports[0].nonce
+
+
+def test_requests_for_reports_are_answered_once_a_second(world: World) -> None:
+    for _ in range(16):
+        world.service.on_message(protocol.encode(protocol.ReportRequest()))
+        world.step(0.125)
+    assert len(world.reports) == 1 + 2
+
+
+def test_deployments_need_a_certificate_with_the_devices_name(world: World) -> None:
+    with pytest.raises(SettingsError, match="accept_deployments needs a certificate"):
+        validate_agent_settings(AgentSettings(accept_deployments=True))
+    with pytest.raises(SettingsError, match=r"this device is 'pump-8', but the certificate .* is for 'pump-7'"):
+        world.start(device="pump-8", deployments_identity=str(world.identity))
+    world.service = world.start(device="pump-7", deployments_identity=str(world.identity))
+    assert world.step().certificate == world.reports[0].certificate
