@@ -1,11 +1,14 @@
 """Run the user's functions on a device, each in its own process.
 
-- `api.py` has the decorators that a function file imports, and `host.py` is the built-in function.
+- `api.py` has the decorators that a function file imports, and `function_config.py` its `config`. `host.py` is the
+  built-in function.
 - `loader.py` loads a file, and `invocation.py` calls one function. `readings_collector.py`, `table_collector.py` and
   `value_conversion.py` turn return values into batches. `edge_agent/testing.py` uses these modules too.
 - `child_main.py` is the main loop of a function's process, which `fork_server.py` forks.
 - `supervisor.py` and `process_handle.py` are the agent's side of those processes. `mailbox.py` queues their input, and
   `ipc_messages.py` defines the protocol between the two sides.
+- `admission.py` connects a loaded function to its trigger, and `reloads.py` replaces a file's processes.
+- `deployed_sources.py` and `source_table.py` run deployments, and `output_capture.py` collects what they print.
 - The `http_*.py` modules serve WSGI apps.
 
 Guarantees: a function's process buffers rows only briefly. Rows are durable only once the spool has accepted them.

@@ -200,6 +200,18 @@ class FunctionProcess:
         """The counters of a deployed function that has loaded at least once."""
         return self.deployed.counters[self.name] if self.deployed is not None and self.version else None
 
+    def create_sibling(self, name: str) -> FunctionProcess:
+        """Return the handle for another function of the same file."""
+        return FunctionProcess(
+            self.source,
+            name,
+            self.batch_rows,
+            self.flush_interval_s,
+            self.start_process,
+            self.deployed,
+            self.local_config,
+        )
+
     def start(self, now_s: float, on_output: Callable[[str, list[str]], None]) -> socket.socket:
         """Start the process, and return the socket to poll. `output` must be polled too if it is set."""
         self.process, self.connection = self.start_process()

@@ -1,9 +1,9 @@
 """Start, monitor and restart the function processes, using one selector in the agent's main thread.
 
 Each source (a file or a built-in module) is first started without a function name. That process reports which functions
-the source declares and runs the first one. One more process is then started for each other function. MQTT messages and
-accepted batches reach the functions that subscribe to them through `mailbox.py`. `reloads.py` describes how a file is
-reloaded, and `source_table.py` how a deployment takes its place.
+the source declares and runs the first one. One more process is then started for each other function (`admission.py`).
+MQTT messages and accepted batches reach the functions that subscribe to them through `mailbox.py`. `reloads.py`
+describes how a file is reloaded, and `source_table.py` how a deployment takes its place.
 
 Guarantees: each batch is passed to `submit`, and acknowledged to its process when `acknowledge_batch()` is called.
 While the spool is full, each function blocks with its last batches, which are lost if the agent stops. Inputs are
@@ -25,13 +25,12 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from edgewater.errors import DecodeError, RejectError, StopError
+from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import Reply
 from edgewater.system.clock import Clock
 
-from .api import FunctionDeclaration
-from .cycle_check import describe_cycle
-from .deployed_sources import DeployedRun, DeployedSource, DeploymentStatus
+from .admission import FunctionAdmission, SetTopicFilters
+from .deployed_sources import DeployedSource, DeploymentStatus
 from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
 from .ipc_messages import (
@@ -39,7 +38,6 @@ from .ipc_messages import (
     FromFunction,
     FunctionBatch,
     FunctionFailure,
-    Listen,
     Loaded,
     Stopped,
     StreamInput,
@@ -52,11 +50,9 @@ from .output_capture import OutputCapture
 from .process_handle import FunctionProcess, FunctionSource, ProcessFactory, start_process
 from .reloads import ReloadCoordinator
 from .source_table import SourceTable
-from .topic_filter import check_filter
 
-__all__ = ["FUNCTIONS_MAX", "BatchToken", "FunctionSource", "FunctionSupervisor", "SetTopicFilters", "SubmitBatch"]
+__all__ = ["BatchToken", "FunctionSource", "FunctionSupervisor", "SubmitBatch"]
 
-FUNCTIONS_MAX = 64
 STOP_TIMEOUT_S = 2.0
 LOAD_TIMEOUT_S = 120.0
 
@@ -77,8 +73,6 @@ class BatchToken(NamedTuple):
 
 SubmitBatch = Callable[[BatchToken, str, bytes, FunctionBatch], None]
 """Receives the token for the acknowledgement, the function's name, its version and the batch."""
-SetTopicFilters = Callable[[tuple[str, ...]], None]
-"""Receives all topic filters of the functions whenever they change. It is called in the main thread."""
 
 
 def _ignore_topic_filters(_filters: tuple[str, ...]) -> None:
@@ -113,7 +107,6 @@ class FunctionSupervisor:
         self._clock = clock
         self._batch_rows = batch_rows
         self._flush_interval_s = flush_interval_s
-        self._set_topic_filters = want
         self._start = start
         self._mailboxes = MailboxRegistry()
         self._ports = HttpPorts(http or HttpSettings(), [source.path for source in sources if not source.builtin])
@@ -136,11 +129,23 @@ class FunctionSupervisor:
         self.on_reply: Callable[[Reply], None] = lambda _reply: None
         self.on_output: Callable[[str, list[str]], None] = lambda _function, _lines: None
         """Receives the lines that a deployed function has printed, with its secrets masked."""
-        self.functions = [self._create_function(source, "", None) for source in sources]
+        self.functions = [self._create_first_function(source) for source in sources]
+        self._admission = FunctionAdmission(
+            self.functions,
+            clock,
+            mailboxes=self._mailboxes,
+            ports=self._ports,
+            reloads=self._reloads,
+            losses=self.losses,
+            set_topic_filters=want,
+            resubscribe=lambda topic_filter: self.resubscribe(topic_filter),  # noqa: PLW0108 - it is set later
+            accepts_deployments=accepts_deployments,
+        )
 
-    def _create_function(self, source: FunctionSource, name: str, deployed: DeployedRun | None) -> FunctionProcess:
+    def _create_first_function(self, source: FunctionSource) -> FunctionProcess:
+        deployed = self._sources.get_run(source)
         return FunctionProcess(
-            source, name, self._batch_rows, self._flush_interval_s, self._start, deployed, self._config
+            source, "", self._batch_rows, self._flush_interval_s, self._start, deployed, self._config
         )
 
     # -- from other threads ------------------------------------------------------------------------------------
@@ -204,7 +209,7 @@ class FunctionSupervisor:
             if batch is not None and not refused:
                 self._mailboxes.route_rows(StreamInput(batch.stream, batch.rows, batch.body))
         while self._subscription_results:
-            self._apply_subscription_result(*self._subscription_results.popleft())
+            self._admission.apply_subscription_result(*self._subscription_results.popleft())
         if not self._stopping:
             for source in self._reloads.advance(self.functions, self._clock.monotonic_s()):
                 self._replace_functions(source)
@@ -214,11 +219,11 @@ class FunctionSupervisor:
 
     def _replace_functions(self, source: FunctionSource) -> None:
         """Replace the functions of a source, which have no processes, with the code that should run now."""
-        self.functions = [function for function in self.functions if function.source != source]
+        self.functions[:] = [function for function in self.functions if function.source != source]
         if self._sources.should_run(source):
-            self.functions.append(self._create_function(source, "", self._sources.get_run(source)))
+            self.functions.append(self._create_first_function(source))
         else:
-            self._finish_reload(source, wait_for_others=False)
+            self._admission.finish_reload(source)
         self.wake()
 
     def _start_and_kill(self, now_s: float) -> None:
@@ -282,15 +287,6 @@ class FunctionSupervisor:
             if self._selector.get_key(function.connection).events != events:
                 self._selector.modify(function.connection, events, function)
 
-    def _apply_subscription_result(self, topic_filter: str, refused: str) -> None:
-        for function in self.functions:
-            if function.declaration is not None and function.declaration.topic == topic_filter:
-                function.topic_refused = refused and (
-                    f"the broker refuses the subscription to {topic_filter}: {refused}; allow it there"
-                )
-                if refused:
-                    log.warning("function %s: %s", function.name, function.topic_refused)
-
     def _time_until_next_deadline_s(self, now_s: float) -> float:
         due = [function.start_at_s for function in self.functions if function.state == "waiting" and not self._stopping]
         due += [function.kill_at_s for function in self.functions if function.process is not None]
@@ -335,126 +331,10 @@ class FunctionSupervisor:
         elif isinstance(message, ValueWarning):
             log.warning("function %s: %s", function.name, function.clean_error(f"{message.text} ({message.place})"))
         elif isinstance(message, Loaded):
-            self._handle_loaded(function, message)
+            self._loaded_once = True
+            self._admission.admit(function, message)
         elif isinstance(message, Stopped):
             function.expect_exit(self._clock.monotonic_s())
-
-    def _handle_loaded(self, function: FunctionProcess, message: Loaded) -> None:
-        self._loaded_once = True
-        if not function.name:
-            self._add_functions(function, message)
-        if function.rejected:
-            return
-        if function.state == "stopping":
-            function.mark_loaded(message.version, self._clock.monotonic_s())
-            return
-        declaration = message.functions.get(function.name)
-        problem = (
-            "its process reported no declaration for it"
-            if declaration is None
-            else self._register_trigger(function, declaration)
-        )
-        if problem:
-            function.last_error = function.load_error = problem
-            log.error("function %s: %s", function.name, problem)
-            self._reject_function(function)
-            return
-        if self._connect_port(function):
-            function.mark_loaded(message.version, self._clock.monotonic_s())
-            log.info("function %s of version %s runs", function.name, function.version.hex())
-
-    def _connect_port(self, function: FunctionProcess) -> bool:
-        """Pass a WSGI app its listening socket. If the port is unavailable, kill the process and return False."""
-        if function.declaration is None or not function.declaration.http:
-            self._ports.release(function.name)
-            return True
-        try:
-            listening = self._ports.open(function.name, function.source.path)
-        except StopError as error:
-            if not self._accepts_deployments:
-                raise
-            function.record_error(str(error))
-            log.error("function %s: %s", function.name, error)
-            function.kill()
-            return False
-        settings = self._ports.settings
-        function.send_listening_socket(listening, Listen(settings.body_bytes_max, settings.connections_max))
-        return True
-
-    def _add_functions(self, first: FunctionProcess, message: Loaded) -> None:
-        """Name the first process of a source, and add the other functions that the source declares."""
-        first.name = message.name
-        names_in_use = {other.name for other in self.functions if other is not first and not other.rejected}
-        for name in message.functions:
-            if name in names_in_use:
-                first.duplicates.add(name)
-                first.not_run = f"another file has a function {name} too; rename one of them"
-                log.error("function file %s: %s", first.path, first.not_run)
-                if name == first.name:
-                    self._reject_function(first)
-                    break
-            elif name != first.name and len(self.functions) >= FUNCTIONS_MAX:
-                first.not_run = (
-                    f"function {name} is not run: the limit is {FUNCTIONS_MAX} per agent; start another agent"
-                )
-                log.error("function file %s: %s", first.path, first.not_run)
-            elif name != first.name:
-                self.functions.append(self._create_function(first.source, name, first.deployed))
-                if first.state == "stopping":
-                    self.functions[-1].stop(self._clock.monotonic_s(), 0.0)
-        for function in self.functions:
-            if function.source == first.source and not function.rejected:
-                self._reloads.hand_over(function, message.functions)
-        # Deployments are independent, so one that cannot load must not keep the mailboxes and ports of another open.
-        self._finish_reload(first.source, wait_for_others=not self._accepts_deployments)
-
-    def _finish_reload(self, source: FunctionSource, *, wait_for_others: bool) -> None:
-        now_s = self._clock.monotonic_s()
-        if removed := self._reloads.finish(source, self.functions, now_s, wait_for_others=wait_for_others):
-            for name in removed:
-                self._ports.release(name)
-            self._set_topic_filters(self._mailboxes.filters)
-
-    def _reject_function(self, function: FunctionProcess) -> None:
-        """Kill a function and ignore its output.
-
-        It started when it loaded, so its first rows may already have arrived.
-        """
-        function.rejected = True
-        function.stop(self._clock.monotonic_s(), 0.0)
-        function.kill()
-
-    def _register_trigger(self, function: FunctionProcess, declaration: FunctionDeclaration) -> str:
-        """Open the mailbox for a function's trigger. Return why the trigger is not allowed, or an empty string."""
-        others = {
-            other.name: other.declaration
-            for other in self.functions
-            if other is not function and other.declaration is not None and other.state != "stopped"
-        }
-        if declaration.reads and (cycle := describe_cycle({**others, function.name: declaration})):
-            return cycle
-        if declaration.topic:
-            try:
-                check_filter(declaration.topic)
-            except RejectError as error:
-                return str(error)
-        if function.declaration != declaration:
-            function.declaration = declaration
-            self._open_mailbox(function, declaration.topic, declaration.reads)
-        return ""
-
-    def _open_mailbox(self, function: FunctionProcess, topic: str, reads: str) -> None:
-        old_topic, _ = self._mailboxes.get_trigger(function.name)
-        mailbox = self._mailboxes.open(function.name, topic=topic, reads=reads)
-        dropped = self._mailboxes.keep_matching(mailbox, topic, reads)
-        self.losses.add_messages(dropped, function.name, "they do not match its new trigger")
-        function.mailbox = mailbox if topic or reads else None
-        if function.mailbox is None:
-            function.lost += mailbox.missed
-        if topic != old_topic:
-            self._set_topic_filters(self._mailboxes.filters)
-        elif topic:
-            self.resubscribe(topic)
 
     def _handle_exit(self, function: FunctionProcess, protocol_error: str) -> None:
         assert function.connection is not None, "the exit was detected on this connection"

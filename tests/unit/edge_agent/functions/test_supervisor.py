@@ -13,12 +13,13 @@ from typing import Any
 import pytest
 
 from edge_agent.functions import ipc_messages as frames
+from edge_agent.functions.admission import FUNCTIONS_MAX
 from edge_agent.functions.api import every, get_declaration
 from edge_agent.functions.child_main import INPUTS_IN_FLIGHT_MAX, FunctionRunner, locate_error
 from edge_agent.functions.loader import DeclaredFunction, FunctionModule
 from edge_agent.functions.process_handle import RESTART_MAX_S, FunctionProcess, FunctionSource
 from edge_agent.functions.readings_collector import ReadingsCollector
-from edge_agent.functions.supervisor import FUNCTIONS_MAX, BatchToken, FunctionSupervisor
+from edge_agent.functions.supervisor import BatchToken, FunctionSupervisor
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
 from edgewater.protocol.batch_to_rows import decode_rows
@@ -371,7 +372,7 @@ class TestSupervisor:
     def test_functions_over_the_limit_are_not_run_and_are_reported(
         self, supervised: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("edge_agent.functions.supervisor.FUNCTIONS_MAX", 1)
+        monkeypatch.setattr("edge_agent.functions.admission.FUNCTIONS_MAX", 1)
         found, _ = supervised(TANK + "@every(1)\ndef pump(): pass\n")
         polled(found, lambda: found.functions[0].report.calls > 100)
         assert [function.name for function in found.functions] == ["tank"]
