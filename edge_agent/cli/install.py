@@ -55,13 +55,19 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         "install",
         "install the agent as a service that starts at boot",
         "Install the agent as a systemd service, with its own user, settings, certificate and spool.\n"
-        "Run it again to repair the installation or add function files. `edgewater agent uninstall` removes it.",
+        "Run it again to repair the installation or add function files; without a broker and a device name, it keeps\n"
+        "the settings. A file's header can name packages and other files. `edgewater agent uninstall` removes it all.",
         "  sudo edgewater agent install boiler.py --join 192.168.1.5:8883#TOKEN\n"
+        "  sudo edgewater agent install --join 192.168.1.5:8883#TOKEN --accept-deployments\n"
         "  sudo edgewater agent install boiler.py --device pump-7 --mqtt mqtts://broker.example --token TOKEN\n"
         "  edgewater agent install --user --device laptop --mqtt mqtt://10.0.0.5\n",
     )
     parser.add_argument(
-        "files", nargs="*", type=Path, metavar="FILE.py", help="function files (default: measure this machine)"
+        "files",
+        nargs="*",
+        type=Path,
+        metavar="FILE.py",
+        help="function files (default: measure this machine, unless it accepts deployments)",
     )
     parser.add_argument("--device", metavar="NAME", help="name of this device (default with --join: the hostname)")
     broker_group = parser.add_mutually_exclusive_group()
@@ -81,6 +87,12 @@ def _add_install(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         help="folder of the spool, which holds unsent rows (default: under /var/lib)",
     )
     parser.add_argument("--spool", type=Path, default=None, help=argparse.SUPPRESS)  # This is the former name of --dir.
+    opt_in = parser.add_mutually_exclusive_group()
+    opt_in.add_argument(
+        "--accept-deployments", action="store_true", help="run the functions that `edgewater deploy` sends from now on"
+    )
+    opt_in.add_argument("--no-accept-deployments", action="store_true", help="take back --accept-deployments")
+    parser.add_argument("--no-check", action="store_true", help="do not try to load the function files first")
     _add_python_option(parser)
     parser.add_argument("--no-start", action="store_true", help="start it at the next boot, not now")
     parser.add_argument("--dry-run", action="store_true", help="print each step, and do nothing")
@@ -104,7 +116,13 @@ def _choose_python(chosen: Path | None, system: bool) -> Path:
 
 def _install(arguments: argparse.Namespace) -> int:
     from edge_agent.enrollment.join import parse_join_line
-    from edge_agent.install.install import InstallOptions, install_steps, validate_install_options
+    from edge_agent.install.function_files import read_function_files
+    from edge_agent.install.install import (
+        InstallOptions,
+        install_steps,
+        read_installed_settings,
+        validate_install_options,
+    )
     from edge_agent.install.paths import system_layout, user_layout
     from edge_agent.install.program_files import running_program
     from edge_agent.install.steps import is_systemd_running, run_steps
@@ -116,13 +134,17 @@ def _install(arguments: argparse.Namespace) -> int:
     if arguments.spool not in (None, arguments.dir or arguments.spool):
         raise SettingsError("--dir and --spool are one option with two values; give it once, as --dir")
     joining = None if arguments.join is None else parse_join_line(arguments.join)
-    if joining is None and not (arguments.device and arguments.mqtt):
+    layout = user_layout(os.environ, os.getuid()) if arguments.user else system_layout(arguments.root)
+    names = ("join", "device", "mqtt", "token", "identity", "dir", "spool")
+    kept = None if any(getattr(arguments, name) for name in names) else read_installed_settings(layout)
+    if kept is not None:
+        arguments.device, arguments.mqtt, arguments.dir = kept.device, kept.mqtt, kept.dir
+    elif joining is None and not (arguments.device and arguments.mqtt):
         raise SettingsError(
             "no broker specified; give --join, as `edgewater up --host 0.0.0.0` prints it, or --device and --mqtt"
         )
     if joining is not None and arguments.token:
         raise SettingsError("--join has a token of its own; leave out --token")
-    layout = user_layout(os.environ, os.getuid()) if arguments.user else system_layout(arguments.root)
     options = InstallOptions(
         device=arguments.device or default_device_name(),
         mqtt=arguments.mqtt if joining is None else str(joining.broker),
@@ -130,7 +152,10 @@ def _install(arguments: argparse.Namespace) -> int:
         spool=arguments.dir or arguments.spool or layout.spool,
         token=arguments.token,
         identity=arguments.identity,
-        functions=arguments.files,
+        functions=read_function_files(arguments.files, layout.resolve(layout.functions)),
+        check_functions=not arguments.no_check,
+        accept_deployments=False if arguments.no_accept_deployments else arguments.accept_deployments or None,
+        keep_settings=kept is not None,
         start=not arguments.no_start,
         python=_choose_python(arguments.python, layout.system),
     )
@@ -246,8 +271,9 @@ def _add_doctor(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
         subcommands,
         "doctor",
         "find and fix problems on this device",
-        "Check the clock, disk, permissions, DNS, network, TLS, broker, certificate, agent, bridge and spool.\n"
-        "The exit status is 1 if any check fails. A running agent is not disturbed.",
+        "Check the clock, disk, permissions, DNS, network, TLS, broker, certificate, agent, bridge and spool, and\n"
+        "deployments if the device accepts them. The exit status is 1 if any check fails.\n"
+        "A running agent is not disturbed.",
         "  sudo edgewater agent doctor\n  edgewater agent doctor --user --json\n",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
-__all__ = ["BrokerEvidence", "DeviceEvidence", "evaluate_device"]
+__all__ = ["BrokerEvidence", "DeploymentEvidence", "DeviceEvidence", "evaluate_device"]
 
 CLOCK_SKEW_WARN_S = 5.0
 """With more skew than this, rows have visibly wrong timestamps."""
@@ -45,6 +45,20 @@ class BrokerEvidence:
     session: str | None = None
     answered: bool | None = None
     """Whether a bridge answered a hello message. None means that none was sent, for example because the agent runs."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeploymentEvidence:
+    """What would keep deployments from a device that accepts them. Each problem is a message or ""."""
+
+    has_identity: bool = True
+    openssl_problem: str = ""
+    trust_problem: str = ""
+    """Why openssl rejects the device's own certificate, as it would then reject the controller's."""
+    refusing_brokers: tuple[str, ...] = ()
+    agent_problem: str = ""
+    agent_accepts: bool | None = None
+    """Whether the running agent accepts deployments, or None if none runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,6 +98,8 @@ class DeviceEvidence:
     waiting_rows: int = 0
     oldest_s: float | None = None
     skipped: tuple[str, ...] = field(default=())
+    deployments: DeploymentEvidence | None = None
+    """None if the device does not accept deployments."""
 
 
 def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
@@ -98,6 +114,8 @@ def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
     yield _check_agent(evidence)
     yield _check_bridge(evidence)
     yield _check_spool(evidence)
+    if evidence.deployments is not None:
+        yield from _check_deployments(evidence, evidence.deployments)
 
 
 def _check_clock(evidence: DeviceEvidence) -> Finding:
@@ -241,3 +259,30 @@ def _check_spool(evidence: DeviceEvidence) -> Finding:
             f"sudoedit {evidence.settings}   # a higher spool_bytes_max, once the lines above are ok",
         )
     return Finding("spool", "ok", backlog)
+
+
+def _check_deployments(evidence: DeviceEvidence, deployments: DeploymentEvidence) -> list[Finding]:
+    problems = []
+    enroll = f"sudo edgewater agent install --join LINE   # LINE: edgewater devices replace {evidence.device}"
+    if not deployments.has_identity:
+        problems.append(("this device has no certificate, so it cannot check who deploys", enroll))
+    if deployments.openssl_problem:
+        problems.append((f"they need openssl 1.1.1 or newer: {deployments.openssl_problem}", "apt-get install openssl"))
+    if "not yet valid" in deployments.trust_problem or "has expired" in deployments.trust_problem:
+        text = f"signatures cannot be checked at the time that this clock shows: {deployments.trust_problem}"
+        problems.append((text, "date; sudo timedatectl set-ntp true"))
+    elif deployments.trust_problem:
+        problems.append((f"this device's certificate is not trusted: {deployments.trust_problem}", enroll))
+    for broker in deployments.refusing_brokers:
+        fix = "edgewater mqtt acl > ACL_FILE   # on the broker's machine, with the options of last time; then reload it"
+        problems.append((f"the rules of {broker} refuse the topics of deployments; they may be too old", fix))
+    if deployments.agent_accepts is False:
+        restart = f"{evidence.systemctl} restart {evidence.unit}"
+        problems.append(("the running agent does not accept them; it was started earlier, or is too old", restart))
+    if problems:
+        return [Finding("deploy", "fail", text, fix) for text, fix in problems]
+    if deployments.agent_problem:
+        return [
+            Finding("deploy", "warn", deployments.agent_problem, "edgewater status   # on the controller's machine")
+        ]
+    return [Finding("deploy", "ok", "this device accepts deployments, and can check their signatures")]

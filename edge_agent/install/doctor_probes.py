@@ -2,7 +2,8 @@
 
 A running agent is not disturbed. The probe uses its own MQTT client id. It sends a hello message only if no agent is
 running, because a bridge replies to a device with the nonce of its latest hello. That hello lists no producer sessions,
-so it changes no state (see docs/internals/acknowledgements.md).
+so it changes no state (see docs/internals/acknowledgements.md). To test the broker's rules for deployments, it
+publishes an empty message, which the controller ignores.
 
 Limits: each network step times out after STEP_TIMEOUT_S.
 """
@@ -30,6 +31,7 @@ from edge_agent.uplink.mqtt_connection import (
     ConnectionEvent,
     Disconnected,
     MessageReceived,
+    SendQueueReady,
     UplinkConnection,
 )
 from edgewater.errors import DecodeError, EdgewaterError
@@ -40,13 +42,13 @@ from edgewater.settings.loading import load_settings
 from edgewater.system.status_file import read_status
 from edgewater.text.plurals import count_of
 from edgewater.tls.handshake_errors import explain_tls_error
-from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, client_context
+from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, client_context, read_certificate_info
 from edgewater.tls.sockets import start_tls
 
 from . import launch
-from .doctor_checks import BrokerEvidence, DeviceEvidence
+from .doctor_checks import BrokerEvidence, DeploymentEvidence, DeviceEvidence
 from .paths import USER, InstallLayout
-from .steps import is_systemd_running, look_up_user, run_system_command
+from .steps import is_systemd_running, look_up_user
 
 __all__ = ["certificate_days_left", "collect_device_evidence"]
 
@@ -93,7 +95,94 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         spool_problem=problem,
         spool_bytes_max=settings.spool_bytes_max,
         **_summarize_backlog(view),
+        deployments=_probe_deployments(layout, settings, device, brokers, status if running else None),
     )
+
+
+def _probe_deployments(
+    layout: InstallLayout,
+    settings: AgentSettings,
+    device: str,
+    brokers: list[BrokerEvidence],
+    status: dict[str, Any] | None,
+) -> DeploymentEvidence | None:
+    if not (settings.accept_deployments or layout.resolve(layout.deployments_marker).is_file()):
+        return None
+    identity = settings.deployments_identity or settings.identity
+    reached = [
+        (endpoint.url, broker.name)
+        for endpoint, broker in zip(parse_endpoints(settings.mqtt), brokers, strict=True)
+        if broker.session == ""
+    ]
+    context = (
+        client_context(layout.resolve(Path(settings.identity)))
+        if settings.identity and any(broker.tls and broker.session == "" for broker in brokers)
+        else None
+    )
+    return DeploymentEvidence(
+        has_identity=bool(identity),
+        **(_probe_openssl(layout.resolve(Path(identity))) if identity else {}),
+        refusing_brokers=tuple(name for url, name in reached if _refuses_deployment_topics(url, device, context)),
+        agent_accepts=None if status is None else "deployments" in status,
+        agent_problem=str((status or {}).get("deployments", {}).get("problem", "")),
+    )
+
+
+def _probe_openssl(identity: Path) -> dict[str, Any]:
+    """Try the commands that deployments need on this device's own certificate."""
+    trust: list[str | Path] = ["-trusted", identity / AUTHORITIES]
+    if (identity / REVOKED).exists():
+        trust += ["-crl_check", "-CRLfile", identity / REVOKED]
+    commands: list[list[str | Path]] = [["verify", *trust], ["cms", "-encrypt", "-binary", "-aes256"]]
+    for command in commands:
+        try:
+            result = subprocess.run(
+                ["openssl", *command, identity / CERTIFICATE],
+                input="probe",
+                capture_output=True,
+                text=True,
+                timeout=STEP_TIMEOUT_S,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            return {"openssl_problem": str(error)}
+        if result.returncode != 0:
+            _, found, reason = (result.stdout + result.stderr).partition("depth lookup:")
+            if found:
+                return {"trust_problem": reason.partition("\n")[0].strip()}
+            return {"openssl_problem": f"openssl {command[0]} failed: {result.stderr.strip()[-200:]}"}
+    return {}
+
+
+def _refuses_deployment_topics(url: str, device: str, context: ssl.SSLContext | None) -> bool:
+    """Return True if the broker refuses the subscription or the report.
+
+    Mosquitto accepts every subscription, and says that it drops a message only in MQTT 5, which not all brokers speak.
+    """
+    for version in ("5", "3.1.1"):
+        events: queue.Queue[ConnectionEvent] = queue.Queue()
+        connection = UplinkConnection(
+            url,
+            client_id=f"edgewater-doctor-{secrets.token_hex(4)}",
+            topic=topics.DESIRED_TOPIC_PREFIX + device,
+            deliver=events.put,
+            queued_bytes_max=0,
+            version=version,
+            tls=context,
+        )
+        connection.start()
+        try:
+            event = _wait_for_event(events, lambda event: isinstance(event, (Connected, Disconnected)))
+            if isinstance(event, Connected):
+                connection.has_room()  # There is none, so the PUBACK causes an event.
+                connection.publish(topics.REPORTED_TOPIC_PREFIX + device, b"")
+                answer = _wait_for_event(events, lambda event: isinstance(event, (SendQueueReady, Disconnected)))
+                return bool(connection.refused) or isinstance(answer, Disconnected)
+            if isinstance(event, Disconnected) and event.reason.startswith("subscription to"):
+                return True
+        finally:
+            connection.close()
+    return False
 
 
 def _probe_disk(spool: Path) -> dict[str, Any]:
@@ -188,12 +277,8 @@ def _probe_certificate(folder: Path | None) -> dict[str, Any]:
 
 
 def certificate_days_left(identity: Path) -> float:
-    """Return the days until the certificate expires, negative if it has. Raise StopError if openssl is missing."""
-    return _days_until(
-        run_system_command("openssl", "x509", "-in", identity / CERTIFICATE, "-noout", "-enddate")
-        .strip()
-        .partition("=")[2]
-    )
+    """Return the days until the certificate expires, negative if it has. Raise SettingsError if it is damaged."""
+    return (read_certificate_info(identity).until_s - time.time()) / 86_400
 
 
 def _days_until(not_after: str) -> float:

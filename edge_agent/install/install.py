@@ -12,21 +12,22 @@ from __future__ import annotations
 import json
 import os
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.enrollment.client import enroll, join
-from edge_agent.functions.loader import check_syntax
 from edge_agent.settings import AgentSettings, validate_agent_settings
 from edgewater.errors import EdgewaterError, SettingsError, StopError, redact_url
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.settings.loading import load_settings
+from edgewater.system.durable_folders import sync_folder
 from edgewater.tls.identity import CERTIFICATE
 from edgewater.tls.join_token import JoinToken
 
 from . import launch
 from .doctor_probes import certificate_days_left
+from .function_files import FunctionFile, activate_functions, check_functions_load, stage_functions
 from .paths import USER, InstallLayout
 from .program_files import ProgramFiles, install_version, render_wrapper_script
 from .steps import (
@@ -41,7 +42,14 @@ from .steps import (
 )
 from .systemd_unit import render_unit
 
-__all__ = ["InstallOptions", "install_steps", "render_settings", "restart_step", "validate_install_options"]
+__all__ = [
+    "InstallOptions",
+    "install_steps",
+    "read_installed_settings",
+    "render_settings",
+    "restart_step",
+    "validate_install_options",
+]
 
 _SETTINGS_TEMPLATE = """\
 # Written by `edgewater agent install`. `edgewater settings agent` shows every setting.
@@ -78,7 +86,11 @@ class InstallOptions:
     token: str = ""
     joining: JoinToken | None = None
     identity: Path | None = None
-    functions: Sequence[Path] = ()
+    functions: Sequence[FunctionFile] = ()
+    check_functions: bool = True
+    accept_deployments: bool | None = None
+    """None keeps the choice of the previous installation."""
+    keep_settings: bool = False
     start: bool = True
 
 
@@ -96,8 +108,22 @@ def validate_install_options(options: InstallOptions, layout: InstallLayout, *, 
         raise SettingsError(f"--identity {options.identity} has no {CERTIFICATE}; `edgewater agent enroll` makes one")
     if not options.spool.is_absolute():
         raise SettingsError(f"--dir {options.spool} is not an absolute path; start it with /")
-    for path in options.functions:
-        check_syntax(path)
+    if options.accept_deployments and not _will_have_certificate(options, layout):
+        raise SettingsError(
+            "--accept-deployments needs a certificate, with which the device checks who deploys; add --join or --token"
+        )
+
+
+def _will_have_certificate(options: InstallOptions, layout: InstallLayout) -> bool:
+    if options.keep_settings and (existing := read_installed_settings(layout)):
+        return bool(existing.identity or existing.deployments_identity)
+    return bool(options.token or options.joining or options.identity or _identity_setting(layout))
+
+
+def read_installed_settings(layout: InstallLayout) -> AgentSettings | None:
+    """Return the installed agent's settings, or None if there are none. Raise SettingsError if they are invalid."""
+    path = layout.resolve(layout.settings)
+    return load_settings(AgentSettings, "agent", file=path, environment={}) if path.exists() else None
 
 
 def _toml_string(value: object) -> str:
@@ -138,8 +164,13 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
         f"put version {program.version} into {at(layout.program / program.version)}",
         lambda: install_version(program, at(layout.program), options.python),
     )
+    if options.functions:
+        yield from _function_preparation_steps(
+            options, layout, at(layout.program / program.version / "bin/python3"), owner
+        )
     yield InstallAction(
-        f"activate it: {at(layout.current)}, {at(layout.command)}", lambda: _activate_version(layout, program.version)
+        f"activate version {program.version}: {at(layout.current)}, {at(layout.command)}",
+        lambda: _activate_version(layout, program.version),
     )
     yield InstallAction(
         f"create {at(layout.state)}, private to {USER if layout.system else 'you'}",
@@ -155,17 +186,56 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
             f"request a certificate with the token, into {at(layout.identity)}",
             lambda: _enroll(options, at(layout.identity)),
         )
-    yield InstallAction(f"write the settings, {at(layout.settings)}", lambda: _write_settings(options, layout, owner()))
-    if options.functions:
-        names = ", ".join(str(path) for path in options.functions)
+    if not options.keep_settings:
         yield InstallAction(
-            f"copy {names} to {at(layout.functions)}", lambda: _copy_functions(options.functions, layout)
+            f"write the settings, {at(layout.settings)}", lambda: _write_settings(options, layout, owner())
+        )
+    if options.accept_deployments is not None:
+        yield _deployments_step(at(layout.deployments_marker), accept=options.accept_deployments)
+    if options.functions:
+        names = ", ".join(str(file.path) for file in options.functions)
+        yield InstallAction(
+            f"copy {names} to {at(layout.functions)}",
+            lambda: activate_functions(options.functions, at(layout.functions)),
         )
     yield InstallAction(
         f"write the unit, {at(layout.unit)}, and enable it at boot", lambda: _write_unit(options, layout)
     )
     if options.start and layout.root is None and is_systemd_running():
         yield restart_step(layout)
+
+
+def _function_preparation_steps(
+    options: InstallOptions, layout: InstallLayout, python: Path, owner: Callable[[], FileOwner | None]
+) -> Iterator[InstallAction]:
+    folder = layout.resolve(layout.functions)
+    needs = [name for file in options.functions for name in (*file.header.include, *file.header.dependencies)]
+    yield InstallAction(
+        "prepare the function files" + (f", with {', '.join(needs)}" if needs else ""),
+        lambda: stage_functions(options.functions, folder, python),
+    )
+
+    def check() -> None:
+        try:
+            existing = read_installed_settings(layout)
+        except SettingsError:
+            existing = None  # A later step replaces these settings.
+        check_functions_load(options.functions, folder, python, owner(), existing.function_config if existing else "")
+
+    # Below another root, the files are meant for another machine's packages and hardware.
+    if options.check_functions and layout.root is None:
+        yield InstallAction("check that they load", check)
+
+
+def _deployments_step(marker: Path, *, accept: bool) -> InstallAction:
+    def remove() -> None:
+        marker.unlink(missing_ok=True)
+        sync_folder(marker.parent)
+
+    if not accept:
+        return InstallAction(f"accept no deployments, and stop running deployed functions: remove {marker}", remove)
+    text = "While this file exists, the agent runs the functions that `edgewater deploy` sends to it.\n"
+    return InstallAction(f"accept deployments: create {marker}", lambda: write_file(marker, text, 0o644))
 
 
 def restart_step(layout: InstallLayout) -> InstallAction:
@@ -220,11 +290,6 @@ def _create_folders(layout: InstallLayout, spool: Path, owner: FileOwner | None)
     for path in (layout.state, layout.identity, spool):
         create_owned_folder(layout.resolve(path), 0o750, owner)
     create_owned_folder(layout.resolve(layout.functions), 0o755, None)
-
-
-def _copy_functions(paths: Sequence[Path], layout: InstallLayout) -> None:
-    for path in paths:
-        write_file(layout.resolve(layout.functions) / path.name, path.read_text("utf-8"), 0o644)
 
 
 def _copy_identity(source: Path | None, folder: Path, owner: FileOwner | None) -> None:

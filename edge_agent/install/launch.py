@@ -6,7 +6,8 @@ so it works even if a new version does not.
     launch.py prepare PROGRAM STATE
         Runs before each start, as the owner of PROGRAM. Chooses the version and switches the `current` link.
     launch.py run PROGRAM STATE RUN SETTINGS FUNCTIONS
-        Replaces this process with the agent.
+        Replaces this process with the agent. It accepts deployments only if the file ACCEPT_DEPLOYMENTS is beside
+        SETTINGS. That is a file and not a setting, because older agents refuse to start with an unknown setting.
 
 `edgewater agent upgrade` starts a trial by writing PROGRAM/trial.json. During a trial, `run` forks a watcher that polls
 the agent's status file. Once a bridge has acknowledged the agent, the watcher writes a passing STATE/verdict.json and
@@ -33,9 +34,12 @@ from pathlib import Path
 from typing import Any
 
 __all__ = [
+    "ACCEPT_DEPLOYMENTS",
+    "FOLDER_SUFFIX",
     "TRIAL",
     "TRIES_MAX",
     "VERDICT",
+    "agent_command",
     "choose_version",
     "main",
     "prepare",
@@ -48,6 +52,9 @@ __all__ = [
 
 TRIES_MAX = 3
 TRIAL, VERDICT, CURRENT = "trial.json", "verdict.json", "current"
+ACCEPT_DEPLOYMENTS = "accept-deployments"
+FOLDER_SUFFIX = ".d"
+"""`boiler.py` links into the folder `boiler.d` if it has included files or packages."""
 _POLL_S = 0.25
 _BYTES_MAX = 64 * 1024
 _TERMINATE_TIMEOUT_S = 10.0
@@ -211,10 +218,17 @@ def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Pa
     trial = read_trial(program)
     if trial.get("state") == "trial":
         _fork_watcher(state, run_dir, trial)
-    python = program / CURRENT / "bin" / "python3"
-    files = sorted(str(path) for path in functions.glob("*.py"))
-    command = [
-        str(python),
+    command = agent_command(program, run_dir, settings, functions)
+    os.execv(command[0], command)  # noqa: S606 - paths of the unit, no shell wanted
+
+
+def agent_command(program: Path, run_dir: Path, settings: Path, functions: Path) -> list[str]:
+    """Return the command that runs the current version of the agent."""
+    # After a rollback, the current version may not know the option.
+    can_deploy = any((program / CURRENT).glob("lib/python*/site-packages/edge_agent/deployments"))
+    accepts = can_deploy and settings.with_name(ACCEPT_DEPLOYMENTS).is_file()
+    return [
+        str(program / CURRENT / "bin" / "python3"),
         "-m",
         # The current version may predate `edgewater.cli`, so the old module name is used.
         "edge_agent.cli",
@@ -224,8 +238,15 @@ def run(program: Path, state: Path, run_dir: Path, settings: Path, functions: Pa
         str(settings),
         "--run-dir",
         str(run_dir),
+        *(["--accept-deployments"] if accepts else []),
+        *(str(_follow_own_link(path)) for path in sorted(functions.glob("*.py"))),
     ]
-    os.execv(python, [*command, *files])  # noqa: S606 - paths of the unit, no shell wanted
+
+
+def _follow_own_link(path: Path) -> Path:
+    """Return the file in its own folder, so that it finds its included files beside `__file__`."""
+    target = Path(path.stem + FOLDER_SUFFIX, path.name)
+    return path.parent / target if path.is_symlink() and path.readlink() == target else path
 
 
 def main(arguments: list[str]) -> None:

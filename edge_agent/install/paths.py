@@ -24,6 +24,8 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
 
+from .launch import ACCEPT_DEPLOYMENTS
+
 __all__ = ["UNIT", "USER", "InstallLayout", "find_installed_layout", "system_layout", "user_layout"]
 
 USER = "edgewater"
@@ -61,6 +63,11 @@ class InstallLayout:
     def launcher(self) -> Path:
         """The script that the systemd unit runs."""
         return self.program / "launch.py"
+
+    @property
+    def deployments_marker(self) -> Path:
+        """The file that makes the agent accept deployments. A system-wide agent can neither create nor delete it."""
+        return self.settings.with_name(ACCEPT_DEPLOYMENTS)
 
     @property
     def identity(self) -> Path:

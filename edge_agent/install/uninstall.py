@@ -2,7 +2,7 @@
 
 Guarantees: unsent rows are never deleted without the user's consent. The agent is stopped first and sends what it can
 within `drain_timeout_s`, and only then is the backlog counted. If the spool is outside the agent's own folder, only the
-spool's files are deleted there.
+spool's files and the deployments are deleted there.
 """
 
 from __future__ import annotations
@@ -114,7 +114,9 @@ def _remove_unit(layout: InstallLayout) -> None:
 
 
 def _spool_files(spool: Path) -> list[Path]:
-    return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME]
+    # Deployments include secrets. A folder of that name without their record is the user's own.
+    deployments = [path.parent for path in spool.glob("deployments/state.json")]
+    return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME, *deployments]
 
 
 def _remove_user(layout: InstallLayout) -> None:

@@ -83,6 +83,12 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
                 service.told("READY=1")
                 assert os.readlink(layout.current) == version
                 until(lambda: _passed(layout), what=f"{version} to pass: {service}")
+                if version == today:
+                    # Only `install --accept-deployments` opts in.
+                    status = json.loads((layout.run / "agent-pump-7.json").read_bytes())
+                    assert "deployments" not in status
+                    assert b"--accept-deployments" not in Path(f"/proc/{status['pid']}/cmdline").read_bytes()
+                    assert not layout.deployments_marker.exists()
                 service.stop()
                 service.start()
                 service.told("READY=1")

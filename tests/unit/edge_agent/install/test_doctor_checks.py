@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.install.doctor_checks import BrokerEvidence, DeviceEvidence, evaluate_device
+from edge_agent.install.doctor_checks import BrokerEvidence, DeploymentEvidence, DeviceEvidence, evaluate_device
 
 BROKER = BrokerEvidence(
     name="broker:8883", host="broker", port=8883, addresses=("10.0.0.5",), resolving="", connecting="", tls=True,
@@ -90,3 +90,23 @@ def test_bridge_check_uses_the_doctors_own_hello_when_no_agent_runs() -> None:
     alone = replace(WELL, running=False, running_answered=False)
     assert statuses(replace(alone, brokers=(replace(BROKER, answered=True),))) == {"agent": "fail"}
     assert statuses(replace(alone, brokers=(replace(BROKER, answered=False),)))["bridge"] == "fail"
+
+
+@pytest.mark.parametrize(
+    ("changed", "status", "fix"),
+    [
+        ({}, "ok", ""),
+        ({"has_identity": False}, "fail", "agent install --join"),
+        ({"openssl_problem": "No such file"}, "fail", "apt-get install openssl"),
+        ({"trust_problem": "certificate is not yet valid"}, "fail", "timedatectl"),
+        ({"trust_problem": "certificate revoked"}, "fail", "devices replace pump-7"),
+        ({"refusing_brokers": ("broker:8883",)}, "fail", "edgewater mqtt acl"),
+        ({"agent_accepts": False}, "fail", "systemctl restart"),
+        ({"agent_problem": "no controller answers"}, "warn", "edgewater status"),
+    ],
+)
+def test_each_obstacle_to_deployments_has_one_finding(changed: dict[str, Any], status: str, fix: str) -> None:
+    evidence = replace(WELL, deployments=DeploymentEvidence(**changed))
+    (finding,) = (finding for finding in evaluate_device(evidence) if finding.check == "deploy")
+    assert finding.status == status
+    assert fix in finding.fix

@@ -73,7 +73,7 @@ def test_dry_run_prints_the_steps_and_changes_nothing(
         ({"mqtt": "mqtts://b", "identity": Path("/nowhere")}, "has no certificate.pem"),
         ({"mqtt": "mqtts://b", "identity": Path("/nowhere"), "token": "abc"}, "give one of them"),
         ({"spool": Path("spool")}, "not an absolute path"),
-        ({"functions": (Path("/nowhere.py"),)}, "nowhere.py"),
+        ({"accept_deployments": True}, "needs a certificate"),
     ],
 )
 def test_invalid_options_are_rejected_before_the_first_step(
@@ -253,6 +253,7 @@ def test_uninstall_removes_a_spool_outside_the_state_folder(tmp_path: Path) -> N
     spool = open_spool(tmp_path / "elsewhere")
     accepted(spool, batch())
     spool.close()
+    write_file(tmp_path / "elsewhere" / "deployments" / "state.json", "{}", 0o600)
     for step in removal_steps(layout, tmp_path / "elsewhere", keep_data=False):
         if "spool" in step.says:
             step.act()

@@ -1,0 +1,150 @@
+"""Install function files with what their PEP 723 headers name, after checking that they load.
+
+    functions/plain.py                          a file that needs nothing else
+    functions/boiler.py -> boiler.d/boiler.py   a link to a file with includes or dependencies
+    functions/boiler.d/                         that file, its included files and its packages
+
+The launcher runs every `functions/*.py`, so included modules must not be there. Python finds them and the packages
+because a function file's own folder is on `sys.path`.
+
+Guarantees: the installed files change only after all new ones are complete and have loaded.
+
+Limits: a file has LOAD_TIMEOUT_S to load. The check runs as the agent's user, but outside its systemd unit.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from edge_agent.functions.loader import check_syntax
+from edgewater.errors import StopError
+from edgewater.scripts.header import ScriptHeader, read_header
+from edgewater.scripts.includes import check_local_imports, expand_includes
+from edgewater.system.durable_folders import make_folder, sync_folder
+
+from .function_packages import install_packages
+from .launch import FOLDER_SUFFIX
+from .steps import FileOwner
+
+__all__ = ["FunctionFile", "activate_functions", "check_functions_load", "read_function_files", "stage_functions"]
+
+LOAD_TIMEOUT_S = 120.0
+_STAGING = ".new"
+
+
+@dataclass(frozen=True, slots=True)
+class FunctionFile:
+    """A function file to install. `included` has its other files by their relative paths."""
+
+    path: Path
+    header: ScriptHeader
+    included: Mapping[str, Path]
+
+    @property
+    def folder_name(self) -> str:
+        return self.path.stem + FOLDER_SUFFIX
+
+    @property
+    def needs_folder(self) -> bool:
+        return bool(self.included or self.header.dependencies)
+
+    @property
+    def relative_path(self) -> Path:
+        """Where the file's contents are, relative to the folder of functions."""
+        return Path(self.folder_name if self.needs_folder else "", self.path.name)
+
+
+def read_function_files(paths: Sequence[Path], functions: Path) -> list[FunctionFile]:
+    """Read the headers. Raise StopError or RejectError if a file is invalid or would lack one of the user's modules."""
+    files = []
+    for path in paths:
+        check_syntax(path)
+        header = read_header(path)
+        if header.warning:
+            print(f"warning: {header.warning}", file=sys.stderr)
+        files.append(FunctionFile(path, header, expand_includes(path, header.include)))
+    # Files without a folder of their own can import each other, and whatever the user has put beside them.
+    shared = {file.path.name for file in files if not file.needs_folder}
+    shared |= {str(path.relative_to(functions)) for path in functions.rglob("*.py")}
+    for file in files:
+        beside = [name for name in sorted(shared) if (file.path.resolve().parent / name).is_file()]
+        check_local_imports(file.path, file.included if file.needs_folder else beside)
+    return files
+
+
+def stage_functions(files: Sequence[FunctionFile], functions: Path, python: Path) -> None:
+    """Copy the files, and install their packages for `python`, into a folder that the launcher ignores."""
+    staging = functions / _STAGING
+    make_folder(functions)
+    shutil.rmtree(staging, ignore_errors=True)
+    staging.mkdir()
+    for file in files:
+        folder = (staging / file.relative_path).parent
+        folder.mkdir(exist_ok=True)
+        install_packages(file.header, file.path, folder, python)
+        for name, source in {**file.included, file.path.name: file.path}.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source, folder / name)
+            (folder / name).chmod(0o755 if name in file.included and os.access(source, os.X_OK) else 0o644)
+
+
+def check_functions_load(
+    files: Sequence[FunctionFile], functions: Path, python: Path, owner: FileOwner | None, config: str
+) -> None:
+    """Load each staged file with `python`, and raise StopError if that fails. `config` is `function_config`."""
+    for file in files:
+        staged = functions / _STAGING / file.relative_path
+        command = [python, "-I", "-B", "-m", f"{__package__}.load_check", staged]
+        try:
+            result = subprocess.run(
+                [*command, *([] if file.needs_folder else [functions])],
+                input=config,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                encoding="utf-8",
+                errors="replace",
+                cwd="/",
+                user=owner and owner.user,
+                group=owner and owner.group,
+                extra_groups=owner and [],
+                timeout=LOAD_TIMEOUT_S,
+                check=False,
+            )
+            reason = result.returncode and (result.stdout.strip() or f"its process ended with {result.returncode}")
+        except subprocess.TimeoutExpired:
+            reason = f"it is still loading after {LOAD_TIMEOUT_S:g} s"
+        if reason:
+            shutil.rmtree(functions / _STAGING)
+            raise StopError(
+                f"{file.path} cannot load: {reason}. No function file was installed. Fix it, or add --no-check if it "
+                "loads only in the service, for example because it opens hardware"
+            )
+
+
+def activate_functions(files: Sequence[FunctionFile], functions: Path) -> None:
+    """Move the staged files into place."""
+    staging = functions / _STAGING
+    os.sync()
+    for file in files:
+        folder, replaced = functions / file.folder_name, staging / f"{file.folder_name}.old"
+        link = functions / file.path.name
+        had_folder = link.is_symlink() and link.readlink() == Path(file.folder_name, file.path.name)
+        if file.needs_folder:
+            if folder.exists():
+                # The user may have made a folder of that name, which must not be deleted.
+                if not (folder / file.path.name).is_file():
+                    raise StopError(f"{folder} is needed for the files of {file.path.name}; move it elsewhere")
+                folder.rename(replaced)
+            (staging / file.folder_name).rename(folder)
+            (staging / file.path.name).symlink_to(file.relative_path)
+        (staging / file.path.name).replace(link)
+        if had_folder and not file.needs_folder and folder.exists():
+            folder.rename(replaced)
+    sync_folder(functions)
+    shutil.rmtree(staging)

@@ -1,0 +1,167 @@
+"""`agent install` takes along what a function file needs, refuses one that cannot load, and records the opt-in."""
+
+from __future__ import annotations
+
+import os
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from edge_agent.install import function_packages, install, launch
+from edge_agent.install.paths import user_layout
+from edgewater.cli.main import main
+from tests.kit.certificates import Authority
+
+SENSOR = "from edgewater import config, every\n{}\n@every(1)\ndef f():\n    return 1\n"
+
+
+def header(*lines: str) -> str:
+    return "".join(f"# {line}\n" for line in ("/// script", *lines, "///"))
+
+
+class Device:
+    """A home folder. The installed program is a script that runs this Python, because copying it takes seconds."""
+
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+        self.folder, self._capsys = folder, capsys
+        for name in [name for name in os.environ if name.startswith(("XDG_", "PIP_"))]:
+            monkeypatch.delenv(name)
+        monkeypatch.setenv("HOME", str(folder / "home"))
+        monkeypatch.setenv("PIP_NO_INDEX", "1")
+        monkeypatch.setattr(install, "install_version", self._install_version)
+        monkeypatch.setattr(install, "systemd_version", lambda: 0)
+        monkeypatch.setattr(os, "sync", lambda: None)
+        monkeypatch.setattr(os, "umask", lambda _mask: 0)
+        monkeypatch.chdir(folder)
+        self.layout = user_layout(os.environ, os.getuid())
+
+    @staticmethod
+    def _install_version(program, folder: Path, _python: Path) -> None:
+        python = folder / program.version / "bin" / "python3"
+        for path in (python.parent, python.parents[1] / "lib/python3.11/site-packages/edge_agent/deployments"):
+            path.mkdir(parents=True, exist_ok=True)
+        python.write_text(f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
+        python.chmod(0o755)
+
+    def write(self, name: str, text: str) -> None:
+        (self.folder / name).parent.mkdir(exist_ok=True)
+        (self.folder / name).write_text(text)
+
+    def install(self, *words: str, status: int = 0, broker: str = "mqtt://127.0.0.1:1") -> str:
+        options = ["--device", "d", "--mqtt", broker] if broker else []
+        actual = main(["agent", "install", *words, "--user", "--no-start", *options])
+        output = "".join(self._capsys.readouterr())
+        assert actual == status, output
+        return output
+
+    def started(self) -> list[str]:
+        """Return what the launcher adds to the agent's command."""
+        layout = self.layout
+        command = launch.agent_command(layout.program, layout.run, layout.settings, layout.functions)
+        return [word.removeprefix(f"{layout.functions}/") for word in command[command.index("--run-dir") + 2 :]]
+
+
+@pytest.fixture
+def device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Device:
+    return Device(tmp_path, monkeypatch, capsys)
+
+
+def test_module_beside_the_file_is_named_before_anything_changes(device: Device) -> None:
+    device.write("mydriver.py", "ADDRESS = 72\n")
+    device.write("sensor.py", SENSOR.format("import mydriver"))
+    assert 'include = ["mydriver.py"]' in device.install("sensor.py", status=1)
+    assert "nowhere.py does not exist" in device.install("nowhere.py", status=1)
+    assert not (device.folder / "home").exists()
+
+
+@pytest.mark.slow
+def test_included_files_are_installed_but_not_run_and_go_when_no_longer_included(device: Device) -> None:
+    device.write("mydriver.py", "ADDRESS = 72\n")
+    device.write("data/model.txt", "7")
+    body = "import mydriver, pathlib\n(pathlib.Path(__file__).parent / 'data/model.txt').read_text()\nconfig['limit']"
+    lines = ("[tool.edgewater]", 'include = ["mydriver.py", "data"]', "config = { limit = 90 }")
+    device.write("sensor.py", header(*lines) + SENSOR.format(body))
+    for _ in range(2):
+        device.install("sensor.py")
+    assert device.started() == ["sensor.d/sensor.py"]
+    assert (device.layout.functions / "sensor.d" / "data" / "model.txt").read_text() == "7"
+    device.write("sensor.py", SENSOR.format(""))
+    device.install("sensor.py", "--no-check")
+    assert device.started() == os.listdir(device.layout.functions) == ["sensor.py"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ("print('noise')\nimport missing_package", "No module named 'missing_package' (sensor.py:3); name its package"),
+        ("import os\nos._exit(7)", "its process ended with 7"),
+    ],
+)
+def test_file_that_cannot_load_is_reported_and_replaces_nothing(device: Device, body: str, reason: str) -> None:
+    device.write("sensor.py", SENSOR.format(""))
+    device.install("sensor.py", "--no-check")
+    device.write("sensor.py", SENSOR.format(body))
+    output = device.install("sensor.py", status=1)
+    assert reason in output
+    assert "installed;" not in output
+    assert [path.read_text() for path in device.layout.functions.iterdir()] == [SENSOR.format("")]
+    device.install("sensor.py", "--no-check")
+    assert (device.layout.functions / "sensor.py").read_text() == SENSOR.format(body)
+
+
+@pytest.mark.slow
+def test_file_loads_with_the_devices_configuration_and_a_module_that_was_copied_by_hand(device: Device) -> None:
+    device.install()
+    device.layout.settings.write_text(device.layout.settings.read_text() + "function_config = \"key='k'\"\n")
+    device.write("lib/__init__.py", "")
+    (device.layout.functions / "lib").mkdir()
+    (device.layout.functions / "lib" / "__init__.py").touch()
+    device.write("sensor.py", SENSOR.format("import lib\nconfig['key']"))
+    device.install("sensor.py", broker="")
+    assert device.started() == ["sensor.py"]
+
+
+@pytest.mark.long
+def test_dependencies_come_from_the_system_or_from_wheels(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+    with zipfile.ZipFile(device.folder / "gauge-2.0-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("gauge/__init__.py", "")
+        wheel.writestr("gauge-2.0.dist-info/METADATA", "Metadata-Version: 2.1\nName: gauge\nVersion: 2.0\n")
+        wheel.writestr("gauge-2.0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr("gauge-2.0.dist-info/RECORD", "")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(device.folder))
+    device.write("sensor.py", header('dependencies = ["gauge>=3"]') + SENSOR.format("import gauge"))
+    assert "pip cannot install the packages of sensor.py" in device.install("sensor.py", status=1)
+    device.write(
+        "sensor.py", header('dependencies = ["gauge>=2", "PyTest", "edgewater>=0"]') + SENSOR.format("import gauge")
+    )
+    device.install("sensor.py")
+    assert sorted(os.listdir(device.layout.functions / "sensor.d")) == ["gauge", "gauge-2.0.dist-info", "sensor.py"]
+
+
+@pytest.mark.slow
+def test_missing_dependency_without_pip_and_an_old_python_are_named(
+    device: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(function_packages, "_has_pip", lambda _python: False)
+    device.write("sensor.py", header('dependencies = ["pytest>=1", "gauge"]') + SENSOR.format(""))
+    assert "sensor.py needs gauge, and there is no pip" in device.install("sensor.py", status=1)
+    device.write("sensor.py", header('requires-python = ">=3.99"') + SENSOR.format(""))
+    assert "requires Python >=3.99" in device.install("sensor.py", status=1)
+
+
+def test_opt_in_stays_until_it_is_taken_back_and_is_hidden_from_an_older_version(device: Device) -> None:
+    identity = Authority().identity(device.folder / "identity", "d")
+    device.install("--identity", str(identity), broker="mqtts://127.0.0.1:1")
+    settings = device.layout.settings.read_text()
+    assert device.started() == []
+    device.install("--accept-deployments", broker="")
+    device.install(broker="")
+    assert device.started() == ["--accept-deployments"]
+    assert device.layout.settings.read_text() == settings
+    next(device.layout.current.glob("lib/*/*/edge_agent/deployments")).rmdir()
+    assert device.started() == []
+    device.install("--no-accept-deployments", broker="")
+    assert device.started() == []
