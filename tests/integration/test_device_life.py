@@ -1,0 +1,94 @@
+"""Replace the hardware of a device and retire it, with a real server and real agents."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edgewater_server.status.reader import observe_stack
+from edgewater_server.status.report import build_status_report
+from tests.kit.fleet import Fleet, fleet_under_up
+from tests.kit.processes import Product, edgewater
+from tests.kit.wait import DEADLINE_S, until
+
+pytestmark = pytest.mark.long
+
+COUNTER = """
+import itertools
+from edgewater import config, every
+
+numbers = itertools.count()
+
+@every(0.1)
+def counter():
+    return {"number": next(numbers), "key_length": len(config.get("key", ""))}
+"""
+
+
+def read_status(fleet: Fleet) -> dict[str, Any]:
+    return dict(build_status_report(observe_stack(fleet.data_dir), None))
+
+
+@pytest.mark.timeout(600)
+def test_new_hardware_continues_the_device_until_it_is_retired(tmp_path: Path) -> None:
+    with fleet_under_up(tmp_path) as fleet:
+
+        def spools_with_secret() -> int:
+            return len(fleet.query("SELECT DISTINCT epoch FROM readings WHERE name = 'key_length' AND value = 6"))
+
+        old = fleet.add_device("pump-7", site="north")
+        until(
+            lambda: (
+                "pump-7" in fleet.run("deploy", fleet.write("counter.py", COUNTER), "--to", "site=north", "--dry-run")
+            )
+        )
+        fleet.run("deploy", "counter.py", "--to", "site=north", "--now")
+        fleet.run("secrets", "set", "counter", "key", "--to", "pump-7", "--now", stdin="s3cret")
+        until(lambda: spools_with_secret() == 1, what="rows of the old hardware")
+
+        line = re.findall(r"--join (\S+)", fleet.run("devices", "replace", "pump-7", "--yes"))[0]
+        until(lambda: not (old.status() or {})["connected"], what="the old hardware to be locked out")
+        folder = tmp_path / "new"
+        command = edgewater(
+            "agent", "run", "--join", line, "--device", "pump-7", "--accept-deployments", "--dir", folder,
+            "--run-dir", folder, "--http-port", "0",
+        )  # fmt: skip
+        with Product(folder, "agent-pump-7", command) as new:
+            new.ready()
+            until(
+                lambda: spools_with_secret() == 2, 2 * DEADLINE_S, "the deployment and its secret on the new hardware"
+            )
+            assert not (old.status() or {})["connected"]
+            (last,) = fleet.query("SELECT arg_max(epoch, ts) AS epoch FROM readings")
+            rows = fleet.query(
+                "SELECT value FROM readings WHERE name = 'number' AND epoch = ? ORDER BY ts", [last["epoch"]]
+            )
+            assert [row["value"] for row in rows] == [*range(len(rows))]
+
+            fleet.run("devices", "remove", "pump-7", "--yes")
+            until(lambda: not (new.status() or {})["connected"], what="the new hardware to be locked out")
+        until(lambda: read_status(fleet)["devices"]["known"] == 0, what="a status without the device")
+        assert not [problem for problem in read_status(fleet)["problems"] if "pump-7" in problem]
+        until(lambda: "pump-7" not in fleet.run("deployments", "status", "counter"), what="a deployment without it")
+        (listed,) = map(json.loads, fleet.run("devices", "--json").splitlines())
+        assert (listed["register"], listed["trouble"]) == ({"site": "north", "expected": "retired"}, "")
+        assert spools_with_secret() == 2
+
+
+def test_silent_device_is_no_problem_once_it_is_not_expected(tmp_path: Path) -> None:
+    with fleet_under_up(tmp_path) as fleet:
+
+        def problems() -> list[str]:
+            return [problem for problem in read_status(fleet)["problems"] if problem.startswith("device old")]
+
+        agent = fleet.add_device("old", accepts=False)
+        until(lambda: any(entry["reported_at"] for entry in read_status(fleet)["devices"]["devices"]), what="a report")
+        agent.kill()
+        until(problems, 2 * DEADLINE_S, "its silence")
+        fleet.run("devices", "set", "old", "expected=no", "--new")
+        until(lambda: not problems(), what="the problem to end")
+        assert read_status(fleet)["devices"]["silent"] == 0
