@@ -67,6 +67,10 @@ def unpack_wheels(wheels: Sequence[Path], folder: Path) -> None:
 def _open_wheel(wheel: Path) -> Iterator[zipfile.ZipFile]:
     try:
         with zipfile.ZipFile(wheel) as archive:
+            # zipfile would report such an offset as an error of the disk.
+            size = wheel.stat().st_size
+            if not all(0 <= member.header_offset < size for member in archive.infolist()):
+                raise RejectError("a member lies outside the archive")
             yield archive
     except (zipfile.BadZipFile, zlib.error, EOFError, ValueError, NotImplementedError, RejectError) as error:
         raise RejectError(f"{wheel.name} is not a valid wheel: {error}") from None

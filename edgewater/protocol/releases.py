@@ -44,6 +44,7 @@ MANIFEST_BYTES_MAX = 4 * MIB
 RELEASE_BYTES_MAX = 512 * MIB
 RELEASE_FILES_MAX = 20_000
 _PATH_BYTES_MAX = 1024
+_NAME_BYTES_MAX = 255
 _NAME_PATTERN = r"\A[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}\Z"
 _NOT_IN_A_PATH = re.compile(r"[\x00-\x1f\\\ud800-\udfff]")
 
@@ -141,8 +142,11 @@ def check_deployment_name(name: str) -> str:
 
 def check_relative_path(path: str) -> str:
     """Return `path` if it stays inside the folder that it is relative to. Otherwise raise RejectError."""
-    if _NOT_IN_A_PATH.search(path) or len(path.encode()) > _PATH_BYTES_MAX or {"", ".", ".."} & set(path.split("/")):
+    names = path.split("/")
+    if _NOT_IN_A_PATH.search(path) or {"", ".", ".."} & set(names):
         raise RejectError(f"the path {quote_value(path)} is not allowed in a release; use a relative path without '..'")
+    if len(path.encode()) > _PATH_BYTES_MAX or any(len(name.encode()) > _NAME_BYTES_MAX for name in names):
+        raise RejectError(f"the path {quote_value(path)} is too long for a release; use a shorter one")
     return path
 
 

@@ -6,12 +6,16 @@ Checksums are corrected first, because an attacker would correct them too.
 from __future__ import annotations
 
 import struct
+import tempfile
 import zlib
+from pathlib import Path
 
+from edge_agent.deployments.state import STATE_FILE, read_state
+from edge_agent.deployments.wheels import measure_wheels, unpack_wheels
 from edge_agent.functions.ipc_messages import FrameReader, decode_from_function
 from edgewater import limits
 from edgewater.errors import DecodeError, RejectError, StopError
-from edgewater.protocol import acknowledgements, health_reports, shard_tables, topics, wire
+from edgewater.protocol import acknowledgements, deployments, health_reports, releases, shard_tables, topics, wire
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
 from lake.query.result import Result
@@ -99,6 +103,49 @@ def packed(data: bytes) -> object:
     return which, type(_MESSAGES[which](data[1:])).__name__
 
 
+def manifest(data: bytes) -> object:
+    """Decode a release manifest and choose its wheels. Its paths must stay inside the release."""
+    decoded = releases.decode_manifest(data)
+    assert all(Path("/release", file.path).resolve().is_relative_to("/release") for file in decoded.files)
+    return releases.select_wheels(decoded, releases.Platform("aarch64", "3.11", "glibc", "2.36"))
+
+
+def wheel(data: bytes) -> object:
+    """Unpack a wheel. Nothing may appear outside the target, and it may not be larger than was measured."""
+    with tempfile.TemporaryDirectory() as folder:
+        archive, target = Path(folder, "a.whl"), Path(folder, "deep/target")
+        archive.write_bytes(data)
+        unpack_wheels([archive], target)
+        files = [path for path in Path(folder).rglob("*") if path.is_file() and path != archive]
+        assert all(path.is_relative_to(target) for path in files)
+        assert sum(path.stat().st_size for path in files) <= measure_wheels([archive])
+        return files
+
+
+def stored_state(data: bytes) -> object:
+    """Read a device's state.json."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, STATE_FILE).write_bytes(data)
+        return read_state(Path(folder))
+
+
+_DEPLOYMENT_DECODERS = (
+    deployments.decode_from_device,
+    deployments.decode_from_controller,
+    deployments.decode_state,
+    deployments.decode_secrets,
+    manifest,
+    wheel,
+    stored_state,
+)
+
+
+def deployment(data: bytes) -> object:
+    """Decode a message or a file of deployments, whose type the first byte selects."""
+    which = data[0] % len(_DEPLOYMENT_DECODERS) if data else 0
+    return which, type(_DEPLOYMENT_DECODERS[which](data[1:])).__name__
+
+
 def function_frames(data: bytes) -> object:
     """Decode the frames that a function's process sends to the agent."""
     reader = FrameReader()
@@ -159,6 +206,7 @@ TARGETS = (
     Target("wire-message", message, tokens=_MSGPACK),
     Target("wire-columns", columns, tokens=_MSGPACK),
     Target("small-messages", packed, (RejectError, StopError), tokens=(*_MSGPACK, *PACKED)),
+    Target("deployments", deployment, (RejectError, StopError), tokens=(*_MSGPACK, *_JSON, b"../", b"/", b".data/")),
     Target("function-frames", function_frames, tokens=_MSGPACK),
     Target("mqtt-packets", packets, tokens=(b"\x30", b"\xff\xff\xff\x7f", b"\x80", b"\xd0\x00", b"\x00\x01t")),
     Target("mapped-payload", payload, tokens=_JSON),
