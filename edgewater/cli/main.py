@@ -80,6 +80,10 @@ COMMANDS = {
         "stream_jobs.cli.service_commands:add_worker_commands",
         "run a worker, which writes the log's records to the tables",
     ),
+    "controller": (
+        "edgewater_server.cli.controller:add_controller_commands",
+        "run the controller, which deploys functions to devices",
+    ),
     "shards": ("stream_jobs.cli.shards:add_shards_commands", "balance devices across the log's partitions"),
     "kafka": ("edgewater_server.cli.brokers:add_kafka_commands", "run Apache Kafka as the message log"),
     "cluster": (
@@ -99,7 +103,16 @@ GROUPS = {
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
     "process and store data": ("jobs", "lake", "backup", "restore"),
     "configure": ("settings", "ca", "completion"),
-    "run services separately, or in a cluster": ("mqtt", "log", "bridge", "worker", "shards", "kafka", "cluster"),
+    "run services separately, or in a cluster": (
+        "mqtt",
+        "log",
+        "bridge",
+        "worker",
+        "controller",
+        "shards",
+        "kafka",
+        "cluster",
+    ),
 }
 """The headings of `edgewater help --all`, with their commands."""
 

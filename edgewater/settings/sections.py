@@ -20,6 +20,7 @@ SECTIONS = {
     "worker": "stream_jobs.worker.settings:WorkerSettings",
     "mapping": "stream_jobs.mappings.settings:MappingSettings",
     "gateway": "edgewater_server.gateway.settings:GatewaySettings",
+    "controller": "edgewater_server.controller.settings:ControllerSettings",
     "mosquitto": "edgewater_server.mqtt_broker.mosquitto_config:MosquittoSettings",
     "ca": "edgewater_server.ca.settings:CaSettings",
     "kafka": "edgewater_server.kafka.cluster:KafkaSettings",

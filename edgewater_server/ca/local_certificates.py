@@ -66,6 +66,11 @@ class CertificateFolders:
         rows = self._store.execute("SELECT hosts FROM folders WHERE path = ?", str(folder.absolute()))
         return json.loads(rows[0][0]) if rows and (folder / CERTIFICATE).exists() else []
 
+    def has_issued(self, folder: Path) -> bool:
+        """Return True if `folder` has a certificate that this CA keeps up to date."""
+        rows = self._store.execute("SELECT 1 FROM folders WHERE path = ?", str(folder.absolute()))
+        return bool(rows) and (folder / CERTIFICATE).exists()
+
     def refresh(self, now_s: int) -> list[str]:
         """Update all folders, and return an error message for each one that failed."""
         problems = []

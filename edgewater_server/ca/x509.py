@@ -1,7 +1,7 @@
 """Create and parse keys, X.509 certificates and revocation lists (RFC 5280).
 
-This is the only module that imports `cryptography`. All keys are EC P-256. A device's certificate is valid for client
-authentication only. A certificate with host names is also valid for servers.
+This is the only module of the CA that imports `cryptography`. All keys are EC P-256. A device's certificate is valid
+for client authentication only. A certificate with host names is also valid for servers.
 """
 
 from __future__ import annotations

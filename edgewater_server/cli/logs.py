@@ -6,15 +6,17 @@ Limits: LINES_SHOWN lines are printed without `--since`. Memory holds one line p
 from __future__ import annotations
 
 import argparse
+import functools
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from edgewater.errors import StopError, quote_value
+from edgewater.errors import RetryError, StopError, quote_value
 from edgewater.protocol.names import check_device
 from edgewater_server.cli.gateway import add_gateway_options, fetch_from_gateway, format_local_time
+from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 
 if TYPE_CHECKING:
     from edgewater_server.status.service_logs import ServiceLogLine
@@ -64,7 +66,7 @@ def _run(arguments: argparse.Namespace) -> int:
         try:
             return _print_device_log(arguments, check_device(arguments.parts[0]))
         except StopError as error:
-            if arguments.gateway:
+            if arguments.gateway or _is_remote(arguments):
                 raise
             device_error = f"; trying it as a device failed too: {error}"
     if not available:
@@ -91,15 +93,15 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _print_device_log(arguments: argparse.Namespace, device: str) -> int:
-    """Print a device's log through the gateway. With `--follow`, keep polling while the device is offline."""
+    """Print a device's log. With `--follow`, keep polling while the device is offline."""
     from edgewater.text.escaping import escape_text
     from lake.cli.since_option import parse_since
 
     since_s = parse_since(arguments.since, datetime.now(UTC)).timestamp() if arguments.since else 0.0
-    path = f"/d/{device}/f/@logs?"
+    fetch_lines = _choose_log_source(arguments, device)
     last_id = ""
     is_offline = False
-    lines = fetch_from_gateway(arguments, path)["log"]
+    lines = fetch_lines("")
     while True:
         for line in lines:
             last_id = line["id"]
@@ -109,11 +111,28 @@ def _print_device_log(arguments: argparse.Namespace, device: str) -> int:
             return 0
         time.sleep(1)
         try:
-            lines, is_offline = fetch_from_gateway(arguments, path + last_id)["log"], False
-        except StopError as error:
+            lines, is_offline = fetch_lines(last_id), False
+        except (StopError, RetryError) as error:
             if not is_offline:
                 print(f"({error})", file=sys.stderr)
             lines, is_offline = [], True
+
+
+def _is_remote(arguments: argparse.Namespace) -> bool:
+    """Return True if there is no stack here, and the user has logged in to a controller."""
+    from edgewater.cli.login_folder import CONTROLLER_URL, get_login_folder
+
+    is_local = arguments.gateway or arguments.dir != DIRECTORY_DEFAULT or (arguments.dir / "run").is_dir()
+    return not is_local and (get_login_folder() / CONTROLLER_URL).is_file()
+
+
+def _choose_log_source(arguments: argparse.Namespace, device: str) -> Callable[[str], list[dict[str, Any]]]:
+    """Return a function that fetches the lines after a given id, from the gateway or through the controller."""
+    if _is_remote(arguments):
+        from edgewater_server.cli.controller_options import connect
+
+        return functools.partial(connect(argparse.Namespace(dir=None)).get_logs, device)
+    return lambda after: list(fetch_from_gateway(arguments, f"/d/{device}/f/@logs?{after}")["log"])
 
 
 def _print_lines(lines: Iterable[ServiceLogLine], width: int) -> None:

@@ -8,9 +8,9 @@ must all hold, such as `site=north label.kind=pi4`.
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 __all__ = [
     "Change",
@@ -27,6 +27,7 @@ __all__ = [
     "RemoveRequest",
     "RevisionInfo",
     "RollbackRequest",
+    "RolloutRequest",
     "RolloutState",
     "RolloutStatus",
     "StageStatus",
@@ -76,7 +77,18 @@ class ConfigRequest(Change, frozen=True, kw_only=True):
     unset: list[str] = []
 
 
-class RollbackRequest(Struct, frozen=True, forbid_unknown_fields=True):
+class RolloutRequest(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Pause or resume the newest rollout.
+
+    `by` is the console's user, for the history. `seen` is the newest revision that the caller knows of; the request is
+    refused if there is a newer one.
+    """
+
+    by: Annotated[str, Meta(max_length=64)] = ""
+    seen: int | None = None
+
+
+class RollbackRequest(RolloutRequest, frozen=True, kw_only=True):
     """Return all devices at once to `revision`, or by default to the state before the last rollout."""
 
     revision: int | None = None
@@ -111,11 +123,12 @@ class ChangeResult(Struct, frozen=True, kw_only=True):
 
 
 class Counters(Struct, frozen=True):
-    """The calls, failed calls and rows of a deployment's functions."""
+    """The calls, failed calls and rows of a deployment's functions over `duration_s`, added up over devices."""
 
     calls: int = 0
     errors: int = 0
     rows: int = 0
+    duration_s: float = 0.0
 
 
 class DeviceDeployment(Struct, frozen=True, kw_only=True):
@@ -146,11 +159,13 @@ class StageStatus(Struct, frozen=True, kw_only=True):
 
 
 class RolloutStatus(Struct, frozen=True, kw_only=True):
-    """The progress of a revision. `reason` says why it is paused or was rolled back."""
+    """The progress of a revision. `reason` says why it waits, is paused or was rolled back."""
 
     revision: int
     state: RolloutState
     reason: str = ""
+    failure: str = ""
+    """The first device that failed, and its reason."""
     stages: list[StageStatus] = []
     stage_count: int = 0
     rolled_back_to: int | None = None
@@ -198,6 +213,7 @@ class RevisionInfo(Struct, frozen=True, kw_only=True):
     change: str
     state: RolloutState
     reason: str = ""
+    failure: str = ""
 
 
 class ConfigValue(Struct, frozen=True, kw_only=True):

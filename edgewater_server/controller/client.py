@@ -5,8 +5,7 @@
     ~/.config/edgewater/login the certificate of `edgewater login`, with the controller's address in `controller.url`
 
 Every request raises RetryError if the controller cannot be reached, and RejectError with the controller's reason if it
-refuses. A change whose response was lost may have been made. Repeating it is safe, except for a rollback without a
-revision.
+refuses. A change whose response was lost may have been made. Repeating it is safe.
 """
 
 from __future__ import annotations
@@ -22,11 +21,14 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from edgewater.cli.login_folder import CONTROLLER_URL, get_login_folder
 from edgewater.errors import RejectError, RetryError, StopError, quote_value, redact_url
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.text.escaping import escape_text
+from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater.tls.handshake_errors import explain_tls_error
 from edgewater.tls.identity import client_context
+from edgewater.tls.service_context import common_name
 from edgewater_server.status.raw_values import as_string
 from edgewater_server.status.reader import read_status_files
 
@@ -41,29 +43,21 @@ from .api_types import (
     RemoveRequest,
     RevisionInfo,
     RollbackRequest,
+    RolloutRequest,
     RolloutStatus,
     TargetDevice,
 )
 
 __all__ = [
-    "CONTROLLER_URL",
     "IDENTITIES",
     "ControllerClient",
     "find_console_client",
     "find_controller",
-    "get_login_folder",
 ]
 
 IDENTITIES = "identities"
-CONTROLLER_URL = "controller.url"
 _TIMEOUT_S = 60.0
 _Response = TypeVar("_Response")
-
-
-def get_login_folder() -> Path:
-    """Return the identity folder of `edgewater login`."""
-    base = os.environ.get("XDG_CONFIG_HOME", "")
-    return (Path(base) if os.path.isabs(base) else Path.home() / ".config") / "edgewater" / "login"
 
 
 def find_controller(directory: Path, url: str = "", identity: Path | None = None) -> ControllerClient:
@@ -167,21 +161,22 @@ class ControllerClient:
         """Start the rollout of changed values or secrets."""
         return self._call("POST", _deployment_path(name, "/config"), ChangeResult, request)
 
-    def roll_back(self, name: str, revision: int | None = None) -> ChangeResult:
+    def roll_back(self, name: str, revision: int | None = None, by: str = "", seen: int | None = None) -> ChangeResult:
         """Restore `revision`, or undo the last rollout. The console may only do the latter."""
-        return self._call("POST", _deployment_path(name, "/rollback"), ChangeResult, RollbackRequest(revision))
+        request = RollbackRequest(revision=revision, by=by, seen=seen)
+        return self._call("POST", _deployment_path(name, "/rollback"), ChangeResult, request)
 
     def remove(self, name: str, to: str = "all") -> ChangeResult:
         """Remove the deployment from the devices in `to`."""
         return self._call("POST", _deployment_path(name, "/remove"), ChangeResult, RemoveRequest(to))
 
-    def pause(self, name: str) -> RolloutStatus:
+    def pause(self, name: str, by: str = "", seen: int | None = None) -> RolloutStatus:
         """Start no further devices in the running rollout."""
-        return self._call("POST", _deployment_path(name, "/pause"), RolloutStatus)
+        return self._call("POST", _deployment_path(name, "/pause"), RolloutStatus, RolloutRequest(by=by, seen=seen))
 
-    def resume(self, name: str) -> RolloutStatus:
-        """Continue a paused rollout. The console may not do this."""
-        return self._call("POST", _deployment_path(name, "/resume"), RolloutStatus)
+    def resume(self, name: str, by: str = "", seen: int | None = None) -> RolloutStatus:
+        """Continue a paused rollout. The console may only end a pause that it has made."""
+        return self._call("POST", _deployment_path(name, "/resume"), RolloutStatus, RolloutRequest(by=by, seen=seen))
 
     def _call(self, method: str, path: str, response_type: type[_Response], request: object = None) -> _Response:
         body = b"" if request is None else msgspec.json.encode(request)
@@ -205,6 +200,10 @@ class ControllerClient:
         except http.client.InvalidURL:
             raise StopError(f"{quote_value(self.url)} is not a controller's address; use HOST:PORT") from None
         try:
+            connection.connect()
+            # Other services, such as the broker, have certificates for the same host, and must not be sent secrets.
+            if (server := common_name(connection.sock.getpeercert())) != CONTROLLER_SERVICE:
+                raise StopError(f"{redact_url(self.url)} is {quote_value(server)}, not the controller; check the port")
             connection.request(method, "/v1" + path, body, {"Content-Length": str(size)})
             with connection.getresponse() as response:
                 status, content = response.status, response.read()

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import logging
 import secrets
 import time
@@ -23,6 +22,7 @@ from msgspec.structs import replace
 from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol import call_messages
 from edgewater.protocol.call_messages import Call, Offer, Probe, Reply
+from edgewater_server.broker_pool import BrokerPool
 from stream_jobs.mqtt_client.connection import MqttConnection
 
 __all__ = ["DeviceClient", "ReceivedOffer"]
@@ -31,7 +31,6 @@ DEVICES_MAX = 100_000
 FRESH_S = 0.25
 """A device whose offer is older than this is probed before a call. If the probe times out, nothing has run."""
 _PROBE_RETRY_S = 1.0
-_READ_MAX = 1000
 
 log = logging.getLogger("edgewater.gateway")
 
@@ -59,26 +58,18 @@ class DeviceClient:
     def __init__(self, urls: Sequence[str], identity: str) -> None:
         self._id = secrets.token_hex(6)
         self._loop = asyncio.get_running_loop()
-        self.brokers = [
-            MqttConnection(
-                url,
-                f"edgewater-gateway-{self._id}-{number}",
-                [f"{call_messages.REPLY_TOPIC_PREFIX}{self._id}/+"],
-                functools.partial(self._on_message, number),
-                identity=identity,
-            )
-            for number, url in enumerate(urls)
-        ]
+        replies = f"{call_messages.REPLY_TOPIC_PREFIX}{self._id}/+"
+        self._pool = BrokerPool(urls, "gateway", replies, self._on_message, identity)
+        self.brokers = self._pool.brokers
         self.offers: dict[str, ReceivedOffer] = {}
         self.on_offer: Callable[[str, Offer], None] = lambda _device, _offer: None
-        self._watched = dict.fromkeys(self.brokers, (-1, False))
         self._probes: dict[str, asyncio.Future[None]] = {}
         self._replies: dict[tuple[str, str], asyncio.Future[Reply]] = {}
 
     @property
     def connected(self) -> bool:
         """True if at least one broker is connected."""
-        return any(broker.connected for broker in self.brokers)
+        return self._pool.connected
 
     def request_offers(self, function: str) -> None:
         """Ask all devices that serve `function` to send an offer."""
@@ -123,14 +114,14 @@ class DeviceClient:
         if probe is not None and not probe.done():
             self._probes.pop(device).set_result(None)
 
-    def _on_message(self, broker: int, topic: str, payload: bytes) -> bool:
+    def _on_message(self, broker: int, topic: str, payload: bytes) -> None:
         # The name can be trusted, because the broker lets a device publish only under its own name.
         device = topic.rpartition("/")[2]
         try:
             message = call_messages.decode(payload)
         except DecodeError as error:
             log.warning("device %s: %s", quote_value(device), error)
-            return True
+            return
         if isinstance(message, Offer):
             if self.offers.pop(device, None) is None and len(self.offers) >= DEVICES_MAX:
                 del self.offers[next(iter(self.offers))]
@@ -139,39 +130,11 @@ class DeviceClient:
             self._finish_probe(device, self._probes.get(device))
         elif isinstance(message, Reply) and (reply := self._replies.get((device, message.id))) and not reply.done():
             reply.set_result(message)
-        return True
 
     def _publish(self, brokers: Sequence[MqttConnection], topic: str, message: Probe | Call) -> None:
         for broker in brokers:
-            broker.publish_qos0(topic, call_messages.encode(message))
-            self._write(broker)
+            self._pool.publish(broker, topic, call_messages.encode(message))
 
     def tick(self) -> None:
         """Keep the broker connections alive, and reconnect those that were lost."""
-        for broker in self.brokers:
-            broker.tick(time.monotonic())
-            self._write(broker)
-
-    def _read(self, broker: MqttConnection) -> None:
-        broker.read(_READ_MAX)
-        if broker.unread:
-            self._loop.call_soon(self._read, broker)
-        self._write(broker)
-
-    def _write(self, broker: MqttConnection) -> None:
-        """Send queued data, and update the event loop's watches if the socket or its state has changed."""
-        if broker.wants_write and broker.fileno() >= 0:
-            broker.write()
-        previous = self._watched[broker]
-        current = (broker.fileno(), broker.wants_write)
-        if current == previous:
-            return
-        self._watched[broker] = current
-        if previous[0] >= 0:
-            with contextlib.suppress(OSError):  # The loop also unregisters a socket that is closed.
-                self._loop.remove_writer(previous[0])
-            self._loop.remove_reader(previous[0])
-        if current[0] >= 0:
-            self._loop.add_reader(current[0], self._read, broker)
-            if current[1]:
-                self._loop.add_writer(current[0], self._write, broker)
+        self._pool.tick()

@@ -1,7 +1,8 @@
 """Let devices on other machines join a stack that runs with `edgewater up --host`.
 
-    DIR/ca      the certificate authority, whose server runs as a service of the stack
-    DIR/broker  the MQTT broker's key and certificate, valid for every address of this machine
+    DIR/ca          the certificate authority, whose server runs as a service of the stack
+    DIR/broker      the MQTT broker's key and certificate, valid for every address of this machine
+    DIR/identities  those of the controller, and of its clients on this machine: the console and the commands
 
 Each start prints a new join command, as `edgewater enroll` does. Its token works for any number of machines until it
 expires. Devices that have joined keep working across restarts, because each start reuses these folders and creates only
@@ -21,11 +22,14 @@ from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.settings.loading import load_settings
 from edgewater.system.clock import format_utc_minute
+from edgewater.system.durable_folders import make_folder
 from edgewater.system.listen_addresses import client_host, format_host_port
 from edgewater.system.own_command import edgewater_command
+from edgewater.tls.certificate_names import CONSOLE_SERVICE, CONTROLLER_SERVICE, LOCAL_USER
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater_server.ca.sensor_passwords import PASSWORDS
 from edgewater_server.ca.settings import CaSettings
+from edgewater_server.controller.client import IDENTITIES
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
 from edgewater_server.supervisor import Service
@@ -55,12 +59,14 @@ class RemoteDeviceAccess:
         from edgewater_server.ca.database import DATABASE
         from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S
 
-        self._host = host
+        self.host = host
         self._configuration = configuration
         self._settings = load_settings(CaSettings, "ca", file=configuration.file)
         self._plain_text_port = load_settings(MqttSettings, "mqtt", file=configuration.file).plain_text_port
         self._broker_dir = directory / "broker"
         self._ca_dir = directory / "ca"
+        self._identities_dir = directory / IDENTITIES
+        self._servers = {"service:mqtt": self._broker_dir}
         self._next_poll_s = 0.0
         self._address = ""
         self._ports: dict[str, int] = {}
@@ -78,7 +84,7 @@ class RemoteDeviceAccess:
             wanted=requested,
             kept=kept.get("mqtts"),
             usual=MQTTS_PORT,
-            taken=lambda port: check_port(self._host, port),
+            taken=lambda port: check_port(self.host, port),
         )
         local_port = kept.get("mqtt", MQTT_PORT)
         if local_port in (port, self._plain_text_port) or check_port(_LOOPBACK, local_port):
@@ -87,23 +93,24 @@ class RemoteDeviceAccess:
 
     def prepare_broker(self) -> list[str]:
         """Issue the broker's certificate if needed, and return the command-line options that use it."""
-        self._update_broker_certificate()
+        self._update_server_certificates()
         return ["--identity", str(self._broker_dir), "--passwords", str(self._ca_dir / PASSWORDS)]
 
-    def _update_broker_certificate(self) -> bool:
-        """Reissue the broker's certificate if this machine's names changed. Return True if its main address changed."""
+    def _update_server_certificates(self) -> bool:
+        """Reissue the certificates if this machine's names changed. Return True if its main address changed."""
         from edgewater_server.ca.authority import validate_hosts
         from edgewater_server.ca.local_certificates import CertificateFolders
         from edgewater_server.ca.machine_addresses import machine_addresses, machine_names
 
-        all_addresses = machine_addresses(6 if ":" in self._host else 4)[:10]
-        addresses = all_addresses if client_host(self._host) != self._host else [self._host]
+        all_addresses = machine_addresses(6 if ":" in self.host else 4)[:10]
+        addresses = all_addresses if client_host(self.host) != self.host else [self.host]
         configured = [parse_ca_url(self._settings.url)[0]] if self._settings.url else []
         hosts = validate_hosts([*configured, *addresses, *machine_names(), "localhost", "127.0.0.1", "::1"])
         previous_address, self._address = self._address, (configured or addresses or [_LOOPBACK])[0]
         folders = CertificateFolders(self._authority)
-        if folders.hosts(self._broker_dir) != hosts:
-            folders.issue("service:mqtt", hosts, self._broker_dir, "", int(time.time()))
+        for name, folder in self._servers.items():
+            if folders.hosts(folder) != hosts:
+                folders.issue(name, hosts, folder, "", int(time.time()))
         return previous_address != self._address
 
     # While it runs
@@ -118,7 +125,7 @@ class RemoteDeviceAccess:
             "--dir",
             self._ca_dir,
             "--host",
-            self._host,
+            self.host,
             "--port",
             str(port),
             "--run-dir",
@@ -129,14 +136,29 @@ class RemoteDeviceAccess:
         stack.supervisor.wait_ready("ca", START_TIMEOUT_S)
         return self._ports
 
+    def prepare_controller(self, port: int) -> Path:
+        """Issue the certificates of the controller and of its local clients if needed, and return the controller's."""
+        from edgewater_server.ca.local_certificates import CertificateFolders
+
+        make_folder(self._identities_dir)
+        self._identities_dir.chmod(0o700)
+        self._ports["controller"] = port
+        self._servers[CONTROLLER_SERVICE] = self._identities_dir / "controller"
+        self._update_server_certificates()
+        folders = CertificateFolders(self._authority)
+        for name, folder in ((CONSOLE_SERVICE, "console"), (LOCAL_USER, "local")):
+            if not folders.has_issued(self._identities_dir / folder):
+                folders.issue(name, (), self._identities_dir / folder, "", int(time.time()))
+        return self._servers[CONTROLLER_SERVICE]
+
     def _choose_ca_port(self, saved_ports: Mapping[str, int]) -> int:
         port = self._settings.port if self._configuration.is_set("ca", "port") else saved_ports.get("ca", 0)
-        if port and (reason := check_port(self._host, port)):
+        if port and (reason := check_port(self.host, port)):
             raise StopError(
                 f"port {port}, where other machines get certificates, is unavailable: {reason}; stop the program that "
                 "uses it, or set port in section [ca]"
             )
-        return port or (find_free_ports(self._host, 1) if check_port(self._host, _CA_PORT) else _CA_PORT)
+        return port or (find_free_ports(self.host, 1) if check_port(self.host, _CA_PORT) else _CA_PORT)
 
     def _get_ca_url(self) -> str:
         return self._settings.url or f"https://{format_host_port(self._address, self._ports['ca'])}"
@@ -148,6 +170,9 @@ class RemoteDeviceAccess:
         self._authority.store.set_settings(
             url=self._get_ca_url(),
             mqtt=format_host_port(self._address, self._ports["mqtts"]),
+            controller=format_host_port(self._address, self._ports["controller"])
+            if "controller" in self._ports
+            else "",
             plain_text_port=self._plain_text_port,
             mapped=self._configuration.has_mappings,
         )
@@ -158,8 +183,8 @@ class RemoteDeviceAccess:
         )
 
     def poll_address_change(self) -> bool:
-        """Update the broker's certificate if needed, and return True if this machine's address has changed."""
+        """Update the servers' certificates if needed, and return True if this machine's address has changed."""
         if time.monotonic() < self._next_poll_s:
             return False
         self._next_poll_s = time.monotonic() + ADDRESS_POLL_INTERVAL_S
-        return self._update_broker_certificate()
+        return self._update_server_certificates()

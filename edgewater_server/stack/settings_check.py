@@ -37,7 +37,7 @@ def check_file(file: Path) -> None:
     configuration = StackConfig(file)
     configuration.check()
     load_sections(file)
-    for section in ("bridge", "agent", "mapping", "gateway"):
+    for section in ("bridge", "agent", "mapping", "gateway", "controller"):
         load_settings(import_settings_class(section), section, file=file)
         if urls := configuration.get_value(section, "mqtt"):
             parse_mqtt_endpoints(urls, f"[{section}] mqtt")

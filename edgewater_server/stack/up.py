@@ -31,6 +31,7 @@ from edgewater.system.stop_signals import interrupt_on_stop_signals
 from edgewater.text.escaping import escape_lines
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service
+from edgewater_server.stack.controller_service import start_controller, wait_for_controller
 from edgewater_server.stack.gateway_service import start_gateway
 from edgewater_server.status.data_directory import check_port, choose_port, find_free_ports
 from edgewater_server.status.service_logs import format_log_line
@@ -228,6 +229,8 @@ class UpCommand:
         self._gateway = start_gateway(stack, addresses, saved_ports)
         if self._gateway:
             self._ports["gateway"] = int(self._gateway.rpartition(":")[2])
+        if (access := self._remote_access) is not None:
+            self._ports |= start_controller(stack, addresses, access, self._gateway, saved_ports, self._log_event)
         stack.lock.save_ports(self._ports)
         self._start_jobs_mapping_and_alarms()
         if options.functions or self._agent_settings.functions:
@@ -235,6 +238,7 @@ class UpCommand:
             if urls := self._get_http_urls():
                 stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
         stack.supervisor.wait_ready("worker", START_TIMEOUT_S)
+        wait_for_controller(stack.supervisor)
         return addresses
 
     def _start_jobs_mapping_and_alarms(self) -> None:

@@ -45,13 +45,14 @@ class StackProblem:
 
 
 def find_problems(document: StatusReport) -> list[StackProblem]:
-    """Return the problems of services, functions, jobs, MQTT brokers and devices, in this order."""
+    """Return the problems of services, functions, jobs, MQTT brokers, deployments and devices, in this order."""
     return [
         *_find_service_problems(document),
         *_find_function_problems(document),
         *_find_job_problems(document),
         *_find_table_problems(document),
         *_find_broker_problems(document),
+        *_find_deployment_problems(document),
         *_find_device_problems(document),
     ]
 
@@ -121,6 +122,13 @@ def _find_broker_problems(document: StatusReport) -> Iterator[StackProblem]:
                 f"drops messages: {broker['last_drop']}",
                 count_of(broker["dropped"], "time"),
             )
+
+
+def _find_deployment_problems(document: StatusReport) -> Iterator[StackProblem]:
+    for problem in document["deployment_problems"]:
+        is_about_devices = problem["kind"] == "devices"
+        subject = f"{'deployment' if is_about_devices else 'the rollout of'} {problem['deployment']}"
+        yield StackProblem("controller", subject, problem["text"], mild=is_about_devices)
 
 
 def _find_device_problems(document: StatusReport) -> Iterator[StackProblem]:

@@ -21,7 +21,7 @@ from .raw_values import (
     as_string,
     as_strings,
 )
-from .report_types import AlertEntry, MaintenanceStats, StackSummary, StatusReport, TableEntry
+from .report_types import AlertEntry, DeploymentProblem, MaintenanceStats, StackSummary, StatusReport, TableEntry
 from .service_alerts import parse_alerts
 from .service_health import describe_process, find_process_problems
 from .throughput import get_bridge_stats, get_broker_stats, get_function_stats, get_worker_stats
@@ -81,6 +81,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "alarms": _collect_alerts(names, now),
         "alarms_open": as_int(now.files.get("alarms", {}).get("alarms_open")),
         "devices": collect_device_stats(now),
+        "deployment_problems": _collect_deployment_problems(now),
         "upkeep": _describe_maintenance(names, now),
     }
     if any(entry["alive"] for entry in processes):
@@ -118,6 +119,19 @@ def _collect_tables(names: Iterable[str], observation: StackObservation) -> list
                 "notes": as_string(table.get("notes")),
             }
     return [*tables.values()]
+
+
+def _collect_deployment_problems(observation: StackObservation) -> list[DeploymentProblem]:
+    if not observation.alive.get("controller"):
+        return []
+    return [
+        {
+            "deployment": as_string(entry.get("deployment")),
+            "kind": as_string(entry.get("kind")),
+            "text": as_string(entry.get("text")),
+        }
+        for entry in as_mappings(observation.files["controller"].get("deployment_problems"))
+    ]
 
 
 def _describe_maintenance(names: Iterable[str], observation: StackObservation) -> MaintenanceStats:

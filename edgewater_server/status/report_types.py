@@ -13,6 +13,7 @@ __all__ = [
     "BridgeStats",
     "BrokerConnection",
     "BrokerStats",
+    "DeploymentProblem",
     "DeviceCounts",
     "DeviceSection",
     "DeviceStats",
@@ -172,6 +173,14 @@ class AlertEntry(TypedDict):
     text: str
 
 
+class DeploymentProblem(TypedDict):
+    """A rollout that is paused (`kind` "paused"), or devices that cannot run their revision ("devices")."""
+
+    deployment: str
+    kind: str
+    text: str
+
+
 class WarningEntry(TypedDict):
     """A setting that names something that does not exist, a saved file that is not in effect, or a wrong clock."""
 
@@ -243,4 +252,5 @@ class StatusReport(TypedDict):
     alarms: list[AlertEntry]
     alarms_open: int
     devices: DeviceSection
+    deployment_problems: list[DeploymentProblem]
     upkeep: MaintenanceStats

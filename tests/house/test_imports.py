@@ -18,8 +18,8 @@ IMPORTERS_MAX = {
     "aiokafka": {"stream_jobs": 2},
     # The adapter, and a client's connection, which uses amqtt's packets and streams.
     "amqtt": {"edgewater_server": 2},
-    # The extra `ca`.
-    "cryptography": {"edgewater_server": 1},
+    # The extra `ca`: the CA, and the controller's signatures and encryption.
+    "cryptography": {"edgewater_server": 2},
     "deltalake": {"lake": 1},
     "duckdb": {"lake": 1, "stream_jobs": 1},
     # The extra `s3`.
@@ -44,7 +44,7 @@ IMPORTERS_MAX = {
 ALLOWED_IMPORTERS = {
     "aiokafka": {"stream_jobs/worker/faust_source.py", "stream_jobs/kafka_client/kafka_python_internals.py"},
     "amqtt": {"edgewater_server/mqtt_broker/amqtt_adapter.py", "edgewater_server/mqtt_broker/connection.py"},
-    "cryptography": {"edgewater_server/ca/x509.py"},
+    "cryptography": {"edgewater_server/ca/x509.py", "edgewater_server/controller/signing.py"},
     "faust": {"stream_jobs/worker/faust_source.py"},
     "mode": {"stream_jobs/worker/faust_source.py"},
     "kafka": {"stream_jobs/kafka_client/kafka_python.py", "edgewater_server/log_server/codec.py"},

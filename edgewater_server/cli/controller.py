@@ -1,0 +1,44 @@
+"""The command `edgewater controller run`."""
+
+from __future__ import annotations
+
+import argparse
+import importlib.util
+from pathlib import Path
+
+from edgewater.errors import StopError
+from edgewater.settings.loading import add_options, flags_from, load_settings
+from edgewater_server.controller.settings import ControllerSettings
+
+__all__ = ["add_controller_commands"]
+
+_EXAMPLES = """\
+examples:
+  edgewater controller run --identity controller --mqtt mqtts://a,mqtts://b --lake /srv/lake --host 0.0.0.0
+"""
+
+
+def add_controller_commands(parser: argparse.ArgumentParser) -> None:
+    """Add the subcommands of `edgewater controller` to its parser."""
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    run = commands.add_parser(
+        "run",
+        help="run the controller until Ctrl-C",
+        description="Holds the desired state of all devices, and rolls out what `edgewater deploy` sends it. Run one "
+        "for a fleet; `edgewater up --host` includes it. Needs: pip install 'edgewater[all]'.",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        epilog=_EXAMPLES,
+    )
+    run.add_argument("--config", type=Path, metavar="FILE.toml", help="settings file: [controller]")
+    add_options(run, ControllerSettings)
+    run.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    flags = flags_from(arguments, ControllerSettings)
+    settings = load_settings(ControllerSettings, "controller", file=arguments.config, flags=flags)
+    if missing := [name for name in ("uvicorn", "cryptography", "duckdb") if importlib.util.find_spec(name) is None]:
+        raise StopError(f"the controller needs {', '.join(missing)}, not installed: pip install 'edgewater[all]'")
+    from edgewater_server.controller.service import run_controller
+
+    return run_controller(settings, lambda url: print(f"controller {url}   (Ctrl-C ends)", flush=True))

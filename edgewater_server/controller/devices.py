@@ -1,0 +1,110 @@
+"""Track the devices that accept deployments: their last reports, and whether they are online.
+
+A device is online until it has been silent for `offline_after_s`, although it was asked to report. Silence does not
+count while the controller itself is away from the brokers, or in the first SETTLE_S after it has connected.
+
+Limits: a changed state is stored within seconds, and mere signs of life every few minutes. Losing either does no harm,
+because the device reports again.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+import msgspec
+
+from edgewater.protocol.deployments import DeploymentReport, Report
+
+__all__ = ["SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
+
+SETTLE_S = 60.0
+
+
+class StoredDevice(msgspec.Struct, frozen=True):
+    """The part of a `Device` that survives a restart."""
+
+    name: str
+    report: Report
+    seen_at: float
+    online: bool
+
+
+@dataclass(slots=True)
+class Device:
+    """A device that has reported. `seen_at` is a Unix time, and the fields that end in `_s` are monotonic."""
+
+    name: str
+    report: Report
+    seen_at: float
+    online: bool
+    broker: int | None = None
+    """The index of the broker that delivered the report, or None if the report was loaded from the store."""
+    seen_s: float = -math.inf
+    ask_at_s: float = math.inf
+    """When to ask for a report, unless one has arrived."""
+    sent: tuple[str, bytes] = ("", b"")
+    """The id and nonce of the last desired state that was sent, at `sent_s`."""
+    sent_s: float = -math.inf
+
+    def get_deployment(self, name: str) -> DeploymentReport | None:
+        return next((report for report in self.report.deployments if report.name == name), None)
+
+
+@dataclass(slots=True)
+class DeviceTable:
+    """All devices by name, and which of them differ from the store."""
+
+    offline_after_s: float
+    by_name: dict[str, Device] = field(default_factory=dict)
+    changed: set[str] = field(default_factory=set)
+    """The devices whose state has changed, or that were forgotten."""
+    seen: set[str] = field(default_factory=set)
+    _awaited: set[str] = field(default_factory=set)
+    _settled_at_s: float = -math.inf
+
+    def record(self, name: str, report: Report, broker: int, now_at: float, now_s: float) -> bool:
+        """Record a report, and return True if it says more than that the device is still there."""
+        device = self.by_name.get(name)
+        is_news = device is None or not device.online or _summarize(device.report) != _summarize(report)
+        if device is None:
+            device = self.by_name[name] = Device(name, report, now_at, online=True)
+        device.report, device.broker, device.online = report, broker, True
+        device.seen_at, device.seen_s, device.ask_at_s = now_at, now_s, now_s + self.offline_after_s / 2
+        self._awaited.discard(name)
+        (self.changed if is_news else self.seen).add(name)
+        return is_news
+
+    def forget(self, name: str) -> None:
+        del self.by_name[name]
+        self._awaited.discard(name)
+        self.changed.add(name)
+
+    def await_reports(self, broker: int, now_s: float) -> None:
+        """Note that the controller has connected to a broker, whose devices may not be back yet."""
+        self._settled_at_s = now_s + min(SETTLE_S, self.offline_after_s)
+        self._awaited |= {d.name for d in self.by_name.values() if d.online and d.broker in (None, broker)}
+
+    def is_settled(self, now_s: float) -> bool:
+        """Return True if it is known which devices are online."""
+        return not self._awaited or now_s >= self._settled_at_s
+
+    def mark_silent_offline(self, now_s: float) -> bool:
+        """Return True if a device has gone offline. Call this only while settled and connected to a broker."""
+        silent = [d for d in self.by_name.values() if d.online and now_s - d.seen_s > self.offline_after_s]
+        for device in silent:
+            device.online = False
+            self.changed.add(device.name)
+        return bool(silent)
+
+    def take_due_for_asking(self, now_s: float) -> list[Device]:
+        """Return the online devices whose report is overdue, and schedule the next time to ask them."""
+        due = [device for device in self.by_name.values() if device.online and now_s >= device.ask_at_s]
+        for device in due:
+            device.ask_at_s = now_s + self.offline_after_s / 5
+        return due
+
+
+def _summarize(report: Report) -> object:
+    states = [(entry.name, entry.revision, entry.attempt, entry.state) for entry in report.deployments]
+    return report.platform, report.certificate, report.problem, report.state_id, states

@@ -1,0 +1,83 @@
+"""Answer the requests of devices for the files of their releases.
+
+Guarantees: a device gets only files of the releases in its own desired state.
+
+Limits: at most DOWNLOADS_MAX devices download at once; the others are told to ask again. A device keeps its slot until
+it reports that it has finished, or has not asked for IDLE_S.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import OrderedDict
+
+from edgewater.errors import RejectError
+from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
+
+from .files import FileStore
+from .plans import DevicePlan
+
+__all__ = ["DOWNLOADS_MAX", "IDLE_S", "Downloads"]
+
+DOWNLOADS_MAX = 100
+IDLE_S = 15.0
+_BUSY_RETRY_S = (1.0, 3.0)
+_REFUSED_RETRY_S = 5.0
+
+
+class Downloads:
+    """The devices that are downloading."""
+
+    def __init__(self, files: FileStore, generator: random.Random) -> None:
+        self._files = files
+        self._generator = generator
+        self._asked_at_s = OrderedDict[str, float]()
+        self.sent_bytes = 0
+
+    def answer(self, device: str, plan: DevicePlan, request: ChunkRequest, now_s: float) -> Chunk | ChunkRefusal:
+        """Return the requested part of a file, or the reason why not."""
+        try:
+            if request.offset >= self._find_size(plan, request.digest):
+                raise RejectError("the request starts after the end of the file")
+            if not self._take_slot(device, now_s):
+                return ChunkRefusal(request.digest, self._generator.uniform(*_BUSY_RETRY_S))
+            if not (data := self._read(request)):
+                raise RejectError("the controller's copy of a file is missing or damaged; deploy again")
+        except RejectError as error:
+            return ChunkRefusal(request.digest, _REFUSED_RETRY_S, str(error)[:400])
+        except OSError as error:
+            return ChunkRefusal(
+                request.digest, _REFUSED_RETRY_S, f"the controller cannot read a file: {error.strerror}"
+            )
+        self.sent_bytes += len(data)
+        return Chunk(request.digest, request.offset, data)
+
+    def finish(self, device: str) -> None:
+        self._asked_at_s.pop(device, None)
+
+    def _read(self, request: ChunkRequest) -> bytes:
+        try:
+            return self._files.read(request.digest, request.offset, request.length)
+        except FileNotFoundError:
+            return b""
+
+    def _find_size(self, plan: DevicePlan, digest: str) -> int:
+        reason = "the file is not part of this device's desired state"
+        for name, assignment in plan.assignments.items():
+            if assignment.content is not None and name not in plan.withheld:
+                try:
+                    if digest in (sizes := self._files.list_release(assignment.content.release.digest)):
+                        return sizes[digest]
+                except RejectError as error:  # One damaged release must not block the device's others.
+                    reason = str(error)
+        raise RejectError(reason)
+
+    def _take_slot(self, device: str, now_s: float) -> bool:
+        slots = self._asked_at_s
+        while slots and next(iter(slots.values())) < now_s - IDLE_S:
+            slots.popitem(last=False)
+        if device not in slots and len(slots) >= DOWNLOADS_MAX:
+            return False
+        slots[device] = now_s
+        slots.move_to_end(device)
+        return True

@@ -1,0 +1,87 @@
+"""Find the problems of deployments for `edgewater status`, and raise a service alert when one begins."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from edgewater.text.plurals import count_of
+
+from .fleet import Fleet
+from .revisions import Deployment
+from .views import list_device_states
+
+__all__ = ["DeploymentHealth"]
+
+_LISTED_MAX = 20
+_TEXT_CHARACTERS_MAX = 700
+_ROLLBACK_RECENT_S = 86_400.0
+
+
+class _Condition(NamedTuple):
+    deployment: str
+    revision: int
+    kind: str
+    text: str
+
+
+class DeploymentHealth:
+    """The fields `deployment_problems`, `alarms` and `alarm_count` of the status file.
+
+    An automatic rollback raises an alert but is no problem, because the devices work again and nothing is left to do.
+    """
+
+    def __init__(self) -> None:
+        self._conditions: list[_Condition] = []
+        self._alerts = deque[dict[str, Any]](maxlen=_LISTED_MAX)
+        self._alert_count = 0
+
+    def update(self, fleet: Fleet) -> None:
+        """Look at all deployments. This takes time in proportion to the number of devices."""
+        alerted = {condition[:3] for condition in self._conditions}
+        self._conditions = [
+            condition._replace(text=condition.text[:_TEXT_CHARACTERS_MAX])
+            for deployment in fleet.deployments.values()
+            for condition in _find_conditions(fleet, deployment)
+        ]
+        for condition in self._conditions:
+            if condition[:3] not in alerted:
+                self._alert_count += 1
+                self._alerts.append(
+                    {"at": fleet.get_now(), "text": f"deployment {condition.deployment} {condition.text}"}
+                )
+
+    def get_status_fields(self) -> dict[str, Any]:
+        problems = [
+            {"deployment": condition.deployment, "kind": condition.kind, "text": condition.text}
+            for condition in self._conditions
+            if condition.kind != "rolled back"
+        ]
+        return {
+            "deployment_problems": problems[:_LISTED_MAX],
+            "alarms": [*self._alerts],
+            "alarm_count": self._alert_count,
+        }
+
+
+def _find_conditions(fleet: Fleet, deployment: Deployment) -> Iterator[_Condition]:
+    name, rollout = deployment.name, deployment.newest.rollout
+    if rollout.state == "paused" and not rollout.paused_by_user:
+        text = f"is paused at revision {rollout.revision}: {rollout.reason}; see: edgewater deployments status {name}"
+        yield _Condition(name, rollout.revision, "paused", text)
+    ended_at = rollout.stages[-1].ended_at if rollout.stages else None
+    if rollout.state == "rolled back" and ended_at and fleet.get_now() < ended_at + _ROLLBACK_RECENT_S:
+        yield _Condition(
+            name, rollout.revision, "rolled back", f"was rolled back: {rollout.reason} ({rollout.failure})"
+        )
+    # A device that is part of a pause is not named twice.
+    failed = [
+        row
+        for row in list_device_states(fleet, deployment)
+        if row.state in ("failed", "inconclusive", "blocked") and row.device not in rollout.stuck
+    ]
+    if failed:
+        first = f"{failed[0].device} ({failed[0].state}): {failed[0].detail}"
+        text = f"is not up to date on {count_of(len(failed), 'device')}: {first}"
+        yield _Condition(name, max(row.desired or 0 for row in failed), "devices", text)

@@ -1,0 +1,114 @@
+"""Decide what one device must run. This module is pure, and its cost does not depend on the size of the fleet.
+
+Guarantees: a deployment or revision that this controller has not made is left alone until code is deployed to that
+device again. So an empty or restored store removes nothing and downgrades nothing.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from edgewater.protocol.deployments import (
+    CONFIG_BYTES_MAX,
+    DEPLOYMENTS_MAX,
+    FAILED,
+    RUNNING,
+    DeploymentReport,
+    TrialOptions,
+)
+
+from .devices import Device
+from .revisions import Deployment
+from .specs import CodeRule, Content
+
+__all__ = ["Assignment", "DevicePlan", "is_changed_by_rollout", "is_left_alone", "plan_device"]
+
+
+class Assignment(NamedTuple):
+    """The revision of one deployment for one device. Without `content`, the device must remove the deployment."""
+
+    revision: int
+    content: Content | None
+    attempt: int = 0
+    trial: TrialOptions | None = None
+
+
+class DevicePlan(NamedTuple):
+    """A device's assignments by deployment. `withheld` says why some of them cannot be sent."""
+
+    assignments: dict[str, Assignment]
+    withheld: dict[str, str]
+    state_id: str
+
+
+def is_left_alone(deployment: Deployment, rule: CodeRule | None, report: DeploymentReport | None) -> bool:
+    """Return True if the device runs an unknown revision, which is newer than the rule that applies to the device."""
+    return report is not None and deployment.find_unknown_revision(report) > (rule.revision if rule else 0)
+
+
+def is_changed_by_rollout(deployment: Deployment, device: Device, values: Mapping[str, str]) -> bool:
+    """Return True if the revision that is rolling out gives the device something to try."""
+    rule, report = deployment.head_index.find_code_rule(device.name, values), device.get_deployment(deployment.name)
+    new, old = (index.resolve(device.name, values) for index in (deployment.head_index, deployment.complete_index))
+    if rule is None or new is None or is_left_alone(deployment, rule, report):
+        return False
+    if old is None or new.encode() != old.encode() or deployment.newest.rollout.includes(device.name):
+        return True
+    # Deploying the same release again is another try for the devices that do not run it.
+    is_behind = report is not None and (report.state != RUNNING or deployment.find_unknown_revision(report) > 0)
+    return is_behind and rule.revision == deployment.newest.number
+
+
+def plan_device(
+    device: Device, values: Mapping[str, str], deployments: Mapping[str, Deployment], key: bytes, distrust: str
+) -> DevicePlan:
+    """Return the plan for a device with these registry `values`. `distrust` says why it must get no secrets."""
+    assignments: dict[str, Assignment] = {}
+    withheld: dict[str, str] = {}
+    installed = {report.name for report in device.report.deployments}
+    config_bytes = 0
+    for name, deployment in sorted(deployments.items(), key=lambda item: (item[0] not in installed, item[0])):
+        if (assignment := _assign(deployment, device, values)) is None:
+            continue
+        assignments[name] = assignment
+        if (content := assignment.content) is None:
+            continue
+        if name not in installed and len(installed) >= DEPLOYMENTS_MAX:
+            withheld[name] = f"the device has {DEPLOYMENTS_MAX} deployments already; remove one"
+        elif (total_bytes := config_bytes + content.count_config_bytes()) > CONFIG_BYTES_MAX:
+            withheld[name] = f"the device would have {total_bytes:,} bytes of configuration, over {CONFIG_BYTES_MAX:,}"
+        elif content.secrets and distrust:
+            withheld[name] = f"the device cannot be sent secrets: {distrust}; enroll it again"
+        else:
+            installed.add(name)
+            config_bytes = total_bytes
+    sent = {name: assignment for name, assignment in assignments.items() if name not in withheld}
+    return DevicePlan(assignments, withheld, _identify(sent, device.report.certificate, key))
+
+
+def _assign(deployment: Deployment, device: Device, values: Mapping[str, str]) -> Assignment | None:
+    revision, index = deployment.choose_revision(device.name)
+    report = device.get_deployment(deployment.name)
+    if is_left_alone(deployment, index.find_code_rule(device.name, values), report):
+        return None
+    if revision is None or (content := index.resolve(device.name, values)) is None:
+        return None if report is None else Assignment(deployment.newest.number, None)
+    attempt, trial = revision.rollout.attempt, revision.rollout.trial
+    if report is not None and report.revision > revision.number:
+        trial = None  # The device returns from a revision that was rolled back or superseded.
+    elif report is not None and report.state == FAILED and not deployment.find_unknown_revision(report):
+        # Resuming a rollout repeats the inconclusive trials, but not the failed ones.
+        attempt = report.attempt if report.revision == revision.number else attempt
+    return Assignment(revision.number, content, attempt, trial)
+
+
+def _identify(assignments: Mapping[str, Assignment], certificate: str, key: bytes) -> str:
+    """Return the id of a desired state. It is keyed, because brokers could otherwise test guesses of secrets."""
+    entries = {name: (entry.revision, entry.attempt, entry.content) for name, entry in assignments.items()}
+    has_secrets = any(entry.content and entry.content.secrets for entry in assignments.values())
+    data = msgspec.json.encode((entries, certificate if has_secrets else ""), order="sorted")
+    return hmac.digest(key, data, "sha256")[:16].hex()

@@ -1,0 +1,169 @@
+"""Bring devices to their desired state: answer their messages, push changes, and advance the rollouts.
+
+This module has no network code. `send` publishes to a device through the broker with the given index.
+
+Guarantees: the cost of a message does not depend on the number of devices. Rollouts wait while it is unknown which
+devices are online or what the registry says.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import random
+from collections.abc import Callable
+
+from edgewater.errors import RejectError, RetryError, quote_value
+from edgewater.protocol import deployments as protocol
+from edgewater.protocol.deployments import ChunkRequest, DesiredDeployment, DesiredState, Report, ReportRequest
+
+from .devices import Device
+from .downloads import Downloads
+from .fleet import Fleet
+from .plans import Assignment
+
+__all__ = ["Reconciler"]
+
+_RESEND_S = 2.0
+"""The same state is not sent more often than this, so a device that refuses it causes no loop."""
+_CONFIRM_S = 10.0
+"""A device that has not confirmed a state after this long is asked to report, which repairs a lost message."""
+_ADVANCE_S = 5.0
+_SAVE_CHANGED_S, _SAVE_SEEN_S = 2.0, 600.0
+_COLLECT_S = 6 * 3600.0
+_WARNING_S = 60.0
+
+log = logging.getLogger("edgewater.controller")
+
+
+class Reconciler:
+    """Call `on_connect` and `on_message` for each broker's events, and `tick` a few times a second."""
+
+    def __init__(self, fleet: Fleet, send: Callable[[int, str, bytes], None], generator: random.Random) -> None:
+        self._fleet = fleet
+        self._send = send
+        self._generator = generator
+        self.downloads = Downloads(fleet.store.files, generator)
+        self.store_problem = ""
+        self._pushed_generation = -1
+        self._has_news = True
+        self._due_s: dict[str, float] = {}
+
+    def on_connect(self, broker: int) -> None:
+        """Ask all devices to report, because they may have done so while the controller was away."""
+        self._fleet.devices.await_reports(broker, self._fleet.clock.monotonic_s())
+        for name in self._fleet.devices.by_name:
+            self._send(broker, protocol.desired_topic(name), protocol.encode(ReportRequest()))
+
+    def on_message(self, broker: int, topic: str, payload: bytes) -> None:
+        """Handle a message from a device. Its name can be trusted, because brokers let it publish only under that."""
+        if not payload:
+            return  # `agent doctor` tests the broker's rules with an empty message.
+        try:
+            name, message = protocol.device_of_reported_topic(topic), protocol.decode_from_device(payload)
+        except RejectError as error:
+            if self._is_due("warning", _WARNING_S):
+                log.warning("ignored a message on %s: %s", quote_value(topic), quote_value(str(error)))
+            return
+        if isinstance(message, ChunkRequest):
+            self._answer_request(broker, name, message)
+        else:
+            self._answer_report(broker, name, message)
+
+    def _answer_request(self, broker: int, name: str, request: ChunkRequest) -> None:
+        fleet = self._fleet
+        if (device := fleet.devices.by_name.get(name)) is None:
+            self._send(broker, protocol.desired_topic(name), protocol.encode(ReportRequest()))
+        elif fleet.registry is not None:
+            answer = self.downloads.answer(name, fleet.get_plan(device), request, fleet.clock.monotonic_s())
+            self._send(broker, protocol.desired_topic(name), protocol.encode(answer))
+
+    def _answer_report(self, broker: int, name: str, report: Report) -> None:
+        fleet = self._fleet
+        if fleet.has_left(name, report.certificate, fleet.get_now()):
+            return
+        self._has_news |= fleet.devices.record(name, report, broker, fleet.get_now(), fleet.clock.monotonic_s())
+        fleet.discard_plan(name)
+        if all(entry.state != protocol.DOWNLOADING for entry in report.deployments):
+            self.downloads.finish(name)
+        if fleet.registry is not None:
+            self._send_state_if_behind(fleet.devices.by_name[name])
+
+    def _send_state_if_behind(self, device: Device) -> None:
+        fleet, nonce = self._fleet, device.report.nonce
+        plan, now_s = fleet.get_plan(device), fleet.clock.monotonic_s()
+        # A device that was sent another state may have accepted it since its last report.
+        is_current = device.report.state_id == plan.state_id and (
+            device.sent[1] != nonce or device.sent[0] == plan.state_id
+        )
+        if device.broker is None or is_current:
+            return
+        if device.sent == (plan.state_id, nonce) and now_s < device.sent_s + _RESEND_S:
+            return
+        entries = [
+            self._build_entry(device, *item) for item in plan.assignments.items() if item[0] not in plan.withheld
+        ]
+        try:
+            state = protocol.encode(DesiredState(plan.state_id, tuple(entries)))
+            payload = protocol.encode(fleet.signer.sign(device.name, nonce, state))
+        except RejectError as error:
+            if self._is_due("warning", _WARNING_S):
+                log.warning("the desired state of %s cannot be sent: %s", device.name, error)
+            return
+        if device.sent != (plan.state_id, nonce):
+            device.ask_at_s = min(device.ask_at_s, now_s + _CONFIRM_S)
+        device.sent, device.sent_s = (plan.state_id, nonce), now_s
+        self._send(device.broker, protocol.desired_topic(device.name), payload)
+
+    def _build_entry(self, device: Device, name: str, assignment: Assignment) -> DesiredDeployment:
+        if (content := assignment.content) is None:
+            return DesiredDeployment(name, assignment.revision, None)
+        secrets = b""
+        if content.secrets:
+            secrets = self._fleet.signer.encrypt(device.report.certificate, protocol.encode_secrets(content.secrets))
+        return DesiredDeployment(
+            name, assignment.revision, content.release, content.config, secrets, assignment.trial, assignment.attempt
+        )
+
+    def tick(self, *, is_connected: bool, is_registry_current: bool) -> bool:
+        """Do what is due. Return True if the state of a rollout or of a device may have changed."""
+        fleet, now_s = self._fleet, self._fleet.clock.monotonic_s()
+        is_settled = is_connected and fleet.devices.is_settled(now_s)
+        if is_settled:
+            self._has_news |= fleet.devices.mark_silent_offline(now_s)
+        has_news = self._has_news or self._pushed_generation != fleet.generation
+        is_due = self._is_due("advance", _ADVANCE_S) or has_news
+        self._has_news = False
+        try:
+            if is_due and is_settled and is_registry_current and fleet.registry is not None:
+                fleet.advance_rollouts(self._generator)
+            if self._is_due("save", _SAVE_CHANGED_S):
+                fleet.save_devices(with_seen=self._is_due("save seen", _SAVE_SEEN_S))
+                self.store_problem = ""
+        except RetryError as error:
+            self.store_problem = str(error)
+        self._push_changes()
+        for device in fleet.devices.take_due_for_asking(now_s):
+            if device.broker is not None:
+                self._send(device.broker, protocol.desired_topic(device.name), protocol.encode(ReportRequest()))
+        if self._is_due("collect", _COLLECT_S):
+            try:
+                fleet.collect_files()
+            except (RejectError, OSError) as error:
+                log.warning("unused files cannot be deleted: %s", error)
+        return has_news
+
+    def _push_changes(self) -> None:
+        fleet = self._fleet
+        if fleet.registry is not None and self._pushed_generation != fleet.generation:
+            self._pushed_generation = fleet.generation
+            self._has_news = True
+            for device in fleet.devices.by_name.values():
+                if device.online and device.sent != (fleet.get_plan(device).state_id, device.report.nonce):
+                    self._send_state_if_behind(device)
+
+    def _is_due(self, task: str, interval_s: float) -> bool:
+        now_s = self._fleet.clock.monotonic_s()
+        if is_due := now_s >= self._due_s.get(task, -math.inf):
+            self._due_s[task] = now_s + interval_s
+        return is_due

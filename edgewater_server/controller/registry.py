@@ -1,0 +1,97 @@
+"""Keep a copy of the device registry, against which targets are evaluated.
+
+Reading the registry needs pyarrow and DuckDB, which together take 150 MB. So the controller only watches the lake's
+transaction log, and runs `registry_reader.py` in a short-lived process when the registry has changed.
+
+Guarantees: while the lake cannot be read, the last copy stays in use and `problem` says why.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import sys
+import time
+from collections.abc import Mapping
+
+import msgspec
+
+from edgewater.errors import EdgewaterError, RetryError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from lake.devices.expectation import is_retired
+from lake.devices.registry_version import RegistryVersionReader
+
+__all__ = ["Registry", "RegistryWatcher"]
+
+_READ_TIMEOUT_S = 50.0
+_RETRY_S = 5.0
+
+
+class Registry(msgspec.Struct, frozen=True):
+    """The values of each device that is registered or has sent rows, and the time at which devices were erased."""
+
+    devices: dict[str, dict[str, str]] = {}
+    defaults: dict[str, str] = {}
+    erased_at: dict[str, float] = {}
+
+    def get_values(self, device: str) -> Mapping[str, str]:
+        return self.devices.get(device, self.defaults)
+
+    def has_left(self, device: str, seen_at: float | None) -> bool:
+        """Return True if the device is retired, or was erased and has not been seen since."""
+        if is_retired(self.get_values(device)):
+            return True
+        if seen_at is None:
+            return device in self.erased_at and device not in self.devices
+        return seen_at <= self.erased_at.get(device, -math.inf)
+
+
+class RegistryWatcher:
+    """Reads the registry of the lake at `location`. `registry` is None until that has succeeded once."""
+
+    def __init__(self, location: str) -> None:
+        self._location = location
+        self._versions = RegistryVersionReader(location)
+        self._version: object = None
+        self._read_at_s = self._retry_at_s = -math.inf
+        self._lock = asyncio.Lock()
+        self.registry: Registry | None = None
+        self.problem = ""
+
+    async def refresh(self, age_max_s: float = math.inf) -> None:
+        """Read the registry if it has changed. A device that only sends rows is no change; `age_max_s` finds it."""
+        async with self._lock:
+            try:
+                version = await asyncio.to_thread(self._versions.read)
+                if time.monotonic() < self._retry_at_s:
+                    return
+                if self.problem or version != self._version or time.monotonic() - self._read_at_s > age_max_s:
+                    self.registry = await self._read()
+                    self._version, self._read_at_s = version, time.monotonic()
+                self.problem = ""
+            except (EdgewaterError, OSError) as error:
+                self.problem = str(error)
+
+    async def _read(self) -> Registry:
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "edgewater_server.controller.registry_reader", self._location),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+        )
+        try:
+            output, errors = await asyncio.wait_for(process.communicate(), _READ_TIMEOUT_S)
+            if process.returncode == 0:
+                return msgspec.json.decode(output, type=Registry)
+            reason = errors.decode(errors="replace").strip().rpartition("\n")[2][:500]
+        except TimeoutError:
+            reason = f"reading it took more than {_READ_TIMEOUT_S:g} s"
+        except DECODE_ERRORS as error:
+            reason = str(error)
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+        self._retry_at_s = time.monotonic() + _RETRY_S
+        raise RetryError(reason or f"its reader exited with status {process.returncode}")

@@ -1,0 +1,258 @@
+"""Describe deployments and devices for the API. Each function takes time in proportion to the number of devices."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import msgspec
+
+from edgewater.protocol import deployments as protocol
+
+from .api_types import (
+    ConfigValue,
+    Counters,
+    DeploymentStatus,
+    DeviceDeployment,
+    DeviceState,
+    DeviceStatus,
+    RevisionInfo,
+    RolloutStatus,
+    StageStatus,
+    Target,
+    TargetDevice,
+)
+from .devices import Device
+from .fleet import Fleet
+from .plans import is_changed_by_rollout
+from .revisions import Deployment
+from .specs import Spec, SpecIndex
+from .targets import Selector
+
+__all__ = [
+    "describe_deployment",
+    "describe_device",
+    "describe_rollout",
+    "list_config",
+    "list_deployments",
+    "list_device_states",
+    "list_history",
+    "list_targets",
+]
+
+_STATES: dict[str, DeviceState] = {
+    protocol.RUNNING: "running",
+    protocol.TRIAL: "trial",
+    protocol.FAILED: "failed",
+    protocol.INCONCLUSIVE: "inconclusive",
+    protocol.BLOCKED: "blocked",
+}
+
+
+def list_deployments(fleet: Fleet) -> list[DeploymentStatus]:
+    """Return the deployments without their devices, except those that have been removed everywhere."""
+    statuses = (describe_deployment(fleet, fleet.deployments[name]) for name in sorted(fleet.deployments))
+    return [
+        msgspec.structs.replace(status, devices=[])
+        for status in statuses
+        if status.devices or status.rollout.state != "complete" or any(target.release for target in status.targets)
+    ]
+
+
+def describe_deployment(fleet: Fleet, deployment: Deployment) -> DeploymentStatus:
+    rows = list_device_states(fleet, deployment)
+    started = [row for row in rows if row.desired == deployment.newest.number] or rows
+    return DeploymentStatus(
+        name=deployment.name,
+        revision=deployment.complete.number if deployment.complete else None,
+        targets=[
+            Target(str(rule.to), rule.release.digest if rule.release else None) for rule in deployment.head_spec.code
+        ],
+        rollout=describe_rollout(deployment),
+        states=dict(Counter(row.state for row in rows)),
+        before=_add_counters([row.before for row in started]),
+        after=_add_counters([row.after for row in started]),
+        devices=rows,
+    )
+
+
+def describe_rollout(deployment: Deployment) -> RolloutStatus:
+    rollout = deployment.newest.rollout
+    return RolloutStatus(
+        revision=rollout.revision,
+        state=rollout.state,
+        reason=rollout.reason,
+        failure=rollout.failure,
+        stages=[
+            StageStatus(
+                devices=len(stage.members) - stage.count("skipped"),
+                passed=stage.count("passed"),
+                failed=stage.count("failed"),
+                started_at=stage.started_at,
+                ended_at=stage.ended_at,
+            )
+            for stage in rollout.stages
+        ],
+        stage_count=rollout.stage_count,
+        rolled_back_to=deployment.complete.number if deployment.complete and rollout.state == "rolled back" else None,
+    )
+
+
+def list_history(deployment: Deployment) -> list[RevisionInfo]:
+    return [
+        RevisionInfo(
+            revision=revision.number,
+            at=revision.at,
+            user=revision.user,
+            change=revision.change,
+            state=revision.rollout.state,
+            reason=revision.rollout.reason,
+            failure=revision.rollout.failure,
+        )
+        for revision in reversed(deployment.revisions.values())
+    ]
+
+
+def list_config(deployment: Deployment) -> list[ConfigValue]:
+    return [
+        ConfigValue(key=rule.key, to=str(rule.to), value=None if rule.secret else rule.value, secret=rule.secret)
+        for rule in sorted(deployment.head_spec.values, key=lambda rule: rule.key)
+    ]
+
+
+def list_targets(fleet: Fleet, name: str, to: Selector | None, among: Spec | None) -> list[TargetDevice]:
+    """Return the devices that match `to` and get code from the spec `among`. None is no restriction."""
+    registry, index = fleet.require_registry(), None if among is None else SpecIndex(among)
+    selectors = [*([to] if to else []), *(rule.to for rule in (among.code if among else ()))]
+    targets = []
+    for device_name in _list_names(fleet, selectors):
+        values = registry.get_values(device_name)
+        if (to and not to.matches(device_name, values)) or (index and index.resolve(device_name, values) is None):
+            continue
+        device = fleet.devices.by_name.get(device_name)
+        targets.append(
+            TargetDevice(
+                device=device_name,
+                online=device is not None and device.online,
+                accepts=device is not None,
+                platform=_get_platform(device),
+                release=_find_installed_release(fleet, name, device) if device else "",
+            )
+        )
+    return targets
+
+
+def describe_device(fleet: Fleet, name: str) -> DeviceStatus:
+    device = fleet.devices.by_name.get(name)
+    has_left = device is None and fleet.require_registry().has_left(name, None)
+    rows = [] if has_left else [_describe(fleet, deployment, name) for deployment in fleet.deployments.values()]
+    if device is not None:
+        rows += [
+            _describe_unknown(device, entry)
+            for entry in device.report.deployments
+            if entry.name not in fleet.deployments
+        ]
+    return DeviceStatus(
+        device=name,
+        online=device is not None and device.online,
+        accepts=device is not None,
+        last_seen_at=device.seen_at if device else None,
+        platform=_get_platform(device),
+        deployments=sorted(filter(None, rows), key=lambda row: row.deployment),
+    )
+
+
+def list_device_states(fleet: Fleet, deployment: Deployment) -> list[DeviceDeployment]:
+    """Return a row for each device that is a target of the deployment, or still has it."""
+    names = _list_names(fleet, (rule.to for rule in deployment.head_spec.code))
+    return [row for name in names if (row := _describe(fleet, deployment, name))]
+
+
+def _list_names(fleet: Fleet, selectors: Iterable[Selector]) -> list[str]:
+    """Return the devices that have reported, are in the registry, or are named by one of `selectors`."""
+    registry = fleet.require_registry()
+    others = {*registry.devices, *(name for selector in selectors for name in selector.devices)}
+    return sorted({*fleet.devices.by_name, *(name for name in others if not registry.has_left(name, None))})
+
+
+def _describe(fleet: Fleet, deployment: Deployment, name: str) -> DeviceDeployment | None:
+    values = fleet.require_registry().get_values(name)
+    is_target = deployment.head_index.resolve(name, values) is not None
+    if (device := fleet.devices.by_name.get(name)) is None:
+        if not is_target:
+            return None
+        return DeviceDeployment(
+            device=name, deployment=deployment.name, desired=None, reported=None, state="not accepting"
+        )
+    assignment, report = fleet.get_plan(device).assignments.get(deployment.name), device.get_deployment(deployment.name)
+    if assignment is None and report is not None:
+        return _describe_unknown(device, report)
+    if assignment is None and not is_target:
+        return None
+    current, rollout = fleet.get_current_report(device, deployment.name), deployment.newest.rollout
+    state, detail = _describe_progress(current)
+    if not device.online:
+        state = "offline"
+    elif assignment is not None and assignment.content is None:
+        state = "blocked" if state == "blocked" else "removing"
+    elif (assignment is None or state == "running") and rollout.is_active and not rollout.includes(name):
+        state = "waiting" if assignment is None or is_changed_by_rollout(deployment, device, values) else state
+    return DeviceDeployment(
+        device=name,
+        deployment=deployment.name,
+        desired=assignment.revision if assignment and assignment.content else None,
+        reported=_get_running_revision(report),
+        state=state,
+        detail=detail,
+        last_seen_at=device.seen_at,
+        stage=next((number for number, stage in enumerate(rollout.stages, 1) if name in stage.members), None),
+        before=_convert_counters(current.before) if current else Counters(),
+        after=_convert_counters(current.after) if current else Counters(),
+    )
+
+
+def _describe_progress(report: protocol.DeploymentReport | None) -> tuple[DeviceState, str]:
+    if report is None:
+        return "updating", ""
+    if report.state == protocol.DOWNLOADING and report.total_bytes and not report.reason:
+        return "updating", f"has downloaded {report.downloaded_bytes:,} of {report.total_bytes:,} bytes"
+    return _STATES.get(report.state, "updating"), report.reason or report.last_error
+
+
+def _describe_unknown(device: Device, report: protocol.DeploymentReport) -> DeviceDeployment:
+    return DeviceDeployment(
+        device=device.name,
+        deployment=report.name,
+        desired=None,
+        reported=_get_running_revision(report),
+        state="unknown revision",
+        detail="it is left alone until you deploy to this device again",
+        last_seen_at=device.seen_at,
+    )
+
+
+def _get_running_revision(report: protocol.DeploymentReport | None) -> int | None:
+    if report is None:
+        return None
+    return report.revision if report.state in (protocol.RUNNING, protocol.TRIAL) else report.current_revision or None
+
+
+def _find_installed_release(fleet: Fleet, name: str, device: Device) -> str:
+    report, deployment = device.get_deployment(name), fleet.deployments.get(name)
+    revision = deployment.revisions.get(report.current_revision) if report and deployment else None
+    if report is None or not report.version or revision is None or revision.spec is None:
+        return ""
+    return next((blob.digest for blob in revision.spec.releases if blob.digest.startswith(report.version)), "")
+
+
+def _get_platform(device: Device | None) -> dict[str, Any] | None:
+    return None if device is None else msgspec.structs.asdict(device.report.platform)
+
+
+def _convert_counters(counters: protocol.Counters) -> Counters:
+    return Counters(counters.calls, counters.errors, counters.rows, counters.duration_s)
+
+
+def _add_counters(items: Sequence[Counters]) -> Counters:
+    return Counters(*map(sum, zip(*map(msgspec.structs.astuple, items), strict=True)))

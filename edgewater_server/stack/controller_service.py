@@ -1,0 +1,73 @@
+"""Start the controller as a service of `edgewater up --host`.
+
+Ingestion does not depend on the controller, so the other services keep running if it fails or its port is taken.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import asdict
+
+from edgewater.settings.loading import load_settings
+from edgewater.system.own_command import edgewater_command
+from edgewater_server.controller.settings import PORT, ControllerSettings
+from edgewater_server.stack.configuration import as_environment
+from edgewater_server.stack.remote_devices import RemoteDeviceAccess
+from edgewater_server.stack.stack import Stack, StackAddresses
+from edgewater_server.status.data_directory import check_port, find_free_ports
+from edgewater_server.supervisor import Service, Supervisor
+
+__all__ = ["start_controller", "wait_for_controller"]
+
+_START_TIMEOUT_S = 20.0
+
+
+def start_controller(
+    stack: Stack,
+    addresses: StackAddresses,
+    access: RemoteDeviceAccess,
+    gateway: str,
+    saved_ports: Mapping[str, int],
+    warn: Callable[[str], None],
+) -> dict[str, int]:
+    """Start the controller without waiting for it, and return its port to save. Do nothing if it is not installed."""
+    if importlib.util.find_spec("uvicorn") is None:
+        return {}
+    configuration = stack.configuration
+    settings = load_settings(ControllerSettings, "controller", file=configuration.file)
+    host = settings.host if configuration.is_set("controller", "host") else access.host
+    port, saved = settings.port, saved_ports.get("controller")
+    if not configuration.is_set("controller", "port"):
+        port = next((port for port in (saved or PORT, PORT) if not check_port(host, port)), 0)
+    port = port or find_free_ports(host, 1)
+    if saved and port != saved and (reason := check_port(host, saved)):
+        warn(f"warning: the controller's port {saved} is {reason}; it uses {port}, so users must log in again")
+    preferred = {
+        "dir": str(stack.directory / "controller"),
+        "identity": str(access.prepare_controller(port)),
+        "mqtt": ",".join([addresses.mqtt_url, *configuration.extra_brokers]),
+        "lake": addresses.lake,
+        "gateway": gateway,
+    }
+    values = asdict(settings) | {
+        name: value for name, value in preferred.items() if not configuration.is_set("controller", name)
+    }
+    command = edgewater_command(
+        "controller", "run", "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
+    )
+    # The settings go into the environment, because broker URLs can contain passwords.
+    environment = as_environment("controller", values)
+    stack.supervisor.start(Service("controller", command, environment, group="workers", needed=False))
+    return {"controller": port}
+
+
+def wait_for_controller(supervisor: Supervisor) -> None:
+    """Wait until the controller listens, so that `deploy` works once `up` is ready. Return at once if it has failed."""
+    service, deadline_s = supervisor.services.get("controller"), time.monotonic() + _START_TIMEOUT_S
+    while service and service.process and not service.restarts and time.monotonic() < deadline_s:
+        if supervisor.status(service.name) is not None:
+            return
+        supervisor.check()
+        time.sleep(0.05)

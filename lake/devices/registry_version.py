@@ -1,0 +1,37 @@
+"""Notice changes of the device registry, and erased devices, without importing pyarrow or DuckDB."""
+
+from __future__ import annotations
+
+from edgewater.system.clock import SystemClock
+from lake.identity import find_lake
+from lake.transaction_log.log import TransactionLog
+
+__all__ = ["RegistryVersionReader"]
+
+# These are repeated here because `registry_tables.py` and `tombstones.py` import pyarrow.
+_DEVICES = "edgewater_devices"
+_TOMBSTONES_POSITION = "edgewater_devices/erased", 0
+
+
+class RegistryVersionReader:
+    """Follows the transaction log of the lake at `location`, which need not exist yet. It is not thread-safe."""
+
+    def __init__(self, location: str) -> None:
+        self._location = location
+        self._log: TransactionLog | None = None
+
+    def read(self) -> tuple[int | None, int | None]:
+        """Return a value that changes when a device's details change or a device is erased.
+
+        Raise an EdgewaterError or OSError if the lake cannot be read.
+        """
+        if self._log is None:
+            clock = SystemClock()
+            storage, _, parameters = find_lake(self._location, clock, create=False)
+            self._log = TransactionLog(storage, parameters, clock, writer="")
+        state = self._log.refresh()
+        tombstones = state.chains.get(_TOMBSTONES_POSITION)
+        return (
+            state.published.versions.get(_DEVICES) if state.published else None,
+            tombstones.transaction if tombstones else None,
+        )
