@@ -1,4 +1,4 @@
-"""Switch a real agent's deployment twenty times under load. The functions keep their own record of what they return."""
+"""Deployed functions in a real agent. Under load, they keep their own record of the rows that they return."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 
 from edge_agent.functions.deployed_sources import DeployedSource
 from edge_agent.functions.supervisor import STOP_TIMEOUT_S
-from edgewater.protocol import wire
+from edgewater.protocol import call_messages, wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.mqtt_client import MqttClient
@@ -65,6 +65,15 @@ def deploy(folder: Path, revision: int) -> None:
     (folder / "desired.new").replace(folder / "desired.json")
 
 
+def create_agent(folder: Path, port: int, *options: str) -> Product:
+    command = python_module(
+        "tests.kit.switching_agent", folder / "desired.json", "agent", "run", folder / "neighbour.py",
+        "--device", "pump-7", "--mqtt", f"mqtt://127.0.0.1:{port}", "--dir", folder / "spool",
+        "--run-dir", folder / "run", *options,
+    )  # fmt: skip
+    return Product(folder / "run", "agent-pump-7", command)
+
+
 def get_function(agent: Product, name: str) -> dict[str, Any]:
     return next((function for function in agent.ready()["functions"] if function["name"] == name), {})
 
@@ -109,13 +118,9 @@ def test_twenty_switches_under_load_deliver_every_row_and_message_once(tmp_path:
     (tmp_path / "boiler.py").write_text(BOILER)
     (tmp_path / "neighbour.py").write_text(NEIGHBOUR)
     deploy(tmp_path, 0)
-    command = python_module(
-        "tests.kit.switching_agent", tmp_path / "desired.json", "agent", "run", tmp_path / "neighbour.py",
-        "--device", "pump-7", "--mqtt", f"mqtt://127.0.0.1:{embedded_mqtt.port}", "--dir", tmp_path / "spool",
-        "--run-dir", tmp_path / "run", "--spool-bytes-max", "8MiB", "--compress", "false", "--flush-interval-s", "10",
-        "--drain-timeout-s", str(DEADLINE_S),
-    )  # fmt: skip
-    with Acknowledger(embedded_mqtt.port) as bridge, Product(tmp_path / "run", "agent-pump-7", command) as agent:
+    options = "--spool-bytes-max", "8MiB", "--compress", "false", "--flush-interval-s", "10"
+    agent = create_agent(tmp_path, embedded_mqtt.port, *options, "--drain-timeout-s", str(DEADLINE_S))
+    with Acknowledger(embedded_mqtt.port) as bridge, agent:
         until(lambda: runs(agent, 0) and get_function(agent, "neighbour") and agent.ready()["bridge_answered"])
         neighbour_pid = get_function(agent, "neighbour")["pid"]
         with publishing(embedded_mqtt.port) as sent:
@@ -142,3 +147,27 @@ def test_twenty_switches_under_load_deliver_every_row_and_message_once(tmp_path:
     assert len(set(echoed)) == len(echoed) == len(sent) - missed
     assert agent.status()["function_rows_lost"] == 0
     assert "BlockingIOError" not in agent.stderr_path.read_text(), "an old and a new process overlapped"
+
+
+def test_logs_call_returns_deployed_output_and_a_local_file_gets_the_setting(
+    tmp_path: Path, embedded_mqtt: Server
+) -> None:
+    imports = "from edgewater import config, every\n"
+    (tmp_path / "boiler.py").write_text(imports + "@every(60)\ndef tick(): print('has limit:', 'limit' in config)\n")
+    (tmp_path / "neighbour.py").write_text(
+        imports + "@every(60)\ndef neighbour(): print(f'limit={config[\"limit\"]}')\n"
+    )
+    deploy(tmp_path, 0)
+    agent = create_agent(tmp_path, embedded_mqtt.port, "--function-config", "limit=85")
+    with agent, MqttClient("127.0.0.1", embedded_mqtt.port, "gateway") as gateway:
+
+        def send(message: call_messages.Probe | call_messages.Call) -> list[Any]:
+            gateway.publish(call_messages.CALL_TOPIC_PREFIX + "pump-7", call_messages.encode(message))
+            return [call_messages.decode(payload) for _, payload in gateway.received]
+
+        until(lambda: "has limit: False" in agent.tail() and "limit=85" in agent.tail(), what="both functions' output")
+        gateway.subscribe(call_messages.REPLY_TOPIC_PREFIX + "#")
+        session = until(lambda: send(call_messages.Probe("0", 0.0)))[0].session
+        call = call_messages.Call("@logs", session=session, deadline_s=call_messages.device_clock_s() + DEADLINE_S)
+        (reply,) = until(lambda: [message for message in send(call) if isinstance(message, call_messages.Reply)])
+    assert "PRINT tick: has limit: False" in [line["text"] for line in msgspec.json.decode(reply.body)["log"]]
