@@ -100,19 +100,21 @@ def check_functions_load(
     """Load each staged file with `python`, and raise StopError if that fails. `config` is `function_config`."""
     for file in files:
         staged = functions / _STAGING / file.relative_path
-        command = [python, "-I", "-B", "-m", f"{__package__}.load_check", staged]
+        command: list[str | Path] = [python, "-I", "-B", "-m", f"{__package__}.load_check", staged]
+        if not file.needs_folder:
+            command.append(functions)
         try:
             result = subprocess.run(
-                [*command, *([] if file.needs_folder else [functions])],
+                command,
                 input=config,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 encoding="utf-8",
                 errors="replace",
                 cwd="/",
-                user=owner and owner.user,
-                group=owner and owner.group,
-                extra_groups=owner and [],
+                user=owner.user if owner else None,
+                group=owner.group if owner else None,
+                extra_groups=[] if owner else None,
                 timeout=LOAD_TIMEOUT_S,
                 check=False,
             )
