@@ -130,7 +130,9 @@ class AgentSettings:
         1.0, help="this device's share of calls under the weighted and hash strategies", minimum=0, maximum=1000
     )
     accept_deployments: bool = setting(
-        False, help="run the functions that `edgewater deploy` sends; needs a certificate from Edgewater's CA"
+        False,
+        help="run the functions that `edgewater deploy` sends; needs a certificate from Edgewater's CA",
+        switch=True,
     )
     deployments_identity: str = setting(
         "", help="folder with the certificate for deployments, if the broker uses another login; empty: identity"

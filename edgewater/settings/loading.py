@@ -66,14 +66,15 @@ def setting(
     choices: tuple[str, ...] = (),
     name: str = "",
     was: tuple[str, ...] = (),
+    switch: bool = False,
 ) -> Any:
     """Declare a field of a settings dataclass.
 
     `name` is the name that users see, if it differs from the field's. The field's own name is then a hidden alias, like
-    the former names in `was`.
+    the former names in `was`. The option of a `switch` takes no value, and sets the setting to true.
     """
     metadata = {"help": help, "minimum": minimum, "maximum": maximum, "choices": choices, "name": name, "was": was}
-    return dataclasses.field(default=default, metadata=metadata)
+    return dataclasses.field(default=default, metadata=metadata | {"switch": switch})
 
 
 def _get_public_name(field: dataclasses.Field[Any]) -> str:
@@ -199,6 +200,10 @@ def _setting_for_variable(variable: str, value: str, section: str, names: Mappin
 def add_options(parser: argparse.ArgumentParser, cls: type[Any]) -> None:
     """Add a `--field-name` option for each declared setting. Options that are not given are None."""
     for name, (kind, field) in get_declared_fields(cls).items():
+        if field.metadata["switch"]:
+            help_text = field.metadata["help"]
+            parser.add_argument(f"--{name.replace('_', '-')}", action="store_const", const="true", help=help_text)
+            continue
         parser.add_argument(
             f"--{name.replace('_', '-')}",
             default=None,
