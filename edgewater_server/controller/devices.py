@@ -16,9 +16,11 @@ import msgspec
 
 from edgewater.protocol.deployments import DeploymentReport, Report
 
-__all__ = ["SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
+__all__ = ["CONFIRM_S", "SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
 
 SETTLE_S = 60.0
+CONFIRM_S = 10.0
+"""A device that has not answered a message after this long is asked to report, which repairs the loss of either."""
 
 
 class StoredDevice(msgspec.Struct, frozen=True):
@@ -83,7 +85,10 @@ class DeviceTable:
     def await_reports(self, broker: int, now_s: float) -> None:
         """Note that the controller has connected to a broker, whose devices may not be back yet."""
         self._settled_at_s = now_s + min(SETTLE_S, self.offline_after_s)
-        self._awaited |= {d.name for d in self.by_name.values() if d.online and d.broker in (None, broker)}
+        for device in self.by_name.values():
+            if device.online and device.broker in (None, broker):
+                self._awaited.add(device.name)
+                device.ask_at_s = now_s + CONFIRM_S
 
     def is_settled(self, now_s: float) -> bool:
         """Return True if it is known which devices are online."""
@@ -91,7 +96,9 @@ class DeviceTable:
 
     def mark_silent_offline(self, now_s: float) -> bool:
         """Return True if a device has gone offline. Call this only while settled and connected to a broker."""
-        silent = [d for d in self.by_name.values() if d.online and now_s - d.seen_s > self.offline_after_s]
+        self._awaited.clear()
+        limit_s = now_s - self.offline_after_s
+        silent = [device for device in self.by_name.values() if device.online and device.seen_s < limit_s]
         for device in silent:
             device.online = False
             self.changed.add(device.name)

@@ -17,7 +17,7 @@ from edgewater.errors import RejectError, RetryError, quote_value
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import ChunkRequest, DesiredDeployment, DesiredState, Report, ReportRequest
 
-from .devices import Device
+from .devices import CONFIRM_S, Device
 from .downloads import Downloads
 from .fleet import Fleet
 from .plans import Assignment
@@ -26,8 +26,6 @@ __all__ = ["Reconciler"]
 
 _RESEND_S = 2.0
 """The same state is not sent more often than this, so a device that refuses it causes no loop."""
-_CONFIRM_S = 10.0
-"""A device that has not confirmed a state after this long is asked to report, which repairs a lost message."""
 _ADVANCE_S = 5.0
 _SAVE_CHANGED_S, _SAVE_SEEN_S = 2.0, 600.0
 _COLLECT_S = 6 * 3600.0
@@ -46,14 +44,16 @@ class Reconciler:
         self.downloads = Downloads(fleet.store.files, generator)
         self.store_problem = ""
         self._pushed_generation = -1
-        self._has_news = True
+        self._has_news = self._must_advance = True
+        self._brokers: set[int] = set()
         self._due_s: dict[str, float] = {}
 
     def on_connect(self, broker: int) -> None:
         """Ask all devices to report, because they may have done so while the controller was away."""
+        self._brokers.add(broker)
         self._fleet.devices.await_reports(broker, self._fleet.clock.monotonic_s())
         for name in self._fleet.devices.by_name:
-            self._send(broker, protocol.desired_topic(name), protocol.encode(ReportRequest()))
+            self._ask_for_report(broker, name)
 
     def on_message(self, broker: int, topic: str, payload: bytes) -> None:
         """Handle a message from a device. Its name can be trusted, because brokers let it publish only under that."""
@@ -70,10 +70,13 @@ class Reconciler:
         else:
             self._answer_report(broker, name, message)
 
+    def _ask_for_report(self, broker: int, name: str) -> None:
+        self._send(broker, protocol.desired_topic(name), protocol.encode(ReportRequest()))
+
     def _answer_request(self, broker: int, name: str, request: ChunkRequest) -> None:
         fleet = self._fleet
         if (device := fleet.devices.by_name.get(name)) is None:
-            self._send(broker, protocol.desired_topic(name), protocol.encode(ReportRequest()))
+            self._ask_for_report(broker, name)
         elif fleet.registry is not None:
             answer = self.downloads.answer(name, fleet.get_plan(device), request, fleet.clock.monotonic_s())
             self._send(broker, protocol.desired_topic(name), protocol.encode(answer))
@@ -111,7 +114,7 @@ class Reconciler:
                 log.warning("the desired state of %s cannot be sent: %s", device.name, error)
             return
         if device.sent != (plan.state_id, nonce):
-            device.ask_at_s = min(device.ask_at_s, now_s + _CONFIRM_S)
+            device.ask_at_s = min(device.ask_at_s, now_s + CONFIRM_S)
         device.sent, device.sent_s = (plan.state_id, nonce), now_s
         self._send(device.broker, protocol.desired_topic(device.name), payload)
 
@@ -132,10 +135,11 @@ class Reconciler:
         if is_settled:
             self._has_news |= fleet.devices.mark_silent_offline(now_s)
         has_news = self._has_news or self._pushed_generation != fleet.generation
-        is_due = self._is_due("advance", _ADVANCE_S) or has_news
+        self._must_advance |= self._is_due("advance", _ADVANCE_S) or has_news
         self._has_news = False
         try:
-            if is_due and is_settled and is_registry_current and fleet.registry is not None:
+            if self._must_advance and is_settled and is_registry_current and fleet.registry is not None:
+                self._must_advance = False
                 fleet.advance_rollouts(self._generator)
             if self._is_due("save", _SAVE_CHANGED_S):
                 fleet.save_devices(with_seen=self._is_due("save seen", _SAVE_SEEN_S))
@@ -144,8 +148,8 @@ class Reconciler:
             self.store_problem = str(error)
         self._push_changes()
         for device in fleet.devices.take_due_for_asking(now_s):
-            if device.broker is not None:
-                self._send(device.broker, protocol.desired_topic(device.name), protocol.encode(ReportRequest()))
+            for broker in self._brokers if device.broker is None else [device.broker]:
+                self._ask_for_report(broker, device.name)
         if self._is_due("collect", _COLLECT_S):
             try:
                 fleet.collect_files()

@@ -121,5 +121,9 @@ def test_up_itself_loads_no_server_library() -> None:
     assert not loaded_by("import edgewater_server.stack.up") & {*SERVER_LIBRARIES, "starlette", "uvicorn"}
 
 
+def test_controller_loads_no_server_library_but_cryptography() -> None:
+    assert loaded_by("import edgewater_server.controller.service") & {*SERVER_LIBRARIES} == {"cryptography"}
+
+
 def test_lake_loads_no_mqtt_or_kafka_client() -> None:
     assert not loaded_by("import lake") & {"amqtt", "aiokafka", "faust", "kafka", "paho"}

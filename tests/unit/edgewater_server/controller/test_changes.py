@@ -1,0 +1,169 @@
+"""The requests of users: what they change, and what is refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from edgewater.errors import LimitError, RejectError
+from edgewater.protocol.deployments import CONFIG_BYTES_MAX, DEPLOYMENTS_MAX, FAILED
+from edgewater_server.controller import changes, views
+from edgewater_server.controller.api_types import ChangeResult, DeployRequest, RemoveRequest, RollbackRequest
+from edgewater_server.controller.revisions import SPECS_KEPT
+from tests.kit.controlled_fleet import NAME, ControlledFleet, build_release
+
+
+def roll_back(fleet: ControlledFleet, **options) -> ChangeResult:
+    result = changes.roll_back(fleet.state, NAME, "ben", RollbackRequest(**options))
+    fleet.run()
+    return result
+
+
+def remove(fleet: ControlledFleet, to: str) -> ChangeResult:
+    result = changes.remove(fleet.state, NAME, "ben", RemoveRequest(to))
+    fleet.run()
+    return result
+
+
+def list_history(fleet: ControlledFleet) -> list[tuple[int, str, str]]:
+    return [(line.revision, line.user, line.state) for line in views.list_history(fleet.state.deployments[NAME])]
+
+
+def test_deploy_without_targets_keeps_the_present_ones_and_the_removals(fleet):
+    with pytest.raises(RejectError, match="no targets yet"):
+        fleet.deploy("v1")
+    fleet.deploy("v1", to="site=north", now=True)
+    assert [device.device for device in remove(fleet, "north-2,south-1").devices] == ["north-2"]
+    fleet.deploy("v2", now=True)
+    assert fleet.get_sources() == {"north-1": "v2"}
+
+
+def test_repeated_request_and_dry_run_make_no_revision(fleet):
+    fleet.deploy("v1", to="all")
+    assert not fleet.deploy("v1", to="all").changed
+    fleet.finish_trials()
+    assert not fleet.deploy("v1").changed
+    result = changes.deploy(fleet.state, NAME, "anna", DeployRequest(release="0" * 64, dry_run=True))
+    assert (result.revision, len(result.devices), list_history(fleet)) == (2, 3, [(1, "anna", "complete")])
+
+
+def test_true_is_a_change_from_1(fleet):
+    fleet.configure(values={"on": 1}, now=True)
+    assert fleet.configure(values={"on": True}, now=True).changed
+
+
+def test_release_with_a_missing_file_is_refused(fleet):
+    digest, files = build_release("v1")
+    fleet.upload("v1")
+    (fleet.directory / "store/files" / next(name for name in files if name != digest)).unlink()
+    with pytest.raises(RejectError, match="lacks a file"):
+        changes.deploy(fleet.state, NAME, "anna", DeployRequest(release=digest, to="all"))
+    assert fleet.state.deployments == {}
+
+
+def test_new_revision_supersedes_a_running_one_and_falls_back_to_the_last_complete_one(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    fleet.deploy("v2")
+    fleet.configure(values={"limit": 85})
+    (canary,) = fleet.list_on_trial()
+    assert (fleet.get_sources()[canary.name], canary.desired[NAME].config) == ("v2", {"limit": 85})
+    fleet.end_trial(canary, FAILED)
+    fleet.run()
+    assert set(fleet.get_sources().values()) == {"v1"}
+    assert [state for *_, state in list_history(fleet)] == ["rolled back", "superseded", "complete"]
+
+
+def test_change_without_stages_cannot_take_untried_code_to_all_devices(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    fleet.deploy("v2")
+    for change in (
+        lambda: fleet.configure(values={"limit": 85}, now=True),
+        lambda: fleet.deploy("v3", to="north-1", now=True),
+        lambda: remove(fleet, "north-1"),
+    ):
+        with pytest.raises(RejectError, match="revision 2 of boiler is still rolling out"):
+            change()
+    fleet.deploy("v3", now=True)
+    assert set(fleet.get_sources().values()) == {"v3"}
+
+
+@pytest.mark.parametrize("is_complete", [False, True])
+def test_rollback_undoes_the_last_rollout_once(fleet, is_complete):
+    fleet.deploy("v1", to="site=north", now=True)
+    fleet.deploy("v2", to="all", now=is_complete)
+    with pytest.raises(RejectError, match="it is at revision 2, not 1"):
+        roll_back(fleet, seen=1)
+    assert len(roll_back(fleet, seen=2).devices) == 3
+    assert (fleet.get_sources(), fleet.list_on_trial()) == ({"north-1": "v1", "north-2": "v1"}, [])
+    assert list_history(fleet) == [(3, "ben", "complete"), (2, "anna", "rolled back"), (1, "anna", "complete")]
+    with pytest.raises(RejectError, match="rolled back already"):
+        roll_back(fleet)
+
+
+def test_removed_deployment_is_not_listed_and_can_be_restored(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    remove(fleet, "all")
+    assert (fleet.get_sources(), views.list_deployments(fleet.state)) == ({}, [])
+    roll_back(fleet)
+    assert len(fleet.get_sources()) == 3
+
+
+def test_pause_starts_no_further_device_and_the_console_ends_only_its_own(fleet):
+    fleet.deploy("v1", to="all")
+    changes.pause(fleet.state, NAME, "anna", None, is_console=False)
+    fleet.finish_trials()
+    assert len(fleet.get_sources()) == 1
+    changes.pause(fleet.state, NAME, "console", None, is_console=True)
+    with pytest.raises(RejectError, match="only end its own pauses"):
+        changes.resume(fleet.state, NAME, None, is_console=True)
+    changes.resume(fleet.state, NAME, None, is_console=False)
+    changes.pause(fleet.state, NAME, "console", None, is_console=True)
+    changes.resume(fleet.state, NAME, None, is_console=True)
+    fleet.run()
+    assert len(fleet.get_sources()) == 3
+
+
+def test_old_revisions_lose_their_secrets_but_stay_in_the_history(fleet):
+    fleet.configure(secrets={"key": "first-secret"}, now=True)
+    for number in range(SPECS_KEPT):
+        fleet.configure(secrets={"key": f"secret {number}"}, now=True)
+    assert len(list_history(fleet)) == SPECS_KEPT + 1
+    assert b"first-secret" not in (fleet.directory / "store/controller.sqlite").read_bytes()
+    with pytest.raises(RejectError, match="revision 1 of boiler is gone"):
+        roll_back(fleet, revision=1)
+
+
+def test_last_complete_revision_outlives_any_number_of_failed_ones(fleet):
+    fleet.deploy("v1", to="north-1", now=True)
+    for number in range(SPECS_KEPT + 1):
+        fleet.configure(values={"limit": number})
+        fleet.end_trial(fleet.devices["north-1"], FAILED)
+        fleet.run()
+    assert fleet.get_sources() == {"north-1": "v1"}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"values": {"": 1}}, {"values": {"a\n": 1}}, {"values": {"a": [1 << 64]}}, {"values": {"a": 1}, "trial_s": 0}],
+)
+def test_invalid_configuration_is_refused(fleet, options):
+    with pytest.raises(RejectError):
+        fleet.configure(**options)
+    assert fleet.state.deployments == {}
+
+
+def test_limits_of_a_device_refuse_a_change_and_block_a_device_that_matches_later(fleet):
+    half = "x" * (CONFIG_BYTES_MAX // 2)
+    fleet.deploy("v1", to="all", now=True)
+    fleet.configure(to="south-1", secrets={"a": half}, now=True)
+    with pytest.raises(LimitError, match="south-1's configuration"):
+        fleet.configure(values={"b": half})
+    fleet.configure(to="site=north", values={"b": half}, now=True)
+    fleet.register("south-1", site="north")
+    fleet.run()
+    assert fleet.get_status().states == {"running": 2, "blocked": 1}
+    assert fleet.devices["south-1"].desired[NAME].config == {}
+
+    for number in range(DEPLOYMENTS_MAX - 1):
+        fleet.deploy("v1", name=f"other-{number}", to="north-1", now=True)
+    with pytest.raises(LimitError, match="north-1's number of deployments"):
+        fleet.deploy("v1", name="one-more", to="site=north")

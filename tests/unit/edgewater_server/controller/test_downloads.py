@@ -1,0 +1,51 @@
+"""Which devices get which files, and how many at once."""
+
+from __future__ import annotations
+
+from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
+from edgewater.protocol.releases import describe_blob
+from edgewater_server.controller.downloads import DOWNLOADS_MAX, IDLE_S
+from tests.kit.controlled_fleet import ControlledFleet, ScriptedDevice
+
+V1, V2 = describe_blob(b"v1").digest, describe_blob(b"v2").digest
+
+
+def request(fleet: ControlledFleet, name: str, digest: str, offset: int = 0) -> Chunk | ChunkRefusal:
+    fleet.send(fleet.devices[name], ChunkRequest(digest, offset, 4096))
+    fleet.deliver()
+    return fleet.devices[name].received[-1]
+
+
+def test_device_gets_only_the_files_of_its_own_desired_state(fleet):
+    fleet.deploy("v1", to="site=north", now=True)
+    fleet.deploy("v2")
+    (canary,) = fleet.list_on_trial()
+    (waiting,) = {"north-1", "north-2"} - {canary.name}
+    assert request(fleet, canary.name, V2) == Chunk(V2, 0, b"v2")
+    assert request(fleet, waiting, V1, offset=1) == Chunk(V1, 1, b"1")
+    assert "not part of" in request(fleet, waiting, V2).reason
+    assert "not part of" in request(fleet, "south-1", V1).reason
+    assert "after the end" in request(fleet, waiting, V1, offset=(1 << 63) - 1).reason
+
+
+def test_lost_file_is_refused_with_the_reason(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    (fleet.directory / "store/files" / V1).unlink()
+    assert "missing or damaged; deploy again" in request(fleet, "north-1", V1).reason
+
+
+def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet):
+    names = [f"pump-{number}" for number in range(DOWNLOADS_MAX)]
+    for name in names:
+        fleet.devices[name] = ScriptedDevice(name, "")
+        fleet.report(fleet.devices[name])
+    fleet.deploy("v1", to="all", now=True)
+    assert {type(request(fleet, name, V1)) for name in names} == {Chunk}
+    assert request(fleet, "north-1", V1).reason == ""
+    assert isinstance(request(fleet, names[0], V1), Chunk)
+
+    fleet.report(fleet.devices[names[0]])
+    assert isinstance(request(fleet, "north-1", V1), Chunk)
+    assert isinstance(request(fleet, "north-2", V1), ChunkRefusal)
+    fleet.clock.advance(IDLE_S + 1)
+    assert isinstance(request(fleet, "north-2", V1), Chunk)
