@@ -1,17 +1,21 @@
-"""Replace the hardware of a device and retire it, with a real server and real agents."""
+"""Install a device, replace its hardware and retire it, with a real server and real agents."""
 
 from __future__ import annotations
 
 import json
+import os
 import re
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from edge_agent.install.paths import user_layout
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from tests.kit.fleet import Fleet, fleet_under_up
+from tests.kit.played_systemd import PlayedSystemd
 from tests.kit.processes import Product, edgewater
 from tests.kit.wait import DEADLINE_S, until
 
@@ -27,10 +31,53 @@ numbers = itertools.count()
 def counter():
     return {"number": next(numbers), "key_length": len(config.get("key", ""))}
 """
+SENSOR = """
+# /// script
+# [tool.edgewater]
+# include = ["mydriver.py"]
+# ///
+import mydriver
+from edgewater import every
+
+@every(0.2)
+def sensor():
+    return {"address": mydriver.ADDRESS}
+"""
 
 
 def read_status(fleet: Fleet) -> dict[str, Any]:
     return dict(build_status_report(observe_stack(fleet.data_dir), None))
+
+
+@pytest.mark.timeout(600)
+def test_installed_device_runs_its_own_module_and_accepts_deployments_after_the_opt_in(tmp_path: Path) -> None:
+    layout = user_layout({"HOME": str(tmp_path / "home")}, os.getuid())
+    python = Path(sys._base_executable).resolve()  # type: ignore[attr-defined]  # of the environment's origin
+    options = ("--user", "--no-start", "--python", python)
+    with fleet_under_up(tmp_path) as fleet:
+
+        def has_rows(name: str) -> bool:
+            return bool(fleet.query("FROM readings WHERE name = ? LIMIT 1", [name]))
+
+        fleet.write("mydriver.py", "ADDRESS = 72\n")
+        line = re.findall(r"--join (\S+)", fleet.run("enroll"))[0]
+        fleet.run("agent", "install", fleet.write("sensor.py", SENSOR), "--join", line, "--device", "pump-7", *options)
+        fleet.run("agent", "install", "--accept-deployments", *options)
+        # The status file goes into the test's folder, and rows are not held back.
+        for file in (layout.settings, layout.unit):
+            file.write_text(
+                file.read_text().replace(str(layout.run), str(tmp_path / "run")).replace("_s = 10", "_s = 0.2")
+            )
+        with PlayedSystemd(layout.unit, tmp_path) as service:
+            service.start()
+            service.told("READY=1")
+            until(lambda: has_rows("address"), what=f"rows of the installed file: {service}")
+            fleet.run("deploy", fleet.write("counter.py", COUNTER), "--to", "pump-7", "--now")
+            until(lambda: has_rows("number"), what=f"rows of the deployed file: {service}")
+            findings = json.loads(fleet.run("agent", "doctor", "--user", "--json"))["findings"]
+            assert [finding["status"] for finding in findings if finding["name"] == "deploy"] == ["ok"], findings
+            assert not [problem for problem in read_status(fleet)["problems"] if "pump-7" in problem]
+            service.stop()
 
 
 @pytest.mark.timeout(600)
