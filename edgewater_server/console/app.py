@@ -25,6 +25,8 @@ Every request that changes something is a POST below /api/do/:
     POST /api/do/plan/ID        preview it again with {"device": ..., "options": {...}}
     POST /api/do/import/ID      import it with the options of the last preview
 
+The routes of deployments are in `deployments_api.py`.
+
 Errors are returned as `{"error": ...}`, with the same messages as on the command line. Modules that need the lake's
 libraries are imported on first use, because those take 100 MB of memory.
 """
@@ -50,6 +52,7 @@ from starlette.staticfiles import StaticFiles
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
 from edgewater_server.status.reader import get_lake_location, observe_stack, read_status_files
 
+from .deployments_api import DeploymentRoutes
 from .device_list import DeviceListCache, DeviceSearchResult
 from .import_api import ImportManager
 from .monitoring_api import build_monitoring_routes
@@ -92,6 +95,7 @@ class ConsoleApp:
                 for action in ("confirm", "mute", "close", "register")
             ),
             Route("/api/calls", self._get_calls),
+            *DeploymentRoutes(watch.directory, _read_body).routes,
             Route("/api/jobs", self._get_jobs),
             Route("/api/letter", self._get_dead_letter),
             Route("/api/tables", self._get_tables),

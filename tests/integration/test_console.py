@@ -33,6 +33,7 @@ PAGES = {
     "devices.html": "document.querySelector('#list td a') !== null",
     "device.html?id=cellar": "document.querySelectorAll('canvas').length === 2",
     "charts.html": "document.querySelectorAll('canvas').length === 2",
+    "deployments.html": "document.querySelector('#start .steps') !== null",
     "jobs.html": "document.querySelector('#letters p') !== null",
     "import.html": "document.querySelector('#drop') !== null",
     "ask.html": "document.querySelectorAll('#answer td').length > 3",

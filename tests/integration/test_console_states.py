@@ -14,6 +14,7 @@ import pytest
 
 import lake
 from edgewater import Job
+from edgewater.errors import RejectError, RetryError
 from edgewater.settings.unmatched_names import UnmatchedName
 from edgewater.system.clock import SystemClock
 from edgewater_server.console import users
@@ -25,6 +26,7 @@ from lake.tables.schema import READINGS
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
 from tests.kit.browser import Browser
+from tests.kit.fake_controller import install_fake_controller
 from tests.kit.played_stack import PlayedStack
 from tests.kit.required import requires
 
@@ -139,15 +141,102 @@ def test_import_page_shows_a_read_only_user_the_command_instead_of_the_upload_bu
     users.set_password(tmp_path, "anna", "three plain words", "look")
     with PlayedStack(tmp_path) as stack:
         stack.console.app.access = Authenticator(users.ConsoleUsers(tmp_path))
-        browser.open(f"{stack.url}/import.html", width=1440, height=900)
-        browser.until("document.querySelector('#in:not([hidden])') !== null")
-        for word in ("anna", "three plain words"):
-            browser.ask("Input.insertText", text=word)
-            press(browser, "Tab")
-        press(browser, "Enter")
+        sign_in(browser, f"{stack.url}/import.html")
         browser.until("document.querySelector('#choose code')?.textContent.startsWith('edgewater import FILE')")
         assert browser.value("document.querySelector('#file')") is None
         browser.until("document.querySelector('.who').textContent === 'Signed in as anna'")
+
+
+def click(browser: Browser, selector: str) -> None:
+    """Wait for an element and click it."""
+    browser.until(f"document.querySelector({selector!r}) !== null")
+    browser.value(f"document.querySelector({selector!r}).click()")
+
+
+def wait_for_text(browser: Browser, selector: str, text: str) -> None:
+    """Wait until an element displays `text`."""
+    browser.until(f"document.querySelector({selector!r})?.innerText.includes({text!r})")
+
+
+def test_deployments_page_shows_the_next_step_without_a_controller_or_a_deployment(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with PlayedStack(tmp_path) as stack:
+        shown(browser, f"{stack.url}/deployments.html", "#start", "edgewater up --host 0.0.0.0", PHONE)
+        (tmp_path / "identities" / "console").mkdir(parents=True)
+        wait_for_text(browser, "#title", "The controller is not running")
+        install_fake_controller(monkeypatch).list_deployments.return_value = []
+        wait_for_text(browser, "#start", "edgewater deploy boiler.py --to all")
+        assert "edgewater up" not in browser.value("document.querySelector('#start').innerText")
+
+
+def test_deployments_page_and_device_page_show_states_and_text_from_devices_as_text(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    error = UGLY[4] + UGLY[0]
+    install_fake_controller(monkeypatch, error)
+    _many(tmp_path, ["pump-1"])
+    with PlayedStack(tmp_path) as stack:
+        for size in (PHONE, DESK):
+            shown(browser, f"{stack.url}/deployments.html", "#title", "2 deployments need attention", size)
+            browser.value("document.querySelectorAll('main details').forEach((details) => { details.open = true; })")
+            browser.until(f"document.querySelector('[aria-label=meter]').innerText.split({error!r}).length === 4")
+            wait_for_text(browser, "[aria-label=weather]", "Showing 100 of 151")
+            for text in ("Rolling out revision 4, stage 2 of 3", "18 waiting", "offline for 23 days", "3 in 190 calls"):
+                wait_for_text(browser, "[aria-label=boiler]", text)
+            assert browser.value("document.querySelector('[aria-label=meter] [aria-label^=Before]')") is None
+            assert browser.value(TOO_WIDE) == []
+            assert browser.value("document.querySelector('main b, main script')") is None
+            assert browser.errors == []
+            shown(browser, f"{stack.url}/device.html?id=pump-1", "main", error, size)
+        rows = browser.value("[...document.querySelector('#revisions tbody').rows].map((row) => row.innerText)")
+    assert [row.split()[:4] for row in rows[:2]] == [["boiler", "4", "4", "on"], ["door", "2", "1", "cannot"]]
+
+
+def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    controller = install_fake_controller(monkeypatch)
+    with PlayedStack(tmp_path) as stack:
+        shown(browser, f"{stack.url}/deployments.html", "#deployments", "boiler", DESK)
+        labels = browser.value("[...document.querySelectorAll('.deployment button')].map((button) => button.ariaLabel)")
+        assert labels == ["Pause boiler", "Roll back boiler", "Resume door", "Roll back door", "Roll back weather"]
+        for answer in ("#confirm .end", "#confirm .main"):
+            click(browser, "[aria-label='Roll back boiler']")
+            wait_for_text(browser, "#confirm", "return to revision 3")
+            click(browser, answer)
+        wait_for_text(browser, ".told", "edgewater deployments rollback boiler")
+        controller.roll_back.assert_called_once_with("boiler", by="somebody at the console", seen=4)
+        controller.resume.side_effect = RejectError("revision 3 is newer")
+        click(browser, "[aria-label='Resume door']")
+        wait_for_text(browser, "[aria-label=door] [role=alert]", "Revision 3 is newer")
+        controller.list_deployments.side_effect = RetryError("the controller cannot be reached")
+        wait_for_text(browser, "#failed", "last known state")
+        wait_for_text(browser, "#title", "unknown")
+        controller.list_deployments.side_effect = None
+        browser.until("document.querySelector('#failed').hidden")
+
+
+def test_deployments_page_shows_a_viewer_no_buttons(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    install_fake_controller(monkeypatch)
+    users.set_password(tmp_path, "anna", "three plain words", "look")
+    with PlayedStack(tmp_path) as stack:
+        stack.console.app.access = Authenticator(users.ConsoleUsers(tmp_path))
+        sign_in(browser, f"{stack.url}/deployments.html")
+        wait_for_text(browser, "#deployments", "Rolling out revision 4")
+        assert browser.value("document.querySelectorAll('.deployment button').length") == 0
+
+
+def sign_in(browser: Browser, url: str) -> None:
+    """Open a page, and sign in as anna."""
+    browser.open(url, width=1440, height=900)
+    browser.until("document.querySelector('#in:not([hidden])') !== null")
+    for word in ("anna", "three plain words"):
+        browser.ask("Input.insertText", text=word)
+        press(browser, "Tab")
+    press(browser, "Enter")
 
 
 def _many(directory: Path, names: list[str]) -> None:

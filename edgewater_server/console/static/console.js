@@ -150,7 +150,7 @@ addEventListener("pageshow", (event) => { if (event.persisted) listen(); });
 setInterval(showConnectionState, 2000);
 
 // --- navigation ------------------------------------------------------------------------------------
-const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["charts", "Charts"], ["ask", "SQL"], ["jobs", "Jobs"], ["calls", "Calls"], ["import", "Import"]];
+const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["charts", "Charts"], ["ask", "SQL"], ["deployments", "Deployments"], ["jobs", "Jobs"], ["calls", "Calls"], ["import", "Import"]];
 (() => {
   const here = document.body.dataset.page, at = (page) => (page === "index" ? "./" : page + ".html");
   const link = ([page, name]) => h("a", { href: at(page), "aria-current": page === here ? "page" : null }, name);

@@ -1,5 +1,5 @@
 "use strict";
-// The page of one device: its status, latest values, charts, functions and registry entry.
+// The page of one device: its status, latest values, charts, deployments, functions and registry entry.
 const id = new URLSearchParams(location.search).get("id") || "", REFRESH_MS = 10e3, ZOOM_MIN_MS = 10 * 60e3;
 const SPANS = [["1 h", 3600e3], ["1 day", 86400e3], ["1 week", 7 * 86400e3], ["1 year", 365 * 86400e3]];
 let device = null, windowMs = SPANS[0][1], zoom = null, charts = new Map(), latestRequest = 0, drawnAt = 0;
@@ -77,9 +77,19 @@ async function drawDetails() {
     if (pairs.length) submit("register", { device: id, values: Object.fromEntries(pairs) }).then(refresh).then(drawDetails).then(() => showToast("Saved", equivalentCommand(pairs)), (error) => fill(failed, errorNotice(error)));
   };
 }
+/** Draw the desired and reported revisions. Without a controller, the section stays hidden. */
+async function drawDeployments() {
+  let status;
+  try { status = await data("device-deployments", { id }); } catch (error) { $("#deployed").hidden = false; fill("#revisions", errorNotice(error)); return; }
+  $("#deployed").hidden = !status;
+  if (!status) return;
+  fill("#revisions", revisionsTable("Deployments", { head: "Deployment", cell: (item) => h("a", { href: "deployments.html" }, safeText(item.deployment)) }, status.deployments,
+    status.accepts ? "None. This device accepts deployments." : "None. A device accepts deployments only if its agent has the option --accept-deployments."));
+}
 async function refresh() {
   device = await data("device", { id });
   drawFacts(); values();
+  drawDeployments(); // Not awaited: the rest of the page does not depend on the controller.
 }
 refresh().then(drawDetails).then(() => draw().then(() => repeatWhileLive(() => REFRESH_MS, () => refresh().then(() => (!zoom && Date.now() - drawnAt > windowMs / 1000 ? draw() : null), () => {}))), (error) => {
   fill("#main", h("div.top", {}, h("h1", {}, error.status === 404 ? "No such device" : safeText(id)), h("p", {}, safeText(error.message))), h("p", {}, h("a.button", { href: "devices.html" }, "Show all devices")));
