@@ -7,7 +7,8 @@
         fleet.query("SELECT count(*) AS n FROM readings")
         pump.kill(); pump.start()
 
-Commands run in `fleet.workspace` with a home folder of their own. All processes are stopped when the block ends.
+Commands run in `fleet.workspace`, with a home folder of their own and without a package index. All processes are
+stopped when the block ends.
 """
 
 from __future__ import annotations
@@ -15,13 +16,15 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import lake
+from edgewater.system.status_file import read_status
 from edgewater.tls.identity import client_context
+from edgewater_server.controller.client import ControllerClient
 
 from .forked import run_bytes
 from .mosquitto import Mosquitto
@@ -32,26 +35,30 @@ from .required import requires
 from .running_stack import Running
 from .services import EmbeddedLog
 from .wait import DEADLINE_S, until
+from .wheels import offline_pip_variables
 
 __all__ = ["Fleet", "fleet_on_mosquitto", "fleet_under_up"]
 
+T = TypeVar("T")
 _HOST = "127.0.0.1"
+_OFFLINE_AFTER_S = DEADLINE_S / 4
 _OBSERVER = "observer"
-"""The client that may read all of Mosquitto's topics."""
+"""The client that may read all of Mosquitto's topics, and publish below `plant/`, which all devices may read."""
+_GRANTS = f"{_OBSERVER} read #; {_OBSERVER} write plant/#; %u read plant/#"
 
 
 class Fleet:
     """The server's folders and addresses, its devices, and the commands of its operator."""
 
-    def __init__(self, directory: Path, exits: ExitStack) -> None:
+    def __init__(self, directory: Path, data_dir: Path, exits: ExitStack) -> None:
         self.directory = directory
         self.workspace = directory / "workspace"
-        self.data_dir = self.workspace / "edgewater-data"
-        """The default directory of commands that run in `workspace`."""
+        self.data_dir = data_dir
         self.run_dir = self.data_dir / "run"
         self.ca_dir = self.data_dir / "ca"
         self.mqtt_port = 0
         """The broker's TLS port."""
+        self.operator_identity = self.data_dir / "identities" / "local"
         self.devices: dict[str, Product] = {}
         self.services: dict[str, Product] = {}
         """The server's processes by name. Under `up` there is only "up"."""
@@ -79,7 +86,7 @@ class Fleet:
 
     def _environment(self) -> dict[str, str]:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
-        return {**inherited, "HOME": str(self.directory / "home")}
+        return {**inherited, **offline_pip_variables(self.directory / "uv"), "HOME": str(self.directory / "home")}
 
     def add_device(
         self, name: str, *options: str | Path, site: str = "", accepts: bool = True, mqtt_port: int = 0
@@ -92,16 +99,52 @@ class Fleet:
         token = self.run("enroll", name, "--ca", self.ca_dir).splitlines()[0]
         self.run("agent", "enroll", "-", "--identity", folder / "identity", stdin=token)
         if site:
-            self.run("devices", "set", name, f"site={site}", "--new")
+            self.run("devices", "set", name, f"site={site}", "--new", "--dir", self.data_dir)
+        broker = f"mqtts://{_HOST}:{mqtt_port or self.mqtt_port}"
         command = edgewater(
-            "agent", "run", "--identity", folder / "identity", "--mqtt", f"mqtts://{_HOST}:{mqtt_port or self.mqtt_port}",
+            "agent", "run", "--identity", folder / "identity", "--mqtt", broker,
             "--dir", folder / "spool", "--run-dir", folder, "--http-port", "0", "--spool-commit-interval-s", "0",
             *(["--accept-deployments"] if accepts else []), *options,
         )  # fmt: skip
         agent = self.devices[name] = self._exits.enter_context(Product(folder, f"agent-{name}", command))
         agent.ready()
         until(lambda: (agent.status() or {}).get("connected"), what=f"the connection of {name}")
+        if accepts:
+            self.wait(lambda: self.controller.get_device(name).online, f"the first report of {name}")
+        if site:
+            self.wait(
+                lambda: name in (target.device for target in self.controller.list_targets("any", f"site={site}")),
+                f"the controller to read the site of {name}",
+            )
         return agent
+
+    @property
+    def controller(self) -> ControllerClient:
+        """A client with the operator's certificate."""
+        status = read_status(self.run_dir, "controller")
+        assert status is not None, f"no controller has started\n{self.format_logs()}"
+        return ControllerClient(status["url"], self.operator_identity)
+
+    def wait(self, condition: Callable[[], T | None], what: str, timeout_s: float = DEADLINE_S) -> T:
+        """Like `until`, but a failure shows the logs."""
+        try:
+            return until(condition, timeout_s, what)
+        except AssertionError as error:
+            raise AssertionError(f"{error}\n{self.format_logs()}") from None
+
+    def get_states(self, deployment: str) -> dict[str, tuple[str, int | None]]:
+        """Return the state and the reported revision of each of a deployment's devices."""
+        devices = self.controller.get_deployment(deployment).devices
+        return {device.device: (device.state, device.reported) for device in devices}
+
+    def get_latest(self, reading: str) -> dict[str, float]:
+        """Return each device's latest value of a reading in the lake."""
+        sql = "SELECT device, arg_max(value, ts) AS value FROM readings WHERE name = ? GROUP BY device"
+        return {row["device"]: row["value"] for row in self.query(sql, [reading])}
+
+    def wait_for_latest(self, reading: str, values: dict[str, float]) -> None:
+        """Wait until exactly these devices have sent a reading, and these are their latest values."""
+        self.wait(lambda: self.get_latest(reading) == values, f"{reading} to be {values}")
 
     def start_service(self, name: str, *words: str | Path) -> dict[str, Any]:
         """Start `edgewater WORDS` as the service `name`, and return its first status."""
@@ -138,7 +181,7 @@ class Fleet:
     def format_logs(self) -> str:
         """Return the end of the logs of the controller and the devices, for the message of a failure."""
         paths = [path for path in self.list_logs() if re.match(r"controller|agent-|up\b", path.name)]
-        return "\n".join(f"--- {path.name}\n{path.read_text('utf-8', 'replace')[-2500:]}" for path in paths)
+        return "\n".join(f"--- {path.name}\n{path.read_text('utf-8', 'replace')[-1500:]}" for path in paths)
 
 
 @contextmanager
@@ -146,10 +189,14 @@ def fleet_under_up(directory: Path) -> Iterator[Fleet]:
     """Run the server with `edgewater up`. Commands need no login, because they run on the server."""
     requires("openssl")
     with ExitStack() as exits:
-        fleet = Fleet(directory, exits)
+        fleet = Fleet(directory, directory / "workspace" / "edgewater-data", exits)
         ca_port, fleet.mqtt_port = free_port(), free_port()
         # On a loopback address, `up` starts neither a CA nor a controller. The URL keeps the clients on loopback.
-        settings = fleet.write("edgewater.toml", f'[ca]\nport = {ca_port}\nurl = "https://{_HOST}:{ca_port}"\n')
+        settings = fleet.write(
+            "edgewater.toml",
+            f'[ca]\nport = {ca_port}\nurl = "https://{_HOST}:{ca_port}"\n'
+            f"[controller]\nport = {free_port()}\n[gateway]\nport = {free_port()}\n",
+        )
         up = Running(
             fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(fleet.mqtt_port), "--config", str(settings)
         )
@@ -164,11 +211,11 @@ def fleet_on_mosquitto(directory: Path) -> Iterator[Fleet]:
     requires("openssl")
     requires("mosquitto")
     with ExitStack() as exits:
-        fleet = Fleet(directory, exits)
+        fleet = Fleet(directory, directory / "server", exits)
         fleet.run("ca", "init", "--dir", fleet.ca_dir)
         fleet.start_service("ca", "ca", "serve", "--dir", fleet.ca_dir, "--port", "0")
         broker_identity = fleet.issue("service:mqtt")
-        (broker_identity / "acl").write_text(fleet.run("mqtt", "acl", "--grants", f"{_OBSERVER} read #"), "utf-8")
+        (broker_identity / "acl").write_text(fleet.run("mqtt", "acl", "--grants", _GRANTS), "utf-8")
         broker = exits.enter_context(Mosquitto(directory / "mosquitto", identity=str(broker_identity)))
         fleet.mqtt_port = broker.port
         log_identity = str(fleet.issue("service:log"))
@@ -184,4 +231,18 @@ def fleet_on_mosquitto(directory: Path) -> Iterator[Fleet]:
             "--commit-interval-s", "0.5",
         )  # fmt: skip
         until((fleet.data_dir / "lake" / "lake.json").exists, what="the lake")
+        rules = fleet.write("gateway.toml", '[[calls]]\nfunction = "@logs"\ncallers = ["service:controller"]\n')
+        gateway = fleet.start_service(
+            "gateway", "gateway", *to_broker, "--port", "0", "--identity", fleet.issue("service:gateway"),
+            "--config", rules,
+        )  # fmt: skip
+        port = free_port()
+        fleet.start_service(
+            "controller", "controller", "run", "--dir", directory / "controller", *to_broker, *to_lake,
+            "--identity", fleet.issue("service:controller"), "--port", str(port), "--gateway", gateway["url"],
+            "--offline-after-s", str(_OFFLINE_AFTER_S),
+        )  # fmt: skip
+        invitation = fleet.run("enroll", "user:anna", "--ca", fleet.ca_dir, "--controller", f"{_HOST}:{port}")
+        fleet.run(*invitation.splitlines()[0].split()[1:])
+        fleet.operator_identity = directory / "home" / ".config" / "edgewater" / "login"
         yield fleet
