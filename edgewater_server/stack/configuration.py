@@ -35,6 +35,8 @@ _REJECTED_SETTINGS = {
     ("mapping", "bootstrap_servers"): _EMBEDDED_LOG_MESSAGE,
     ("worker", "job"): "`edgewater up` runs the default job here, too; leave this out, and name the file: "
     "edgewater up {value}",
+    ("agent", "accept_deployments"): "the agent of `edgewater up` accepts no deployments, because they could read the "
+    "CA's key; remove this setting, and use `edgewater agent run` on another machine or as another user",
 }
 _IGNORED_SETTINGS = ("name", "run_dir")
 _CONVENTIONAL_FILE_NAME = "edgewater.toml"

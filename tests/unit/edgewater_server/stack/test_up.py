@@ -196,6 +196,7 @@ def test_each_alert_is_new_once_and_the_count_resets_on_restart() -> None:
     ("text", "words"),
     [
         ("[worker]\nbootstrap_servers = 'kafka:9092'\n", r"c\.toml:2 \[worker\] bootstrap_servers: .* log of its own"),
+        ("[agent]\naccept_deployments = true\n", r"c\.toml:2 \[agent\] accept_deployments: .*the CA's key"),
         ("[bridge]\nname = 'x'\nbootstrap_servers = 'k:1'\n", r"c\.toml:3 \[bridge\] bootstrap_servers: .*Kafka"),
         ("[worker]\njob = 'hot.py'\n", r"c\.toml:2 \[worker\] job: .* edgewater up hot\.py"),
         ("[mapping]\nmqtt_url = 'mqtt://house'\n", r"c\.toml:1 \[mapping\]: there is no \[\[mappings\]\] table"),
