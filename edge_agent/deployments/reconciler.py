@@ -162,7 +162,7 @@ class Reconciler:
             return
         if trial.observe(self._supervisor.deployment_status(name), connected, now_s):
             self._changed = True
-            outcome = trial.verdict or count_of(trial.strikes, "strike", "strikes")
+            outcome = deployment.verdict or count_of(trial.strikes, "strike", "strikes")
             log.info("revision %d of %s: %s", candidate.number, name, "; ".join(filter(None, (outcome, trial.reason))))
             if deployment.verdict == "passed":
                 deployment.promote_candidate()
@@ -236,10 +236,7 @@ class Reconciler:
             state, reason = protocol.BLOCKED, self._save_error
         else:
             state, reason = protocol.TRIAL, (status and status.problem) or (trial and trial.reason) or ""
-        if deployment.candidate is None:
-            before, after = deployment.before, deployment.baseline.period.totals
-        else:
-            before, after = deployment.baseline.period.totals, trial.after.totals if trial else protocol.Counters()
+        before, after = deployment.compare_counters()
         deployed = self._deployed.get(name)
         return DeploymentReport(
             name=name,

@@ -49,6 +49,8 @@ STORE_FOLDER = "deployments"
 NONCE_LIFE_S = 600.0
 REPORT_GAP_S = 1.0
 PROGRESS_INTERVAL_S = 10.0
+REPEAT_MIN_S = 5.0
+"""After connecting, reports start this far apart. A controller that starts with the broker may miss the first ones."""
 _STEP_S = 0.25
 _SETTLED_STEP_S = 5.0
 
@@ -74,10 +76,11 @@ class DeploymentService:
         folder = settings.dir.absolute() / STORE_FOLDER
         installer = ReleaseInstaller(ReleaseStore(folder, self._platform), self._downloader, Worker(self._wake), clock)
         self._reconciler = Reconciler(folder, supervisor, installer, Worker(self._wake), clock)
+        self._refusal = ""
         self._change_nonce()
         self._incoming: SignedState | None = None
         self._reported: object = None
-        self._reported_at_s = self._step_at_s = float("-inf")
+        self._reported_at_s = self._subscribed_at_s = self._step_at_s = float("-inf")
         self._deployments: tuple[DeploymentReport, ...] = self._reconciler.describe()
 
     def _create_renewer(self, settings: AgentSettings, clock: Clock) -> CertificateRenewer | None:
@@ -114,6 +117,7 @@ class DeploymentService:
         """Report on each new connection. The sender's thread calls this."""
         self.link.on_subscription_result(refused)
         self._downloader.on_connected()
+        self._subscribed_at_s = self._clock.monotonic_s()
         self._request_report()
 
     def _request_report(self) -> None:
@@ -182,6 +186,7 @@ class DeploymentService:
         ]
         in_progress = any(item.state in (protocol.DOWNLOADING, protocol.TRIAL) for item in self._deployments)
         interval_s = PROGRESS_INTERVAL_S if in_progress else protocol.REPORT_INTERVAL_S
+        interval_s = min(interval_s, max(REPEAT_MIN_S, self._reported_at_s - self._subscribed_at_s))
         self._report_requested |= essentials != self._reported or now_s >= self._reported_at_s + interval_s
         if self._report_requested and now_s >= self._reported_at_s + REPORT_GAP_S:
             self._report_requested, self._reported, self._reported_at_s = False, essentials, now_s

@@ -87,6 +87,14 @@ class Deployment(msgspec.Struct, omit_defaults=True):
         kept = {revision.release for revision in (self.current, self.candidate) if revision is not None}
         return kept if self.previous is None else kept | {self.previous}
 
+    def compare_counters(self) -> tuple[Counters, Counters]:
+        """Return the totals before the desired revision, and those of that revision."""
+        if self.candidate is None:
+            return self.before, self.baseline.period.totals
+        if self.trial is None:
+            return self.baseline.period.totals, Counters()
+        return Counters() if self.trial.before is None else self.trial.before.totals, self.trial.after.totals
+
     def assign(self, revision: Revision, options: TrialOptions | None) -> None:
         """Make `revision` the desired one. A trial of the same content continues, and is not repeated unless asked."""
         if revision.has_same_content(self.current):
@@ -113,7 +121,7 @@ class Deployment(msgspec.Struct, omit_defaults=True):
         assert self.trial is not None, "a candidate passes through a trial"
         if self.current is not None and self.current.release != self.candidate.release:
             self.previous = self.current.release
-        self.before = Counters() if self.trial.before is None else self.trial.before.totals
+        self.before, _ = self.compare_counters()
         self.baseline = self.trial.create_baseline()
         self.current, self.candidate, self.options, self.trial = self.candidate, None, None, None
 

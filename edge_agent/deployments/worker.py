@@ -36,16 +36,22 @@ class Worker:
         assert not self.busy, "a worker runs one job at a time"
         self.busy = True
 
+        def fail(error: Exception) -> None:
+            failure = _to_edgewater_error(error)
+            self._callback = lambda: on_error(failure)
+
         def run() -> None:
             try:
                 result = job()
                 self._callback = lambda: on_result(result)
             except Exception as error:  # noqa: BLE001 - reported, so that deployments never end the agent
-                failure = _to_edgewater_error(error)
-                self._callback = lambda: on_error(failure)
+                fail(error)
             self._wake()
 
-        self._spawn(run)
+        try:
+            self._spawn(run)
+        except RuntimeError as error:  # Functions share the agent's limit on threads, and may have used it up.
+            fail(RetryError(f"the agent cannot start a thread: {error}"))
 
     def _spawn(self, run: Callable[[], None]) -> None:
         # Jobs survive a power cut, so the agent does not wait for them when it exits.

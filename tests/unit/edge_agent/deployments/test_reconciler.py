@@ -70,6 +70,8 @@ def test_failed_revision_is_rolled_back_and_tried_again_only_with_a_new_attempt(
     assert (report.state, report.revision, report.current_revision, report.strikes) == ("failed", 2, 1, 3)
     assert "KeyError: 'temp'" in report.reason
     assert (report.after.errors, report.before.errors, device.code) == (report.after.calls, 0, GOOD)
+    device.run()
+    assert device.report == report
 
     restarted = DeployedDevice(tmp_path, files)
     restarted.assign(2, broken, TRIAL)

@@ -50,6 +50,9 @@ class World:
     def poll(self, now_s: float) -> None:
         """The link has nothing to do."""
 
+    def on_subscription_result(self, refused: str) -> None:
+        assert not refused
+
     def send(self, message: Report | ChunkRequest) -> None:
         decoded = protocol.decode_from_device(protocol.encode(message))
         if isinstance(decoded, Report):
@@ -176,6 +179,14 @@ def test_idle_device_reports_once_a_minute_and_changes_its_nonce(world: World) -
         world.step()
     assert (len(world.reports), len({report.nonce for report in world.reports})) == (10, 1)
     assert world.step().nonce != world.reports[0].nonce
+
+
+def test_report_is_repeated_at_growing_intervals_after_connecting(world: World) -> None:
+    world.clock.advance(1)
+    world.service.on_subscription_result("")
+    world.step(0)
+    seconds = [second for second in range(1, 201) if world.reports[-1] is not world.step()]
+    assert seconds == [5, 10, 20, 40, 80, 140, 200]
 
 
 def test_requests_for_reports_are_answered_once_a_second(world: World) -> None:
