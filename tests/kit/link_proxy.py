@@ -70,6 +70,8 @@ class LinkProxy:
         self.host, self.port = host, port
         self._server_at = (server_host, server_port)
         self._replaced = replaced
+        self.bytes_per_s = 0
+        """The bandwidth of each connection in each direction, or 0 for no limit."""
         self._links: set[_Link] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._slowness = Slowness()
@@ -183,7 +185,9 @@ class LinkProxy:
         writer: asyncio.StreamWriter,
         replaced: tuple[bytes, bytes] | None,
     ) -> None:
-        while data := await reader.read(CHUNK_BYTES):
+        while data := await reader.read(min(self.bytes_per_s // 10, CHUNK_BYTES) or CHUNK_BYTES):
+            if self.bytes_per_s:
+                await asyncio.sleep(len(data) / self.bytes_per_s)
             slowness = self._slowness
             if self._loop.time() < slowness.until_s:
                 slowness.pieces += 1
