@@ -9,6 +9,7 @@ Guarantees: the same files and wheels give the same release. No code of the func
 from __future__ import annotations
 
 import hashlib
+import re
 import sys
 import warnings
 import zipfile
@@ -36,6 +37,8 @@ from edgewater.scripts.wsgi import mentions_app
 from .platforms import merge_platforms
 
 __all__ = ["FunctionSource", "Release", "build_release", "count_download_bytes", "list_pins", "read_source"]
+
+_PRIVATE_KEY = re.compile(rb"(?m)^-----BEGIN [A-Z ]*PRIVATE KEY-----")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,9 +79,21 @@ def read_source(path: Path) -> FunctionSource:
     files = {**included, path.name: path}
     _check_limits(len(files), sum(file.stat().st_size for file in files.values()), "")
     check_local_imports(path, included)
+    _check_no_private_key(included)
     # The agent has no WSGI server of its own.
     dependencies = (*header.dependencies, *(["edgewater[http]"] if mentions_app(source) else []))
     return FunctionSource(name, header, files, dependencies)
+
+
+def _check_no_private_key(included: Mapping[str, Path]) -> None:
+    """A broad pattern on the server could otherwise send the keys in the data directory to every device."""
+    for name, path in included.items():
+        with path.open("rb") as file:
+            if _PRIVATE_KEY.search(file.read(16_384)):
+                raise RejectError(
+                    f"the included file {name} has a private key, which brokers and devices could read; narrow "
+                    "`include`, and give the function its key with `edgewater secrets set`"
+                )
 
 
 def build_release(

@@ -11,6 +11,7 @@ from __future__ import annotations
 import ast
 import functools
 import importlib.util
+import logging
 import os
 import re
 import subprocess
@@ -32,6 +33,8 @@ _PIN = re.compile(r"^[A-Za-z0-9._-]+==[^\s;]+", re.MULTILINE)
 _UV_VARIABLES_KEPT = ("UV_CACHE_DIR", "UV_HTTP_TIMEOUT", "UV_NATIVE_TLS", "UV_OFFLINE", "UV_SYSTEM_CERTS")
 """uv's other settings could make it choose versions that pip's indexes lack."""
 
+log = logging.getLogger("edgewater.deploy")
+
 
 class WheelResolver:
     """Downloads wheels into `folder`, from pip's indexes and from the folders or pages in `find_links`."""
@@ -50,6 +53,7 @@ class WheelResolver:
         """
         folder = self._folder / f"{platform.machine}-{platform.python}-{platform.libc}"
         folder.mkdir()
+        log.info("fetching the wheels for %s", platform)
         if resolved := self._resolve(requirements, platform, pins, folder):
             self._download(resolved, platform, folder)
         return sorted(folder.glob("*.whl"))
@@ -118,6 +122,7 @@ class WheelResolver:
             for name, value in os.environ.items()
             if not name.startswith("UV_") or name in _UV_VARIABLES_KEPT
         }
+        environment["UV_NO_WRAP"] = "1"
         environment["XDG_CONFIG_HOME"] = str(self._folder)  # It has no uv.toml.
         for key, name in (
             ("index-url", "UV_DEFAULT_INDEX"),
@@ -160,17 +165,25 @@ def _explain_failure(output: str, platform: Platform, *, is_missing: bool) -> Ex
             f"the wheels for {platform} could not be fetched, and nothing was deployed:\n{_shorten(output)}\n"
             "check the network and pip's index (`pip config list`)"
         )
+    reason = _shorten(_simplify(output, platform))
     piwheels = (
         "\n- for Raspberry Pi OS, use piwheels: PIP_EXTRA_INDEX_URL=https://www.piwheels.org/simple"
         if platform.machine.startswith("armv")
         else ""
     )
     return RejectError(
-        f"the dependencies have no wheels for {platform}, and nothing was deployed:\n{_shorten(output)}\n"
+        f"the dependencies have no wheels for {platform}, and nothing was deployed:\n{reason}\n"
         f"if the names and versions are right, you can:{piwheels}\n"
         "- build the wheel on such a device (`pip wheel NAME -w FOLDER`), and add --find-links FOLDER\n"
         "- install the package on the devices (`apt install python3-NAME`), and remove it from the header"
     )
+
+
+def _simplify(output: str, platform: Platform) -> str:
+    """Remove uv's references to the markers and settings that this module has generated."""
+    output = re.sub(r"\s+for split \(markers: .*\)", "", output)
+    output = re.sub(r"`[^`\n]*platform_machine == [^`\n]*`", str(platform), output)
+    return re.sub(r"(?m)^\s*hint: .*(tool\.uv|requires-python|--no-build).*$", "", output)
 
 
 def _shorten(output: str) -> str:

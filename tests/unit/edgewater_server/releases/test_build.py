@@ -151,6 +151,12 @@ def test_limits_apply_to_included_files_and_unpacked_wheels(project: Project, re
         project.build('dependencies = ["probe"]', PI)
 
 
+def test_private_key_is_not_included(project: Project) -> None:
+    (project.wheels / "key.pem").write_text("-----BEGIN EC PRIVATE KEY-----\n")
+    with pytest.raises(RejectError, match=r"wheels/key\.pem has a private key"):
+        project.build('tool.edgewater.include = ["**"]')
+
+
 def test_packages_of_the_agent_are_not_requirements() -> None:
     assert list_requirements(["msgspec>=0.1", "Edgewater[modbus]", "b >= 1"]) == ("b>=1", "pymodbus<4,>=3.10")
 
@@ -204,6 +210,7 @@ def test_missing_wheel_names_the_package_the_platform_and_the_remedies(project: 
     with pytest.raises(RejectError, match=rf"(?s)no wheels for {platform}.*native.*--find-links.*apt install") as error:
         project.build('dependencies = ["native"]', platform)
     assert ("piwheels" in str(error.value)) == (platform == OLD_PI)
+    assert "platform_machine" not in str(error.value)
 
 
 @pytest.mark.long
