@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from edgewater.system.clock import format_utc_minute
+from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
 from .controller_options import (
@@ -54,11 +55,13 @@ def add_deployments_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    deployments = connect(arguments).list_deployments()
+    client = connect(arguments)
+    deployments = client.list_deployments()
     if arguments.json:
         print_json(deployments)
     elif not deployments:
-        print_line("nothing is deployed; `edgewater deploy FILE.py --to all` sends a function to your devices")
+        online = sum(device.online for device in client.list_targets("any", "all"))
+        print_line(f"nothing is deployed; `edgewater deploy FILE.py --to all` would reach {count_of(online, 'device')}")
     else:
         rows = [["NAME", "REVISION", "DEVICES", "LAST ROLLOUT"]]
         for status in deployments:
@@ -91,6 +94,8 @@ def _print_status(status: DeploymentStatus, now_s: float) -> None:
     from edgewater.protocol.releases import release_version
 
     print_line(f"{status.name}: {_describe(status.rollout)}")
+    if status.rollout.failure:
+        print_line(f"first failure: {status.rollout.failure}")
     for target in status.targets:
         change = f"version {release_version(target.release)} to" if target.release else "removed from"
         print_line(f"{change} {target.to}")
@@ -122,7 +127,8 @@ def _history(arguments: argparse.Namespace) -> int:
         return 0
     rows = [["REVISION", "TIME", "USER", "CHANGE", "OUTCOME"]]
     for info in history:
-        outcome = f"{info.state}: {info.reason}" if info.reason else info.state
+        # The first device's error says more than the count of failures.
+        outcome = ": ".join(filter(None, (info.state, info.failure or info.reason)))
         rows.append([str(info.revision), format_utc_minute(info.at), info.user, info.change, outcome])
     print_rows(rows)
     return 0

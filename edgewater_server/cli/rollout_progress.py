@@ -147,10 +147,13 @@ class _ProgressPrinter:
         """Print what is new. Return the exit status once there is nothing more to wait for."""
         rollout = status.rollout
         devices = [device for device in status.devices if device.device in self._targets]
-        self._print_problems(devices)
         self._is_new = self._is_new or rollout.state == "running"
         if self._is_new:
             self._print_stages(rollout, status.devices)
+            # After a rollback, the device no longer reports why it failed.
+            if rollout.failure:
+                self.print_once(rollout.failure)
+        self._print_problems(devices)
         if rollout.state == "paused":
             self.print(f"paused: {rollout.reason}")
             self.print(f"continue with `edgewater deployments resume {self._name}`, or undo it with `rollback`")
@@ -176,7 +179,8 @@ class _ProgressPrinter:
                 and len(self._problems) < _PROBLEMS_SHOWN
             ):
                 self._problems.add(problem)
-                self.print(f"{device.device}: {device.state}: {device.detail}")
+                label = "" if device.state == "failed" else f"{device.state}: "
+                self.print_once(f"{device.device}: {label}{device.detail}")
 
     def _print_stages(self, rollout: RolloutStatus, devices: Sequence[DeviceDeployment]) -> None:
         for number, stage in enumerate(rollout.stages[self._stages_printed :], self._stages_printed + 1):
