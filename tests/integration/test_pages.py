@@ -9,6 +9,7 @@ import pytest
 from tests.kit.pages import Block, blocks_of, run_page
 from tests.kit.processes import ROOT
 from tests.kit.required import requires
+from tests.kit.wheels import offline_pip_variables, pack_installed_package
 
 PAGES = sorted(
     path
@@ -17,13 +18,19 @@ PAGES = sorted(
 )
 
 KAFKA = "$ edgewater kafka up"
+DEPLOYING = {"tutorial.md": "## 6. Deploy"}
+"""The heading at which a page starts to wait for trials, which takes too long for CI."""
 
 
-@pytest.mark.story
+def _list_marks(page: Path) -> list[pytest.MarkDecorator]:
+    story = [] if page.name == "device-life.md" else [pytest.mark.story]  # CI has no time for that page.
+    return [*story, *([pytest.mark.real] if KAFKA in page.read_text("utf-8") else [])]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     "page",
-    [pytest.param(page, marks=[pytest.mark.real] if KAFKA in page.read_text("utf-8") else []) for page in PAGES],
+    [pytest.param(page, marks=_list_marks(page)) for page in PAGES if page.name != "deploy.md"],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
 def test_documentation_page_runs_as_written(page: Path, tmp_path: Path) -> None:
@@ -33,7 +40,22 @@ def test_documentation_page_runs_as_written(page: Path, tmp_path: Path) -> None:
         requires("openssl")
     if KAFKA in page.read_text("utf-8"):
         requires("kafka")
-    assert run_page(page, tmp_path, executed=page.name == "README.md") > 0
+    assert run_page(page, tmp_path, executed=page.name == "README.md", before=DEPLOYING.get(page.name, "")) > 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("name", "broken", "good"), [("deploy.md", 4, 3), ("tutorial.md", 2, 1)])
+def test_page_that_deploys_runs_as_written_and_its_broken_version_rolls_back(
+    name: str, broken: int, good: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
+) -> None:
+    requires("openssl")
+    wheels = pack_installed_package(tmp_path / ".wheels", "pymodbus").parent
+    for variable, value in (offline_pip_variables(tmp_path / ".uv") | {"PIP_FIND_LINKS": str(wheels)}).items():
+        monkeypatch.setenv(variable, value)
+    run_page(ROOT / "docs" / name, tmp_path)
+    output = capsys.readouterr().out
+    assert f"rolled back to revision {good}: revision {broken} failed 3 times" in output
+    assert "KeyError" in output
 
 
 def test_introductory_pages_are_among_the_pages_that_are_run() -> None:

@@ -9,8 +9,8 @@ The fenced blocks are handled in order:
     anything else                 ignored
 
 A command must exit with status 0, or with N if it ends in `# exits N`. `<!-- until: TEXT -->` before a block repeats
-the block's last command until its output contains TEXT. Well-known ports are replaced by free ones, so pages can run in
-parallel and next to a real broker.
+the block's last command until its output contains TEXT, and `<!-- Ctrl-C -->` first stops all background commands.
+Well-known ports are replaced by free ones, so pages can run in parallel and next to a real broker.
 
 Everything that a page starts is stopped by process group. A command times out after COMMAND_TIMEOUT_S. Repeated
 commands and server starts time out after DEADLINE_S.
@@ -54,6 +54,7 @@ class Block:
     text: str
     line: int
     until: str = ""
+    stops_background: bool = False
 
     @property
     def title(self) -> str:
@@ -85,19 +86,21 @@ def blocks_of(page: str) -> list[Block]:
     """Return the fenced blocks of a page, in order."""
     found: list[Block] = []
     lines = page.splitlines()
-    wanted = ""
+    wanted, stops = "", False
     number = 0
     while number < len(lines):
         if match := _UNTIL.match(lines[number].strip()):
             wanted = match[1]
+        elif lines[number].strip() == "<!-- Ctrl-C -->":
+            stops = True
         elif fence := _FENCE.match(lines[number]):
             end = number + 1
             while end < len(lines) and lines[end].strip() != "```":
                 end += 1
             indent = len(fence["indent"])
             text = "".join(f"{line[indent:]}\n" for line in lines[number + 1 : end])
-            found.append(Block(fence["info"].strip(), text, number + 2, wanted))
-            wanted, number = "", end
+            found.append(Block(fence["info"].strip(), text, number + 2, wanted, stops))
+            wanted, stops, number = "", False, end
         number += 1
     return found
 
@@ -109,7 +112,7 @@ class _Page:
         self._name = name
         self._programs = programs
         self._directory = directory
-        self._ports = {"1883": free_port(), "8080": free_port(), "8090": free_port(), "8443": free_port()}
+        self._ports = {port: free_port() for port in ("1883", "8080", "8090", "8443", "8444")}
         self._background: list[subprocess.Popen[bytes]] = []
 
     def _environment(self) -> Mapping[str, str]:
@@ -122,12 +125,14 @@ class _Page:
             "PATH": path,
             "HOME": str(home),
             "XDG_STATE_HOME": str(home / "state"),
+            "XDG_CONFIG_HOME": str(home / ".config"),
             "PYTHONUNBUFFERED": "1",
             # Kafka is fetched once for all tests, not for each page's home.
             "EDGEWATER_CACHE_DIR": str(cache_dir()),
             "EDGEWATER_AGENT__HTTP_PORT": str(self._ports["8080"]),
             "EDGEWATER_GATEWAY__PORT": str(self._ports["8090"]),
             "EDGEWATER_CA__PORT": str(self._ports["8443"]),
+            "EDGEWATER_CONTROLLER__PORT": str(self._ports["8444"]),
         }
 
     def _substituted(self, text: str) -> str:
@@ -138,6 +143,8 @@ class _Page:
 
     def run(self, block: Block) -> None:
         """Execute the block. Raise AssertionError with its position in the page if it does not work as written."""
+        if block.stops_background:
+            self.end()
         if block.title:
             file = self._directory / block.title
             file.parent.mkdir(parents=True, exist_ok=True)
@@ -177,6 +184,7 @@ class _Page:
             check=False,
         )
         shown = f"{self._name}:{block.line}: {command}\n{done.stdout[-4000:]}\n{self._logs()}"
+        print(f"$ {command}\n{done.stdout}", end="")
         assert done.returncode == status, f"status {done.returncode} instead of {status}: {shown}"
         assert "Traceback (most recent call last)" not in done.stdout or status == 0, shown
         return done.stdout
@@ -231,12 +239,15 @@ def _page(name: str, directory: Path, executed: bool) -> Iterator[_Page]:
             page.end()
 
 
-def run_page(path: Path, directory: Path, *, executed: bool = False) -> int:
+def run_page(path: Path, directory: Path, *, executed: bool = False, before: str = "") -> int:
     """Run the page at `path` in `directory`, and return the number of blocks that were executed.
 
     With `executed`, commands use the installed program. Otherwise they are forked (see `typed_commands.py`).
+    With `before`, the page ends at that heading.
     """
-    blocks = [block for block in blocks_of(path.read_text("utf-8")) if block.title or block.words[:1] != ["text"]]
+    text = path.read_text("utf-8")
+    text = text[: text.index(before)] if before else text
+    blocks = [block for block in blocks_of(text) if block.title or block.words[:1] != ["text"]]
     with _page(path.name, directory, executed) as page:
         for block in blocks:
             page.run(block)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import zipfile
 from collections.abc import Sequence
+from importlib import metadata
 from pathlib import Path
 
-__all__ = ["build_wheel", "offline_pip_variables"]
+__all__ = ["build_wheel", "offline_pip_variables", "pack_installed_package"]
 
 
 def build_wheel(folder: Path, name: str, version: str, tag: str = "py3-none-any", requires: Sequence[str] = ()) -> Path:
@@ -24,6 +25,18 @@ def build_wheel(folder: Path, name: str, version: str, tag: str = "py3-none-any"
     with zipfile.ZipFile(path, "w") as wheel:
         for file_name, text in files.items():
             wheel.writestr(zipfile.ZipInfo(file_name), text)
+    return path
+
+
+def pack_installed_package(folder: Path, name: str) -> Path:
+    """Write a wheel of a pure Python package that is installed here."""
+    folder.mkdir(parents=True, exist_ok=True)
+    distribution = metadata.distribution(name)
+    path = folder / f"{name}-{distribution.version}-py3-none-any.whl"
+    with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as wheel:
+        for file in distribution.files:
+            if not {"..", "__pycache__"} & set(file.parts):
+                wheel.write(file.locate(), str(file))
     return path
 
 
