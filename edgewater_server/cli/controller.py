@@ -25,7 +25,7 @@ def add_controller_commands(parser: argparse.ArgumentParser) -> None:
         "run",
         help="run the controller until Ctrl-C",
         description="Holds the desired state of all devices, and rolls out what `edgewater deploy` sends it. Run one "
-        "for a fleet; `edgewater up --host` includes it. Needs: pip install 'edgewater[all]'.",
+        "for a fleet; `up` includes it when it is open to other machines. Needs: pip install 'edgewater[all]'.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         epilog=_EXAMPLES,
     )

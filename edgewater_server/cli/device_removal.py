@@ -109,6 +109,8 @@ def _list_remains(snapshot: Snapshot, device: str, directory: Path) -> list[str]
     if tables := find_unerasable_tables(snapshot):
         remains.append(f"results and state that are not keyed by device, in {', '.join(tables)}")
     remains.append("its name and counters, in the tombstone, in service logs, and in the state of bridges and alarms")
+    if (directory / "controller").is_dir():
+        remains.append("its name in the history of deployments, and the configuration and secrets that were set for it")
     remains.append(f"its certificate or password, if it has one (`edgewater ca revoke {device}`)")
     return remains
 

@@ -36,6 +36,8 @@ from .targets import ALL, parse_selector
 __all__ = ["ControllerApp"]
 
 REQUEST_BYTES_MAX = 8 * MIB
+REGISTRY_TIMEOUT_S = 20.0
+"""After this long, a request uses the last copy of the registry, so that a hanging lake cannot prevent a rollback."""
 _SEEN_DEVICES_AGE_MAX_S = 10.0
 _ROUTE = re.compile(r"/v1/(deployments|devices|files|releases)(?:/([^/]+)(/[a-z]+)?)?")
 _Message = dict[str, Any]
@@ -159,7 +161,7 @@ class ControllerApp:
 
     async def _get_fleet(self, age_max_s: float = float("inf")) -> Fleet:
         """Return the fleet with the present registry, so that a command sees the `devices set` just before it."""
-        await self._watcher.refresh(age_max_s)
+        await self._watcher.refresh_within(REGISTRY_TIMEOUT_S, age_max_s)
         self._fleet.set_registry(self._watcher.registry)
         return self._fleet
 

@@ -68,7 +68,7 @@ def find_controller(directory: Path, url: str = "", identity: Path | None = None
     if not url and (directory / IDENTITIES / "local").is_dir():
         # Falling back to the login here could send a change to another fleet.
         if not (url := _find_local_url(directory)):
-            raise StopError(f"the controller in {directory} is not running; start it with `edgewater up --host`")
+            raise StopError(f"the controller in {directory} is not running; run `edgewater up --host 0.0.0.0`")
         return ControllerClient(url, identity or directory / IDENTITIES / "local")
     identity = identity or get_login_folder()
     if not url and (identity / CONTROLLER_URL).is_file():

@@ -19,13 +19,15 @@ import msgspec
 
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.system.backoff import Backoff
 from lake.devices.expectation import is_retired
 from lake.devices.registry_version import RegistryVersionReader
 
 __all__ = ["Registry", "RegistryWatcher"]
 
 _READ_TIMEOUT_S = 50.0
-_RETRY_S = 5.0
+_RETRY_S = (2.0, 60.0)
+_REFRESHES_MAX = 16
 
 
 class Registry(msgspec.Struct, frozen=True):
@@ -55,7 +57,9 @@ class RegistryWatcher:
         self._versions = RegistryVersionReader(location)
         self._version: object = None
         self._read_at_s = self._retry_at_s = -math.inf
+        self._backoff = Backoff(*_RETRY_S)
         self._lock = asyncio.Lock()
+        self._refreshes: set[asyncio.Task[None]] = set()
         self.registry: Registry | None = None
         self.problem = ""
 
@@ -69,9 +73,18 @@ class RegistryWatcher:
                 if self.problem or version != self._version or time.monotonic() - self._read_at_s > age_max_s:
                     self.registry = await self._read()
                     self._version, self._read_at_s = version, time.monotonic()
+                    self._backoff.reset()
                 self.problem = ""
             except (EdgewaterError, OSError) as error:
                 self.problem = str(error)
+
+    async def refresh_within(self, timeout_s: float, age_max_s: float) -> None:
+        """Like `refresh`, but let it go on in the background after `timeout_s`, as when an object store hangs."""
+        if len(self._refreshes) < _REFRESHES_MAX:
+            task = asyncio.create_task(self.refresh(age_max_s))
+            self._refreshes.add(task)
+            task.add_done_callback(self._refreshes.discard)
+            await asyncio.wait([task], timeout=timeout_s)
 
     async def _read(self) -> Registry:
         process = await asyncio.create_subprocess_exec(
@@ -93,5 +106,5 @@ class RegistryWatcher:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
-        self._retry_at_s = time.monotonic() + _RETRY_S
+        self._retry_at_s = time.monotonic() + self._backoff.next_s()
         raise RetryError(reason or f"its reader exited with status {process.returncode}")

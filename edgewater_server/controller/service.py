@@ -169,5 +169,7 @@ class _Service:
             return f"its store: {self._reconciler.store_problem}"
         if self._watcher.problem:
             return f"the device registry: {self._watcher.problem}"
+        if self._pool.connected and not self._fleet.deployments:
+            return ""  # A further broker that refuses the controller is no problem for a stack that deploys nothing.
         states = ((broker.name, broker.state) for broker in self._pool.brokers if not broker.connected)
         return next((f"MQTT broker {name}, which is {state}" for name, state in states), "")

@@ -106,6 +106,15 @@ def test_console_may_read_pause_and_undo_but_not_change(fleet):
     serve(fleet, act)
 
 
+def test_rollback_does_not_wait_for_a_hanging_lake(fleet, monkeypatch):
+    monkeypatch.setattr("edgewater_server.controller.app.REGISTRY_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(RegistryWatcher, "refresh", lambda *_: asyncio.Event().wait())
+    fleet.deploy("v1", to="all")
+    serve(fleet, lambda url: connect(fleet, url, "user:anna").roll_back(NAME))
+    fleet.run()
+    assert fleet.get_sources() == {}
+
+
 def test_caller_without_a_users_certificate_is_refused(fleet):
     def act(url: str) -> None:
         for name in ("north-1", "service:bridge", "service:controller", "user"):

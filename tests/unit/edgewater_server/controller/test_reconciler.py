@@ -365,3 +365,18 @@ def test_cost_of_a_report_does_not_depend_on_the_number_of_devices(fleet):
     fleet.deploy("v2", to=",".join(names), now=True)
     fleet.configure(to=",".join(names), values={"limit": 1}, now=True)
     assert count_lines() < 1.2 * few
+
+
+def test_resume_does_not_repeat_a_failed_trial(fleet):
+    for number in range(8):
+        fleet.add(f"pump-{number}")
+    fleet.end_trial(start_second_revision(fleet))
+    fleet.run()
+    failed, *inconclusive = fleet.list_on_trial()
+    fleet.end_trial(failed, FAILED)
+    for device in inconclusive:
+        fleet.end_trial(device, INCONCLUSIVE)
+    fleet.run()
+    changes.resume(fleet.state, NAME, None, is_console=False)
+    fleet.run()
+    assert fleet.list_on_trial() == inconclusive

@@ -307,3 +307,16 @@ def test_log_kept_from_ignores_dead_and_formerly_elected_workers() -> None:
 @pytest.mark.parametrize("kept_from", [None, [], {"0": "ab"}, {"0": [1]}, {"0": [1, 2]}, {"0": [float("nan"), "job"]}])
 def test_log_kept_from_is_empty_if_missing_or_malformed(kept_from: object) -> None:
     assert _document(_files() | _maintaining_worker("worker-a", kept_from))["upkeep"] == {"log_kept_from": {}}
+
+
+def test_problems_of_deployments_are_problems_of_the_stack_while_the_controller_runs():
+    problems = [
+        {"deployment": "boiler", "kind": "paused", "text": "is paused at revision 4"},
+        {"deployment": "boiler", "kind": "devices", "text": "is not up to date on 1 device"},
+    ]
+    files = _files() | {"controller": _files()["mqtt"] | {"name": "controller", "deployment_problems": problems}}
+    assert _document(files)["problems"] == [
+        "the rollout of boiler is paused at revision 4",
+        "deployment boiler is not up to date on 1 device",
+    ]
+    assert _document(files, dead=("controller",))["deployment_problems"] == []

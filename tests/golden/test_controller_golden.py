@@ -1,0 +1,49 @@
+"""The controller's stores of released versions remain readable. `write_v1` wrote v1.sql when the format was frozen."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from pathlib import Path
+
+from edgewater.protocol.deployments import TrialOptions
+from edgewater_server.controller import changes, views
+from edgewater_server.controller.store import DATABASE
+from tests.kit.controlled_fleet import NAME, ControlledFleet
+
+GOLDEN = Path(__file__).parent / "controller" / "v1.sql"
+
+
+def write_v1(folder: Path) -> str:
+    """Return the SQL of a store with two complete revisions, and one that is paused after its first stage."""
+    fleet = ControlledFleet(folder)
+    for name in ("north-1", "north-2"):
+        fleet.add(name, site="north")
+    fleet.deploy("v1", to="site=north", now=True)
+    fleet.configure(to="north-1", values={"limit": 85}, secrets={"key": "sample"}, now=True)
+    fleet.deploy("v2", trial_s=30, allow_silent=True)
+    changes.pause(fleet.state, NAME, "ben (console)", None, is_console=True)
+    fleet.finish_trials()
+    fleet.run(5)
+    fleet.kill()
+    with contextlib.closing(sqlite3.connect(folder / "store" / DATABASE)) as connection:
+        return "\n".join([*connection.iterdump(), "PRAGMA user_version = 1;\n"])
+
+
+def test_version_1_store_is_read_correctly(tmp_path: Path) -> None:
+    (tmp_path / "store").mkdir()
+    with contextlib.closing(sqlite3.connect(tmp_path / "store" / DATABASE)) as connection:
+        connection.executescript(GOLDEN.read_text("utf-8"))
+    fleet = ControlledFleet(tmp_path)
+    fleet.kill()
+    for name in ("north-1", "north-2"):
+        fleet.register(name, site="north")
+
+    deployment = fleet.state.deployments[NAME]
+    assert [line.state for line in views.list_history(deployment)] == ["paused", "complete", "complete"]
+    newest = deployment.newest
+    assert (newest.rollout.trial, newest.rollout.paused_by_user) == (TrialOptions(30, allow_silent=True), True)
+    assert (newest.is_paused_by_console, [stage.count("passed") for stage in newest.rollout.stages]) == (True, [1])
+    assert deployment.head_index.resolve("north-1", {"site": "north"})[1:] == ({"limit": 85}, {"key": "sample"})
+    assert deployment.head_index.resolve("north-1", {"site": "south"}) is None
+    assert sorted((row.desired, row.reported) for row in fleet.get_status().devices) == [(2, 2), (3, 3)]
