@@ -299,3 +299,19 @@ def test_passwords_in_urls_never_appear_in_errors(url: str, shown: str, tmp_path
             load_settings(Example, "example", environment={}, flags=flags)
         assert "secret" not in str(caught.value) or "://" not in url
     assert "secret" not in load_error_message(tmp_path, f"[example]\nstrict = ['mqtt://me:secret@{'x' * 300}']\n")
+
+
+def test_option_of_a_switch_takes_no_value_and_its_absence_leaves_the_environment_in_force() -> None:
+    @dataclass(frozen=True, kw_only=True)
+    class Switched:
+        on: bool = setting(False, help="turn it on", switch=True)
+
+    parser = argparse.ArgumentParser()
+    parser.add_argument("files", nargs="*")
+    add_options(parser, Switched)
+    arguments = parser.parse_args(["--on", "boiler.py"])
+    assert arguments.files == ["boiler.py"]
+    assert load_settings(Switched, "example", environment={}, flags=flags_from(arguments, Switched)).on
+    flags = flags_from(parser.parse_args([]), Switched)
+    assert not load_settings(Switched, "example", environment={}, flags=flags).on
+    assert load_settings(Switched, "example", environment={"EDGEWATER_EXAMPLE__ON": "true"}, flags=flags).on
