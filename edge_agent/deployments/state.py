@@ -13,6 +13,7 @@ import msgspec
 
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.deployments import Counters, TrialOptions
 from edgewater.protocol.releases import Blob, DeploymentName
 from edgewater.system.atomic_files import Sync, open_replacement
@@ -151,10 +152,10 @@ def read_state(folder: Path) -> DeviceState:
     path = folder / STATE_FILE
     try:
         data = path.read_bytes()
-        found = msgspec.json.decode(data, type=_Format).format
+        found = msgspec.json.decode(data, type=prepare_type(_Format)).format
         if found > STATE_FORMAT:
             raise StopError(f"{path} has format {found}, this program knows {STATE_FORMAT}; upgrade the agent")
-        return msgspec.json.decode(data, type=DeviceState)
+        return msgspec.json.decode(data, type=prepare_type(DeviceState))
     except FileNotFoundError:
         return DeviceState()
     except OSError as error:

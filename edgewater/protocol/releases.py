@@ -18,6 +18,7 @@ import msgspec
 from edgewater.errors import DecodeError, LimitError, RejectError, quote_value
 from edgewater.limits import FUNCTION_VERSION_BYTES, MIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 
 __all__ = [
     "MANIFEST_BYTES_MAX",
@@ -162,10 +163,10 @@ def decode_manifest(data: bytes) -> Manifest:
     if len(data) > MANIFEST_BYTES_MAX:
         raise LimitError("the manifest's size in bytes", len(data), MANIFEST_BYTES_MAX, "include fewer files")
     try:
-        found = msgspec.json.decode(data, type=_Format).format
+        found = msgspec.json.decode(data, type=prepare_type(_Format)).format
         if found != MANIFEST_FORMAT:
             raise DecodeError(f"the release has format {found}, this program knows {MANIFEST_FORMAT}; upgrade it")
-        manifest = msgspec.json.decode(data, type=Manifest)
+        manifest = msgspec.json.decode(data, type=prepare_type(Manifest))
     except DECODE_ERRORS as error:
         raise DecodeError(f"not a release manifest: {error}") from None
     paths = {check_relative_path(file.path) for file in manifest.files}

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.text.escaping import escape_text
 from edgewater.text.units import format_size
 
@@ -122,7 +123,7 @@ def _get_platform(device: TargetDevice) -> Platform | None:
 
     from edgewater.protocol.releases import Platform
 
-    platform = msgspec.convert(device.platform or {}, Platform)
+    platform = msgspec.convert(device.platform or {}, prepare_type(Platform))
     return platform if platform.machine and platform.python else None
 
 

@@ -22,6 +22,7 @@ from starlette.routing import Route
 
 from edgewater.errors import RejectError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.controller.client import IDENTITIES, ControllerClient, find_console_client
 
 __all__ = ["DeploymentRoutes"]
@@ -87,7 +88,7 @@ class DeploymentRoutes:
 
     async def _post_change(self, request: Request) -> Response:
         try:
-            change = msgspec.json.decode(await self._read_body(request), type=_RolloutChange)
+            change = msgspec.json.decode(await self._read_body(request), type=prepare_type(_RolloutChange))
         except DECODE_ERRORS as error:
             raise RejectError(f"invalid change request: {error}") from None
         await run_in_threadpool(self._apply_change, request.url.path.rpartition("/")[2], change, request.scope["user"])

@@ -23,6 +23,7 @@ import msgspec
 from edgewater.errors import LimitError, RejectError, RetryError, quote_value
 from edgewater.limits import MIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import check_device
 from edgewater.tls.certificate_names import CONSOLE_SERVICE, USER_PREFIX, is_user
 
@@ -84,7 +85,7 @@ class _Request:
             if len(body) > REQUEST_BYTES_MAX:
                 raise LimitError("the request's size in bytes", len(body), REQUEST_BYTES_MAX, "send less at a time")
         try:
-            return msgspec.json.decode(body, type=body_type)
+            return msgspec.json.decode(body, type=prepare_type(body_type))
         except DECODE_ERRORS as error:
             raise RejectError(
                 f"the request is invalid ({error}); check that both sides have the same version"

@@ -24,6 +24,7 @@ import msgspec
 from edgewater.cli.login_folder import CONTROLLER_URL, get_login_folder
 from edgewater.errors import RejectError, RetryError, StopError, quote_value, redact_url
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.text.escaping import escape_text
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater.tls.handshake_errors import explain_tls_error
@@ -184,7 +185,7 @@ class ControllerClient:
 
     def _decode(self, body: bytes, response_type: type[_Response]) -> _Response:
         try:
-            return msgspec.json.decode(body, type=response_type)
+            return msgspec.json.decode(body, type=prepare_type(response_type))
         except DECODE_ERRORS as error:
             raise StopError(
                 f"the response of {redact_url(self.url)} cannot be read ({error}); check that this is the controller's "

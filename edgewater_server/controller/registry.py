@@ -19,6 +19,7 @@ import msgspec
 
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.backoff import Backoff
 from lake.devices.expectation import is_retired
 from lake.devices.registry_version import RegistryVersionReader
@@ -96,7 +97,7 @@ class RegistryWatcher:
         try:
             output, errors = await asyncio.wait_for(process.communicate(), _READ_TIMEOUT_S)
             if process.returncode == 0:
-                return msgspec.json.decode(output, type=Registry)
+                return msgspec.json.decode(output, type=prepare_type(Registry))
             reason = errors.decode(errors="replace").strip().rpartition("\n")[2][:500]
         except TimeoutError:
             reason = f"reading it took more than {_READ_TIMEOUT_S:g} s"

@@ -21,6 +21,7 @@ import msgspec
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.durable_folders import make_folder
 
 from .devices import StoredDevice
@@ -76,13 +77,13 @@ class Store:
         """Return the revisions of all deployments. Raise StopError if they are damaged."""
         with self._reading():
             rows = self._connection.execute("SELECT revision FROM revisions")
-            return [msgspec.json.decode(text, type=Revision) for (text,) in rows]
+            return [msgspec.json.decode(text, type=prepare_type(Revision)) for (text,) in rows]
 
     def load_devices(self) -> list[StoredDevice]:
         """Return all devices that have reported. Raise StopError if they are damaged."""
         with self._reading():
             rows = self._connection.execute("SELECT device FROM devices")
-            return [msgspec.json.decode(text, type=StoredDevice) for (text,) in rows]
+            return [msgspec.json.decode(text, type=prepare_type(StoredDevice)) for (text,) in rows]
 
     def save_revisions(self, revisions: Iterable[Revision]) -> None:
         """Add or replace revisions. Raise RetryError, having changed nothing, if the store cannot be written."""

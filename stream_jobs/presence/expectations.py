@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.atomic_files import Sync, open_replacement
 
 __all__ = ["EXPECTATIONS_FILE", "Expectations", "read_expectations", "write_expectations"]
@@ -38,7 +39,7 @@ def write_expectations(run_dir: Path, expectations: Expectations) -> None:
 def read_expectations(run_dir: Path) -> Expectations:
     """Return the contents of the file, or the defaults if it is missing or unreadable."""
     try:
-        return msgspec.msgpack.decode((run_dir / EXPECTATIONS_FILE).read_bytes(), type=Expectations)
+        return msgspec.msgpack.decode((run_dir / EXPECTATIONS_FILE).read_bytes(), type=prepare_type(Expectations))
     except FileNotFoundError:
         return Expectations()
     except (OSError, *DECODE_ERRORS) as error:
