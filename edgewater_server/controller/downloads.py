@@ -3,7 +3,8 @@
 Guarantees: a device gets only files of the releases in its own desired state.
 
 Limits: at most DOWNLOADS_MAX devices download at once; the others are told to ask again. A device keeps its slot until
-it reports that it has finished, or has not asked for IDLE_S.
+it reports that it has finished, or has not asked for IDLE_S. The more devices wait, the later they are told to ask
+again, so that their requests do not crowd out the downloads.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ __all__ = ["DOWNLOADS_MAX", "IDLE_S", "Downloads"]
 
 DOWNLOADS_MAX = 100
 IDLE_S = 15.0
-_BUSY_RETRY_S = (1.0, 3.0)
+_BUSY_RETRY_S = 2.0
+_BUSY_RETRY_MAX_S = 20.0  # Agents wait for at most 30 s.
+_BUSY_REQUESTS_PER_S = 40
 _REFUSED_RETRY_S = 5.0
 
 
@@ -32,6 +35,7 @@ class Downloads:
         self._files = files
         self._generator = generator
         self._asked_at_s = OrderedDict[str, float]()
+        self._refused_at_s = OrderedDict[str, float]()
         self.sent_bytes = 0
 
     def answer(self, device: str, plan: DevicePlan, request: ChunkRequest, now_s: float) -> Chunk | ChunkRefusal:
@@ -40,7 +44,7 @@ class Downloads:
             if request.offset >= self._find_size(plan, request.digest):
                 raise RejectError("the request starts after the end of the file")
             if not self._take_slot(device, now_s):
-                return ChunkRefusal(request.digest, self._generator.uniform(*_BUSY_RETRY_S))
+                return ChunkRefusal(request.digest, self._choose_retry_delay_s(device, now_s))
             if not (data := self._read(request)):
                 raise RejectError("the controller's copy of a file is missing or damaged; deploy again")
         except RejectError as error:
@@ -74,10 +78,22 @@ class Downloads:
 
     def _take_slot(self, device: str, now_s: float) -> bool:
         slots = self._asked_at_s
-        while slots and next(iter(slots.values())) < now_s - IDLE_S:
-            slots.popitem(last=False)
+        _drop_older(slots, now_s - IDLE_S)
+        self._refused_at_s.pop(device, None)
         if device not in slots and len(slots) >= DOWNLOADS_MAX:
             return False
         slots[device] = now_s
         slots.move_to_end(device)
         return True
+
+    def _choose_retry_delay_s(self, device: str, now_s: float) -> float:
+        waiting = self._refused_at_s
+        _drop_older(waiting, now_s - 2 * _BUSY_RETRY_MAX_S)
+        waiting[device] = now_s
+        mean_s = min(max(_BUSY_RETRY_S, len(waiting) / _BUSY_REQUESTS_PER_S), _BUSY_RETRY_MAX_S)
+        return mean_s * self._generator.uniform(0.5, 1.5)
+
+
+def _drop_older(times_s: OrderedDict[str, float], limit_s: float) -> None:
+    while times_s and next(iter(times_s.values())) < limit_s:
+        times_s.popitem(last=False)
