@@ -96,7 +96,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         before = msgspec.msgpack.encode(self)
         self._record_outcomes(devices, now)
         self._roll_back_if_too_many_failed(devices, now)
-        if self.is_active and not self.paused_by_user:
+        if self.state != "rolled back" and not self.paused_by_user:
             self._advance_stages(devices, now, generator)
         return msgspec.msgpack.encode(self) != before
 

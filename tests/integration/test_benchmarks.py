@@ -25,6 +25,7 @@ from tests.kit.wait import DEADLINE_S
         ("job_memory.py", [], "each key has remembered its rows"),
         ("derived_tables.py", [], "each table equals its query"),
         pytest.param("gateway.py", [], "each answer is the function's", marks=pytest.mark.real),
+        pytest.param("deployments.py", [], "every device runs the last revision", marks=pytest.mark.real),
         ("soak.py", [], "the jobs' results are right, and no service restarted"),
         ("quiet.py", [], "all rows landed"),
         ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
@@ -41,7 +42,7 @@ from tests.kit.wait import DEADLINE_S
 def test_quick_benchmark_exits_0_and_reports_correct_results(
     script: str, options: list[str], said: str, tmp_path: Path
 ) -> None:
-    if script == "gateway.py":
+    if script in ("gateway.py", "deployments.py"):
         requires("mosquitto")
     done = run(
         [sys.executable, ROOT / "benchmarks" / script, "--quick", *options], cwd=tmp_path, timeout=4 * DEADLINE_S
