@@ -190,7 +190,7 @@ def _revise(
         if deployment.head is not None and _is_repetition(fleet, deployment, revision):
             return ChangeResult(revision=deployment.head.number, changed=False, devices=devices)
         if deployment.newest.rollout.is_active:
-            _check_no_untried_code(deployment, revision)
+            _check_nothing_untried(fleet, deployment, revision)
             rollout = copy.deepcopy(deployment.newest.rollout)
             rollout.supersede(revision.number, fleet.get_now())
             changed.insert(0, replace(deployment.newest, rollout=rollout))
@@ -218,14 +218,20 @@ def _is_repetition(fleet: Fleet, deployment: Deployment, revision: Revision) -> 
     return True
 
 
-def _check_no_untried_code(deployment: Deployment, revision: Revision) -> None:
-    """Refuse a revision without stages if it would take along code that is still on trial."""
-    assert revision.spec is not None, "a new revision has a spec"
-    tried = deployment.complete.number if deployment.complete else 0
-    if revision.rollout.trial is None and any(
-        rule.release and tried < rule.revision < revision.number for rule in revision.spec.code
-    ):
+def _check_nothing_untried(fleet: Fleet, deployment: Deployment, revision: Revision) -> None:
+    """Refuse a revision without stages if it would take along code or configuration that is still on trial."""
+    spec, head, complete = revision.spec, deployment.head_spec, deployment.complete
+    assert spec is not None, "a new revision has a spec"
+    if revision.rollout.trial is not None:
+        return
+    tried = complete.number if complete else 0
+    if any(rule.release and tried < rule.revision < revision.number for rule in spec.code):
         raise _still_rolling_out_error(deployment)
+    is_same_change = spec.code == head.code and not spec.find_changed_values(head)
+    if complete and complete.spec and complete.spec.releases and spec.releases and not is_same_change:
+        untried = head.find_changed_values(complete.spec) - head.find_changed_values(spec)
+        if untried and fleet.list_progress(deployment):
+            raise _still_rolling_out_error(deployment)
 
 
 def _still_rolling_out_error(deployment: Deployment) -> RejectError:

@@ -64,6 +64,7 @@ class DeviceTable:
     seen: set[str] = field(default_factory=set)
     _awaited: set[str] = field(default_factory=set)
     _settled_at_s: float = -math.inf
+    _first_answers_due_s: float = math.inf
 
     def record(self, name: str, report: Report, broker: int, now_at: float, now_s: float) -> bool:
         """Record a report, and return True if it says more than that the device is still there."""
@@ -85,10 +86,15 @@ class DeviceTable:
     def await_reports(self, broker: int, now_s: float) -> None:
         """Note that the controller has connected to a broker, whose devices may not be back yet."""
         self._settled_at_s = now_s + min(SETTLE_S, self.offline_after_s)
+        self._first_answers_due_s = min(self._first_answers_due_s, now_s + CONFIRM_S)
         for device in self.by_name.values():
             if device.online and device.broker in (None, broker):
                 self._awaited.add(device.name)
                 device.ask_at_s = now_s + CONFIRM_S
+
+    def is_missing(self, device: Device, now_s: float) -> bool:
+        """Return True if the device has not answered since the controller started, although it had the time."""
+        return device.broker is None and now_s >= self._first_answers_due_s
 
     def is_settled(self, now_s: float) -> bool:
         """Return True if it is known which devices are online."""

@@ -16,13 +16,14 @@ from edgewater.protocol.deployments import (
     CONFIG_BYTES_MAX,
     DEPLOYMENTS_MAX,
     FAILED,
+    INCONCLUSIVE,
     RUNNING,
     DeploymentReport,
     TrialOptions,
 )
 
 from .devices import Device
-from .revisions import Deployment
+from .revisions import Deployment, Revision
 from .specs import CodeRule, Content
 
 __all__ = ["Assignment", "DevicePlan", "is_changed_by_rollout", "is_left_alone", "plan_device"]
@@ -56,17 +57,17 @@ def is_changed_by_rollout(deployment: Deployment, device: Device, values: Mappin
     new, old = (index.resolve(device.name, values) for index in (deployment.head_index, deployment.complete_index))
     if rule is None or new is None or is_left_alone(deployment, rule, report):
         return False
-    if old is None or new.encode() != old.encode() or deployment.newest.rollout.includes(device.name):
+    if old is None or new.encode() != old.encode():
         return True
     # Deploying the same release again is another try for the devices that do not run it.
     is_behind = report is not None and (report.state != RUNNING or deployment.find_unknown_revision(report) > 0)
-    return is_behind and rule.revision == deployment.newest.number
+    return rule.revision == deployment.newest.number and (is_behind or deployment.newest.rollout.includes(device.name))
 
 
 def plan_device(
     device: Device, values: Mapping[str, str], deployments: Mapping[str, Deployment], key: bytes, distrust: str
 ) -> DevicePlan:
-    """Return the plan for a device with these registry `values`. `distrust` says why it must get no secrets."""
+    """Return the plan for a device with these registry `values`. `distrust` says why it must get nothing."""
     assignments: dict[str, Assignment] = {}
     withheld: dict[str, str] = {}
     installed = {report.name for report in device.report.deployments}
@@ -81,8 +82,8 @@ def plan_device(
             withheld[name] = f"the device has {DEPLOYMENTS_MAX} deployments already; remove one"
         elif (total_bytes := config_bytes + content.count_config_bytes()) > CONFIG_BYTES_MAX:
             withheld[name] = f"the device would have {total_bytes:,} bytes of configuration, over {CONFIG_BYTES_MAX:,}"
-        elif content.secrets and distrust:
-            withheld[name] = f"the device cannot be sent secrets: {distrust}; enroll it again"
+        elif distrust:
+            withheld[name] = f"the device is not trusted: {distrust}; enroll it again"
         else:
             installed.add(name)
             config_bytes = total_bytes
@@ -92,18 +93,40 @@ def plan_device(
 
 def _assign(deployment: Deployment, device: Device, values: Mapping[str, str]) -> Assignment | None:
     revision, index = deployment.choose_revision(device.name)
-    report = device.get_deployment(deployment.name)
-    if is_left_alone(deployment, index.find_code_rule(device.name, values), report):
+    rule, report = index.find_code_rule(device.name, values), device.get_deployment(deployment.name)
+    if is_left_alone(deployment, rule, report):
         return None
-    if revision is None or (content := index.resolve(device.name, values)) is None:
+    if revision is None or rule is None or (content := index.resolve(device.name, values)) is None:
         return None if report is None else Assignment(deployment.newest.number, None)
-    attempt, trial = revision.rollout.attempt, revision.rollout.trial
-    if report is not None and report.revision > revision.number:
-        trial = None  # The device returns from a revision that was rolled back or superseded.
-    elif report is not None and report.state == FAILED and not deployment.find_unknown_revision(report):
+    trial = _choose_trial(deployment, revision, rule, report)
+    if report is None or report.state not in (FAILED, INCONCLUSIVE) or deployment.find_unknown_revision(report):
+        return Assignment(revision.number, content, revision.rollout.attempt, trial)
+    # A device tries again whenever the number or the attempt changes.
+    if report.revision == revision.number:
         # Resuming a rollout repeats the inconclusive trials, but not the failed ones.
-        attempt = report.attempt if report.revision == revision.number else attempt
-    return Assignment(revision.number, content, attempt, trial)
+        is_verdict_kept = report.state == FAILED
+    elif revision is deployment.complete and rule.revision <= report.revision < revision.number:
+        # Changes for other devices are no reason to try again.
+        tried = deployment.get_index(report.revision).resolve(device.name, values)
+        is_verdict_kept = tried is not None and tried.encode() == content.encode()
+    else:
+        is_verdict_kept = False
+    if is_verdict_kept:
+        return Assignment(report.revision, content, report.attempt, trial)
+    return Assignment(revision.number, content, revision.rollout.attempt, trial)
+
+
+def _choose_trial(
+    deployment: Deployment, revision: Revision, rule: CodeRule, report: DeploymentReport | None
+) -> TrialOptions | None:
+    passed, trial = report.current_revision if report else 0, revision.rollout.trial
+    if report is not None and report.revision > revision.number and passed >= revision.number:
+        return None  # The device returns from a revision that was rolled back or superseded.
+    code_trial = deployment.revisions[rule.revision].rollout.trial if passed < rule.revision else None
+    # Code that is new to the device is judged as its `deploy` asked, whichever change has come since.
+    if trial is not None and code_trial is not None:
+        return TrialOptions(trial.window_s, trial.allow_silent or code_trial.allow_silent)
+    return trial or code_trial
 
 
 def _identify(assignments: Mapping[str, Assignment], certificate: str, key: bytes) -> str:

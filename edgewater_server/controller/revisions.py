@@ -66,6 +66,13 @@ class Deployment:
         self.head_spec = (self.head and self.head.spec) or Spec()
         self.head_index = SpecIndex(self.head_spec)
         self.complete_index = SpecIndex((self.complete and self.complete.spec) or Spec())
+        self._indexes: dict[int, SpecIndex] = {}
+
+    def get_index(self, number: int) -> SpecIndex:
+        """Return the rules of any revision. They are empty if its spec has expired."""
+        if number not in self._indexes:
+            self._indexes[number] = SpecIndex(self.revisions[number].spec or Spec())
+        return self._indexes[number]
 
     def choose_revision(self, device: str) -> tuple[Revision | None, SpecIndex]:
         """Return the revision that applies to `device` at this stage of the rollout, and its rules."""

@@ -67,6 +67,14 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return bytes that are equal for specs with the same rules, whichever revision stated them."""
         return msgspec.json.encode(([(rule.to, rule.release) for rule in self.code], self.values), order="sorted")
 
+    def find_changed_values(self, other: Spec) -> set[tuple[Selector, str]]:
+        """Return the targets and key of each value or secret that differs in `other`, or that only one spec has."""
+        own, others = (
+            {(rule.to, rule.key): msgspec.json.encode(rule, order="sorted") for rule in spec.values}
+            for spec in (self, other)
+        )
+        return {scope for scope, _ in own.items() ^ others.items()}
+
     def with_release(self, to: Selector, release: Blob | None, revision: int) -> Spec:
         """Add a rule for code, and drop what it makes redundant."""
         kept = []

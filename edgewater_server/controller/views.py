@@ -192,7 +192,8 @@ def _describe(fleet: Fleet, deployment: Deployment, name: str) -> DeviceDeployme
         return None
     current, rollout = fleet.get_current_report(device, deployment.name), deployment.newest.rollout
     state, detail = _describe_progress(current)
-    if not device.online:
+    # Rollouts wait longer for a missing device, but a command that follows `--now` need not.
+    if not device.online or fleet.devices.is_missing(device, fleet.clock.monotonic_s()):
         state = "offline"
     elif assignment is not None and assignment.content is None:
         state = "blocked" if state == "blocked" else "removing"

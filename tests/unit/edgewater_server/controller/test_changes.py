@@ -167,3 +167,21 @@ def test_limits_of_a_device_refuse_a_change_and_block_a_device_that_matches_late
         fleet.deploy("v1", name=f"other-{number}", to="north-1", now=True)
     with pytest.raises(LimitError, match="north-1's number of deployments"):
         fleet.deploy("v1", name="one-more", to="site=north")
+
+
+def test_change_without_stages_cannot_take_untried_configuration_to_all_devices(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    fleet.configure(values={"limit": -1})
+    for change in (
+        lambda: fleet.configure(to="north-1", secrets={"key": "x"}, now=True),
+        lambda: fleet.deploy("v2", now=True),
+    ):
+        with pytest.raises(RejectError, match="revision 2 of boiler is still rolling out"):
+            change()
+    fleet.configure(values={"limit": 85}, now=True)
+    assert [device.desired[NAME].config for device in fleet.devices.values()] == [{"limit": 85}] * 3
+    fleet.configure(unset=["limit"])
+    with pytest.raises(RejectError, match="revision 4 of boiler is still rolling out"):
+        fleet.deploy("v2", now=True)
+    remove(fleet, "all")
+    assert fleet.get_sources() == {}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
 from edgewater.protocol.releases import describe_blob
-from edgewater_server.controller.downloads import DOWNLOADS_MAX, IDLE_S
-from tests.kit.controlled_fleet import ControlledFleet, ScriptedDevice
+from edgewater_server.controller import downloads
+from tests.kit.controlled_fleet import ControlledFleet
 
 V1, V2 = describe_blob(b"v1").digest, describe_blob(b"v2").digest
 
@@ -34,11 +34,11 @@ def test_lost_file_is_refused_with_the_reason(fleet):
     assert "missing or damaged; deploy again" in request(fleet, "north-1", V1).reason
 
 
-def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet):
-    names = [f"pump-{number}" for number in range(DOWNLOADS_MAX)]
+def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet, monkeypatch):
+    names = ["pump-1", "pump-2"]
+    monkeypatch.setattr(downloads, "DOWNLOADS_MAX", len(names))
     for name in names:
-        fleet.devices[name] = ScriptedDevice(name, "")
-        fleet.report(fleet.devices[name])
+        fleet.add(name)
     fleet.deploy("v1", to="all", now=True)
     assert {type(request(fleet, name, V1)) for name in names} == {Chunk}
     assert request(fleet, "north-1", V1).reason == ""
@@ -47,7 +47,7 @@ def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet):
     fleet.report(fleet.devices[names[0]])
     assert isinstance(request(fleet, "north-1", V1), Chunk)
     assert isinstance(request(fleet, "north-2", V1), ChunkRefusal)
-    fleet.clock.advance(IDLE_S + 1)
+    fleet.clock.advance(downloads.IDLE_S + 1)
     assert isinstance(request(fleet, "north-2", V1), Chunk)
 
 
