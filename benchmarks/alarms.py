@@ -94,7 +94,7 @@ class _Judge(AlarmService):
     """Without a stack around it."""
 
     def _read_stack_status(self) -> dict[str, Any]:
-        return {"at": 0.0, "processes": [], "bridges": []}
+        return {"at": 0.0, "processes": [], "bridges": [], "deployment_problems": []}
 
 
 def judged(rules: int, devices: int, readings: int) -> bool:

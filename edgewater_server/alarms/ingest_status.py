@@ -9,7 +9,13 @@ from typing import TypedDict
 from edgewater_server.status.device_stats import PresenceList, read_presence_list
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
-from edgewater_server.status.report_types import BridgeStats, PartitionProgress, ProcessStatus
+from edgewater_server.status.report_types import (
+    BridgeStats,
+    DeploymentProblem,
+    PartitionProgress,
+    ProcessStatus,
+    StatusReport,
+)
 from stream_jobs.jobs.job import DEFAULT_JOB
 
 __all__ = [
@@ -29,6 +35,8 @@ class IngestStatus(TypedDict):
     bridges: list[BridgeStats]
     devices: PresenceList
     partitions: dict[int, PartitionProgress]
+    deployment_problems: list[DeploymentProblem] | None
+    """None while the controller cannot tell, because it is down or starting."""
 
 
 StatusSource = Callable[[bool], IngestStatus]
@@ -51,7 +59,19 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
             if worker["name"] in running and worker["job"] == DEFAULT_JOB
             for partition in worker["partitions"]
         },
+        "deployment_problems": _get_deployment_problems(report, bool(stack.files.get("controller", {}).get("ready"))),
     }
+
+
+def _get_deployment_problems(report: StatusReport, is_ready: bool) -> list[DeploymentProblem] | None:
+    processes = {process["name"]: process for process in report["processes"]}
+    if (controller := processes.get("controller")) is None:
+        return []
+    if controller["alive"]:
+        return report["deployment_problems"] if is_ready and controller["state"] != "starting" else None
+    # Only supervised services have `restarts`. Without `--host`, the status file is left over from an earlier run.
+    is_left_over = "up" in processes and processes["up"]["alive"] and controller["restarts"] is None
+    return [] if is_left_over else None
 
 
 def list_disconnected_services(document: IngestStatus) -> list[str]:

@@ -64,6 +64,9 @@ DISCONNECTED_ALARM_DELAY = timedelta(minutes=1)
 """A broker, bridge or mapping that is down for this long raises a built-in alarm."""
 RECEIVER_ALARM_DELAY = timedelta(minutes=5)
 """A receiver that fails for this long raises a built-in alarm."""
+DEPLOYMENT_ALARM_DELAY = timedelta(minutes=1)
+"""A paused rollout, or a device that cannot run its revision, raises a built-in alarm after this long."""
+_DEPLOYMENT_RULE_PREFIX = "Edgewater cannot deploy "
 _POLLS_PER_INTERVAL = 10
 """How often the service checks for new readings in each INTERVAL_S."""
 _SAVE_INTERVAL_S = 60.0
@@ -210,7 +213,7 @@ class AlarmService:
         tracker.update_kind(
             "silence", self._no_data.evaluate(document, alarms, self._device_details, self._expected), now
         )
-        tracker.update_kind("own", [*self._evaluate_builtin_rules(disconnected, now)], now)
+        tracker.update_kind("own", [*self._evaluate_builtin_rules(document, disconnected, now)], now)
         if self._alarms_table_version != snapshot.versions.get(ALARMS):
             self._alarms_table_version = snapshot.versions.get(ALARMS)
             tracker.load_user_actions(snapshot, now)
@@ -240,8 +243,10 @@ class AlarmService:
         self._catch_up_target = None
         return at
 
-    def _evaluate_builtin_rules(self, disconnected: list[str], now: datetime) -> Iterator[Occurrence]:
-        """Yield alarms about Edgewater itself: disconnected services and failing receivers."""
+    def _evaluate_builtin_rules(
+        self, document: IngestStatus, disconnected: list[str], now: datetime
+    ) -> Iterator[Occurrence]:
+        """Yield alarms about Edgewater itself: disconnected services, failing receivers and deployments."""
         steady = self._timeline.steady
         previous, self._trouble_since = self._trouble_since, {}
 
@@ -264,6 +269,21 @@ class AlarmService:
         for name, reason in self._calls.describe_failures().items():
             to, text = choose_substitutes(self.rules, name), f"A call of {name} failed within the last hour: {reason}"
             yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
+        for name, text in self._describe_deployment_problems(document).items():
+            to = {other for rule in alarms for other in rule.to if other in receivers and not receivers[other].over}
+            yield from raise_after(name, now, DEPLOYMENT_ALARM_DELAY, to, text)
+
+    def _describe_deployment_problems(self, document: IngestStatus) -> dict[str, str]:
+        """Return the text of each alarm about a deployment, by the name of its rule."""
+        if (problems := document["deployment_problems"]) is None:
+            # A restart of the controller must not end these alarms and raise them again.
+            entries = (*self._tracker.open.values(), *self._tracker.closed.values())
+            return {e.rule: e.text for e in entries if e.kind == "own" and e.rule.startswith(_DEPLOYMENT_RULE_PREFIX)}
+        texts: dict[str, str] = {}
+        for problem in problems:
+            name = problem["deployment"]
+            texts.setdefault(_DEPLOYMENT_RULE_PREFIX + name, f"Deployment {name} {problem['text']}")
+        return texts
 
     def _commit_changes(self, *, everything: bool) -> None:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""

@@ -20,4 +20,5 @@ def build_ingest_status(now_s: float, seen_s: Mapping[str, float], *, is_connect
         "bridges": [],
         "devices": {"at": now_s, "known": len(devices), "devices": devices},
         "partitions": {0: {"offset": 0, "end": 0}},
+        "deployment_problems": [],
     }

@@ -121,6 +121,7 @@ class SynchronousAlarmService(AlarmService):
             "processes": [{"name": "bridge", "state": "running", "detail": ""}],
             "bridges": [],
             "devices": devices,
+            "deployment_problems": [],
         }
         return {**hearing, "partitions": {0: {"offset": 0, "end": 0}}}
 
@@ -289,6 +290,7 @@ class TestNoDataRules:
         document = {
             "at": 1000.0, "processes": [{"name": "bridge", "state": "running", "detail": ""}], "bridges": [],
             "devices": {"at": 1000.0, "devices": [{"device": "pump-7", "seen_at": 1000.0, "ended": False}], "known": 1},
+            "deployment_problems": [],
         }  # fmt: skip
         monkeypatch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: {**document, "partitions": {}})
         stack.file.write_text(SILENT + ME.format(stack.told))
