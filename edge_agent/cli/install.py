@@ -152,7 +152,9 @@ def _install(arguments: argparse.Namespace) -> int:
         spool=arguments.dir or arguments.spool or layout.spool,
         token=arguments.token,
         identity=arguments.identity,
-        functions=read_function_files(arguments.files, layout.resolve(layout.functions)),
+        functions=read_function_files(
+            arguments.files, layout.resolve(layout.functions), check_imports=not arguments.no_check
+        ),
         check_functions=not arguments.no_check,
         accept_deployments=False if arguments.no_accept_deployments else arguments.accept_deployments or None,
         keep_settings=kept is not None,
@@ -165,7 +167,13 @@ def _install(arguments: argparse.Namespace) -> int:
     run_steps(list(install_steps(options, layout, running_program())), dry_run=arguments.dry_run)
     if arguments.dry_run:
         return 0
-    print("installed; check it with `edgewater agent doctor`" + (" (add --user)" if arguments.user else ""))
+    doctor = "`edgewater agent doctor`" + (" (add --user)" if arguments.user else "")
+    for failure in options.load_failures:
+        print(f"warning: {failure}")
+    if options.load_failures:
+        print(f"installed, but not every file has loaded; see whether the service can load it with {doctor}")
+    else:
+        print(f"installed; check it with {doctor}")
     if layout.root is None and not is_systemd_running():
         print(f"systemd does not run here: run the ExecStart command of {layout.unit} yourself")
     return 0

@@ -7,7 +7,8 @@
 The launcher runs every `functions/*.py`, so included modules must not be there. Python finds them and the packages
 because a function file's own folder is on `sys.path`.
 
-Guarantees: the installed files change only after all new ones are complete and have loaded.
+Guarantees: the installed files change only after all new ones are complete, and those with a header have loaded. For a
+file without a header, a failed check is only a warning: earlier releases installed it, and it may load in the service.
 
 Limits: a file has LOAD_TIMEOUT_S to load. The check runs as the agent's user, but outside its systemd unit.
 """
@@ -23,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.functions.loader import check_syntax
-from edgewater.errors import StopError
+from edgewater.errors import RejectError, StopError
 from edgewater.scripts.header import ScriptHeader, read_header
 from edgewater.scripts.includes import check_local_imports, expand_includes
 from edgewater.system.durable_folders import make_folder, sync_folder
@@ -55,27 +56,41 @@ class FunctionFile:
         return bool(self.included or self.header.dependencies)
 
     @property
+    def must_pass_checks(self) -> bool:
+        return self.needs_folder or bool(self.header.config)
+
+    @property
     def relative_path(self) -> Path:
         """Where the file's contents are, relative to the folder of functions."""
         return Path(self.folder_name if self.needs_folder else "", self.path.name)
 
 
-def read_function_files(paths: Sequence[Path], functions: Path) -> list[FunctionFile]:
+def read_function_files(paths: Sequence[Path], functions: Path, *, check_imports: bool) -> list[FunctionFile]:
     """Read the headers. Raise StopError or RejectError if a file is invalid or would lack one of the user's modules."""
     files = []
-    for path in paths:
+    for path in {path.name: path for path in paths}.values():
         check_syntax(path)
         header = read_header(path)
         if header.warning:
             print(f"warning: {header.warning}", file=sys.stderr)
         files.append(FunctionFile(path, header, expand_includes(path, header.include)))
+    if check_imports:
+        _check_imports(files, functions)
+    return files
+
+
+def _check_imports(files: Sequence[FunctionFile], functions: Path) -> None:
     # Files without a folder of their own can import each other, and whatever the user has put beside them.
     shared = {file.path.name for file in files if not file.needs_folder}
     shared |= {str(path.relative_to(functions)) for path in functions.rglob("*.py")}
     for file in files:
         beside = [name for name in sorted(shared) if (file.path.resolve().parent / name).is_file()]
-        check_local_imports(file.path, file.included if file.needs_folder else beside)
-    return files
+        try:
+            check_local_imports(file.path, file.included if file.needs_folder else beside)
+        except RejectError as error:
+            if file.must_pass_checks:
+                raise
+            print(f"warning: {error}", file=sys.stderr)
 
 
 def stage_functions(files: Sequence[FunctionFile], functions: Path, python: Path) -> None:
@@ -96,8 +111,12 @@ def stage_functions(files: Sequence[FunctionFile], functions: Path, python: Path
 
 def check_functions_load(
     files: Sequence[FunctionFile], functions: Path, python: Path, owner: FileOwner | None, config: str
-) -> None:
-    """Load each staged file with `python`, and raise StopError if that fails. `config` is `function_config`."""
+) -> list[str]:
+    """Load each staged file with `python`, and return the failures. `config` is `function_config`.
+
+    Raise StopError if a file with a header fails.
+    """
+    failures = []
     for file in files:
         staged = functions / _STAGING / file.relative_path
         command: list[str | Path] = [python, "-I", "-B", "-m", f"{__package__}.load_check", staged]
@@ -121,12 +140,15 @@ def check_functions_load(
             reason = result.returncode and (result.stdout.strip() or f"its process ended with {result.returncode}")
         except subprocess.TimeoutExpired:
             reason = f"it is still loading after {LOAD_TIMEOUT_S:g} s"
-        if reason:
+        if reason and file.must_pass_checks:
             shutil.rmtree(functions / _STAGING)
             raise StopError(
                 f"{file.path} cannot load: {reason}. No function file was installed. Fix it, or add --no-check if it "
                 "loads only in the service, for example because it opens hardware"
             )
+        if reason:
+            failures.append(f"{file.path} cannot load here: {reason}")
+    return failures
 
 
 def activate_functions(files: Sequence[FunctionFile], functions: Path) -> None:

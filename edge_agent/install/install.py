@@ -13,7 +13,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from edge_agent.enrollment.client import enroll, join
@@ -92,6 +92,8 @@ class InstallOptions:
     """None keeps the choice of the previous installation."""
     keep_settings: bool = False
     start: bool = True
+    load_failures: list[str] = field(default_factory=list)
+    """The steps add why a file that is installed all the same did not load."""
 
 
 def validate_install_options(options: InstallOptions, layout: InstallLayout, *, dry_run: bool = False) -> None:
@@ -220,7 +222,8 @@ def _function_preparation_steps(
             existing = read_installed_settings(layout)
         except SettingsError:
             existing = None  # A later step replaces these settings.
-        check_functions_load(options.functions, folder, python, owner(), existing.function_config if existing else "")
+        config = existing.function_config if existing else ""
+        options.load_failures.extend(check_functions_load(options.functions, folder, python, owner(), config))
 
     # Below another root, the files are meant for another machine's packages and hardware.
     if options.check_functions and layout.root is None:

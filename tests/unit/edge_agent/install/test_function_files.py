@@ -21,6 +21,9 @@ def header(*lines: str) -> str:
     return "".join(f"# {line}\n" for line in ("/// script", *lines, "///"))
 
 
+CONFIG = header("[tool.edgewater]", "config = { limit = 90 }")
+
+
 class Device:
     """A home folder. The installed program is a script that runs this Python, because copying it takes seconds."""
 
@@ -70,10 +73,22 @@ def device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captu
 
 def test_module_beside_the_file_is_named_before_anything_changes(device: Device) -> None:
     device.write("mydriver.py", "ADDRESS = 72\n")
-    device.write("sensor.py", SENSOR.format("import mydriver"))
+    device.write("sensor.py", CONFIG + SENSOR.format("import mydriver"))
     assert 'include = ["mydriver.py"]' in device.install("sensor.py", status=1)
     assert "nowhere.py does not exist" in device.install("nowhere.py", status=1)
     assert not (device.folder / "home").exists()
+    device.install("sensor.py", "--no-check")
+
+
+@pytest.mark.slow
+def test_file_without_a_header_is_installed_as_in_earlier_releases_but_with_warnings(device: Device) -> None:
+    device.write("gpio.py", "# This stands in for the device's own module.\n")
+    device.write("sensor.py", SENSOR.format("open('no-such-bus')\nimport gpio"))
+    output = device.install("sensor.py", "./sensor.py")
+    assert "warning: sensor.py:3 imports gpio.py" in output
+    assert "warning: sensor.py cannot load here: FileNotFoundError" in output
+    assert "installed;" not in output
+    assert device.started() == ["sensor.py"]
 
 
 @pytest.mark.slow
@@ -96,20 +111,20 @@ def test_included_files_are_installed_but_not_run_and_go_when_no_longer_included
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        ("print('noise')\nimport missing_package", "No module named 'missing_package' (sensor.py:3); name its package"),
+        ("print('noise')\nimport missing_package", "No module named 'missing_package' (sensor.py:7); name its package"),
         ("import os\nos._exit(7)", "its process ended with 7"),
     ],
 )
 def test_file_that_cannot_load_is_reported_and_replaces_nothing(device: Device, body: str, reason: str) -> None:
     device.write("sensor.py", SENSOR.format(""))
     device.install("sensor.py", "--no-check")
-    device.write("sensor.py", SENSOR.format(body))
+    device.write("sensor.py", CONFIG + SENSOR.format(body))
     output = device.install("sensor.py", status=1)
     assert reason in output
     assert "installed;" not in output
     assert [path.read_text() for path in device.layout.functions.iterdir()] == [SENSOR.format("")]
     device.install("sensor.py", "--no-check")
-    assert (device.layout.functions / "sensor.py").read_text() == SENSOR.format(body)
+    assert (device.layout.functions / "sensor.py").read_text() == CONFIG + SENSOR.format(body)
 
 
 @pytest.mark.slow
@@ -120,7 +135,7 @@ def test_file_loads_with_the_devices_configuration_and_a_module_that_was_copied_
     (device.layout.functions / "lib").mkdir()
     (device.layout.functions / "lib" / "__init__.py").touch()
     device.write("sensor.py", SENSOR.format("import lib\nconfig['key']"))
-    device.install("sensor.py", broker="")
+    assert "warning" not in device.install("sensor.py", broker="")
     assert device.started() == ["sensor.py"]
 
 
