@@ -2,15 +2,18 @@
 
 Guarantees: only the CAs in the device's identity folder are trusted. `-CAfile` would also trust the system's store, so
 it must never replace `-trusted`. Secrets travel through pipes, and never appear in a file or a message.
+Nothing is written to disk, so a release that has filled the disk can still be rolled back or removed.
 
 Limits: each call of openssl times out after TIMEOUT_S. The device's clock must be set.
 """
 
 from __future__ import annotations
 
+import os
 import ssl
 import subprocess
-import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from edgewater.errors import DecodeError, RejectError, RetryError, quote_value
@@ -36,7 +39,6 @@ def verify_state(signed: SignedState, device: str, nonce: bytes, identity: Path)
     Raises:
         RejectError: The signer or the signature is not valid.
         RetryError: openssl cannot be run.
-        OSError: A temporary file cannot be written.
     """
     pem = _normalize_certificate(signed.certificate)
     name = parse_certificate_info(pem).name
@@ -45,16 +47,14 @@ def verify_state(signed: SignedState, device: str, nonce: bytes, identity: Path)
     trust: list[str | Path] = ["-trusted", identity / AUTHORITIES]
     if (identity / REVOKED).exists():
         trust += ["-crl_check", "-CRLfile", identity / REVOKED]
-    with tempfile.TemporaryDirectory(prefix="edgewater-") as folder:
-        certificate, key, signature = (Path(folder, file) for file in ("certificate", "key", "signature"))
-        certificate.write_text(pem, "ascii")
-        _run_openssl(["verify", *trust, certificate], "the signer's certificate is not trusted")
-        key.write_bytes(_run_openssl(["x509", "-pubkey", "-noout", "-in", certificate], "the signer has no valid key"))
-        signature.write_bytes(signed.signature)
+    _run_openssl(["verify", *trust], "the signer's certificate is not trusted", pem.encode())
+    public_key = _run_openssl(["x509", "-pubkey", "-noout"], "the signer has no valid key", pem.encode())
+    with _open_pipe(public_key) as key, _open_pipe(signed.signature) as signature:
         _run_openssl(
-            ["dgst", "-sha256", "-verify", key, "-signature", signature],
+            ["dgst", "-sha256", "-verify", f"/dev/fd/{key}", "-signature", f"/dev/fd/{signature}"],
             "its signature does not match its content and this device",
             bytes_to_sign(device, nonce, signed.state),
+            (key, signature),
         )
     return decode_state(signed.state)
 
@@ -79,10 +79,22 @@ def _normalize_certificate(pem: str) -> str:
         raise DecodeError("the signer's certificate is not in PEM format") from None
 
 
-def _run_openssl(arguments: list[str | Path], failure: str, data: bytes = b"") -> bytes:
+@contextmanager
+def _open_pipe(content: bytes) -> Iterator[int]:
+    """Yield a descriptor from which `content` can be read. It must fit into a pipe, which holds at least 4 KiB."""
+    reading, writing = os.pipe()
+    try:
+        with open(writing, "wb") as pipe:
+            pipe.write(content)
+        yield reading
+    finally:
+        os.close(reading)
+
+
+def _run_openssl(arguments: list[str | Path], failure: str, data: bytes, pipes: tuple[int, ...] = ()) -> bytes:
     try:
         result = subprocess.run(
-            ["openssl", *arguments], input=data, capture_output=True, timeout=TIMEOUT_S, check=False
+            ["openssl", *arguments], input=data, capture_output=True, timeout=TIMEOUT_S, check=False, pass_fds=pipes
         )
     except FileNotFoundError:
         raise RetryError("the program openssl, which checks signatures, is missing; apt-get install openssl") from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import tempfile
 import time
 from pathlib import Path
 from typing import Any, cast
@@ -105,6 +106,13 @@ def test_signed_state_runs_with_its_configuration_and_secrets(world: World) -> N
     source = world.supervisor.sources[NAME]
     assert (source.config, source.secrets) == ({"limit": 85}, {"key": "hunter2"})
     assert "hunter2" not in repr((world.reports, world.service.get_status_fields()))
+
+
+def test_state_is_verified_without_a_temporary_file_because_the_disk_may_be_full(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(world.folder / "cannot be written"))
+    assert world.deliver(world.sign()).problem == ""
 
 
 def test_altered_state_is_refused(world: World) -> None:
