@@ -112,7 +112,7 @@ class DeployedRun:
 
     def clean_error(self, text: str) -> str:
         """Return `text` without secrets, and with paths relative to the release as its author knows them."""
-        text = self.masker.mask(text)
+        text = self.masker.mask_error(text)
         for folder in (*self.source.import_paths, os.path.dirname(self.path)):
             text = text.replace(os.path.abspath(folder) + os.sep, "")
         return text

@@ -2,12 +2,14 @@
 
 A secret is recognized as it is, escaped as in `repr()` or JSON, percent-encoded as in a URL, and line by line.
 
-Limits: this guards against accidents. A secret that is shortened or encoded in another way is not recognized.
+Limits: this guards against accidents. A secret that is encoded in another way is not recognized. One that is cut short
+is recognized only in errors, and only if its first _HEAD_CHARACTERS remain.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterable
 from urllib.parse import quote, quote_plus
@@ -15,6 +17,7 @@ from urllib.parse import quote, quote_plus
 __all__ = ["SecretMasker"]
 
 _MASK = "***"
+_HEAD_CHARACTERS = 16
 _LINE_CHARACTERS_MIN = 4
 """Shorter lines of a secret, such as the braces of a JSON document, would match too much other text."""
 
@@ -42,9 +45,19 @@ class SecretMasker:
         # The longest comes first, so that a secret that begins with another one is masked as a whole.
         ordered = sorted(spellings, key=len, reverse=True)
         self._pattern = re.compile("|".join(map(re.escape, ordered))) if ordered else None
+        self._long_spellings = [spelling for spelling in ordered if len(spelling) > _HEAD_CHARACTERS]
         self.characters_max = len(ordered[0]) if ordered else 0
         """The length of the longest text that is masked."""
 
     def mask(self, text: str) -> str:
         """Return `text` with every secret replaced."""
         return text if self._pattern is None else self._pattern.sub(_MASK, text)
+
+    def mask_error(self, text: str) -> str:
+        """Also replace the beginnings of secrets, because error messages and the values in them are shortened."""
+        text = self.mask(text)
+        for spelling in self._long_spellings:
+            while (start := text.find(spelling[:_HEAD_CHARACTERS])) >= 0:
+                length = len(os.path.commonprefix([spelling, text[start:]]))  # noqa: RUF071 - these are not paths
+                text = text[:start] + _MASK + text[start + length :]
+        return text
