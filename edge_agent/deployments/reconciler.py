@@ -41,7 +41,7 @@ log = logging.getLogger("edgewater.deployments")
 class Supervisor(Protocol):
     """The part of `FunctionSupervisor` that runs deployments."""
 
-    def deploy(self, name: str, deployed: DeployedSource) -> None: ...
+    def deploy(self, name: str, deployed: DeployedSource, *, urgent: bool) -> None: ...
 
     def undeploy(self, name: str) -> None: ...
 
@@ -157,7 +157,10 @@ class Reconciler:
             return
         assert candidate is not None, "a trial is about a candidate"
         may_start = is_installed and (is_saved or trial.options is None or self._deployed.get(name) == candidate)
-        self._run(name, candidate if trial.runs_candidate and may_start else deployment.current)
+        if trial.runs_candidate and may_start:
+            self._run(name, candidate, urgent=trial.options is None)
+        else:
+            self._run(name, deployment.current)
         if trial.runs_candidate and not may_start:
             return
         if trial.observe(self._supervisor.deployment_status(name), connected, now_s):
@@ -167,8 +170,11 @@ class Reconciler:
             if deployment.verdict == "passed":
                 deployment.promote_candidate()
 
-    def _run(self, name: str, revision: Revision | None) -> None:
-        """Let the supervisor run `revision`, or nothing if it is None or not installed."""
+    def _run(self, name: str, revision: Revision | None, *, urgent: bool = True) -> None:
+        """Let the supervisor run `revision`, or nothing if it is None or not installed.
+
+        Only the start of a trial can wait for a full spool. Any other switch may be what lets the spool drain again.
+        """
         installed = None if revision is None else self._installer.installed.get(revision.release)
         if revision is None or installed is None:
             if self._deployed.pop(name, None) is not None:
@@ -179,7 +185,7 @@ class Reconciler:
             version = bytes.fromhex(release_version(revision.release.digest))
             import_paths = () if installed.packages is None else (str(installed.packages),)
             source = DeployedSource(str(installed.path), version, import_paths, revision.config, revision.secrets)
-            self._supervisor.deploy(name, source)
+            self._supervisor.deploy(name, source, urgent=urgent)
 
     def _save(self) -> None:
         releases = self.state.releases

@@ -150,6 +150,7 @@ class FunctionProcess:
     """Whether the process has confirmed that it sent everything after Stop."""
     unacked_streams: deque[str] = field(default_factory=deque)
     """The stream of each unacknowledged batch, oldest first."""
+    acknowledged_early: bool = False
     submitted_rows: int = 0
     """The rows in all unacknowledged batches, including those of earlier processes."""
     held_rows: int = 0
@@ -410,6 +411,13 @@ class FunctionProcess:
         if run_number == self.run_number and self.connection is not None:
             self.unacked_streams.popleft()
             self.send(BatchAck(refused))
+
+    def acknowledge_early(self) -> None:
+        """Let a stopping process send its last rows, although the spool has not accepted its earlier batches yet."""
+        self.acknowledged_early = True
+        while self.unacked_streams:
+            self.acknowledge_batch(self.run_number, "")
+        self.run_number += 1  # The spool's answers must not be passed on a second time.
 
     def stop(self, now_s: float, timeout_s: float) -> None:
         """Ask the process to send its rows and exit within `timeout_s`. A second call can only shorten that time."""

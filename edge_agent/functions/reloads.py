@@ -9,6 +9,10 @@ Mailboxes and subscriptions stay open throughout, also while the new version fai
 
 Limits: a call in progress gets RELOAD_TIMEOUT_S, and a gateway call its own timeout if that is longer. Time spent
 waiting for the spool does not count. Mailboxes keep their usual bounds.
+
+An urgent reload, such as a rollback, waits at most URGENT_WAIT_S for the spool, because the running version may be the
+reason why the spool does not drain. The agent then keeps up to UNACKED_BATCHES_MAX more batches of each stream in
+memory. A process that has even more is killed, and its remaining rows are counted as lost.
 """
 
 from __future__ import annotations
@@ -23,9 +27,10 @@ from .losses import LossCounters
 from .mailbox import MailboxRegistry
 from .process_handle import FunctionProcess, FunctionSource
 
-__all__ = ["RELOAD_TIMEOUT_S", "ReloadCoordinator"]
+__all__ = ["RELOAD_TIMEOUT_S", "URGENT_WAIT_S", "ReloadCoordinator"]
 
 RELOAD_TIMEOUT_S = 30.0
+URGENT_WAIT_S = 30.0
 _BACKLOG_BATCHES = UNACKED_BATCHES_MAX - 1
 """With this backlog there is no room for both the buffered rows and the rows of a call in progress."""
 _REPORT_AFTER_S = 5.0
@@ -46,6 +51,8 @@ class ReloadCoordinator:
         self._mailboxes = mailboxes
         self._losses = losses
         self._postponed: dict[FunctionSource, float] = {}
+        self._wait_until_s: dict[FunctionSource, float] = {}
+        """When each urgent reload stops waiting for the spool."""
         self._stopping: set[FunctionSource] = set()
         self._loading: set[FunctionSource] = set()
         self._predecessors: dict[str, _Predecessor] = {}
@@ -53,8 +60,10 @@ class ReloadCoordinator:
         self.unspooled: list[FunctionProcess] = []
         """Replaced functions whose last batches the spool has not accepted yet."""
 
-    def request(self, source: FunctionSource, now_s: float) -> None:
-        """Reload `source` as soon as that is safe."""
+    def request(self, source: FunctionSource, now_s: float, *, urgent: bool = False) -> None:
+        """Reload `source` as soon as that is safe, or after a limited wait if it is `urgent`."""
+        if urgent:
+            self._wait_until_s.setdefault(source, now_s + URGENT_WAIT_S)
         if source not in self._stopping:
             self._postponed.setdefault(source, now_s)
 
@@ -62,7 +71,7 @@ class ReloadCoordinator:
         """Take the next step of each reload, and return the sources that must now be loaded again."""
         self.unspooled = [function for function in self.unspooled if function.submitted_rows]
         for source, requested_s in list(self._postponed.items()):
-            if not self._has_backlog(source, functions):
+            if not (self._may_wait(source, now_s) and self._has_backlog(source, functions)):
                 del self._postponed[source]
                 self._reported.discard(source)
                 self._stopping.add(source)
@@ -82,8 +91,13 @@ class ReloadCoordinator:
         """Keep a stopping process from being killed while it waits for the spool."""
         for function in functions:
             stopping = function.source in self._stopping and function.state == "stopping" and not function.finished
-            if stopping and function.backlog >= UNACKED_BATCHES_MAX:
+            if stopping and function.backlog >= UNACKED_BATCHES_MAX and not function.acknowledged_early:
                 function.kill_at_s = max(function.kill_at_s, now_s + RELOAD_TIMEOUT_S)
+                if not self._may_wait(function.source, now_s):
+                    function.acknowledge_early()
+
+    def _may_wait(self, source: FunctionSource, now_s: float) -> bool:
+        return now_s < self._wait_until_s.get(source, float("inf"))
 
     def problem(self, source: FunctionSource) -> str:
         """Return why the reload of `source` is overdue, or an empty string."""
@@ -99,6 +113,7 @@ class ReloadCoordinator:
 
     def _retire(self, source: FunctionSource, old: Sequence[FunctionProcess]) -> None:
         self._stopping.remove(source)
+        self._wait_until_s.pop(source, None)
         self._loading.add(source)
         self.unspooled += [function for function in old if function.submitted_rows]
         for function in old:

@@ -11,10 +11,17 @@ import dataclasses
 from collections.abc import Sequence
 from pathlib import PurePath
 
+import msgspec
+
 from .deployed_sources import DeployedRun, DeployedSource, DeploymentStatus
 from .process_handle import FunctionProcess, FunctionSource
 
 __all__ = ["SourceTable"]
+
+
+def _identify(deployed: DeployedSource | None) -> tuple[DeployedSource, bytes] | None:
+    # Python considers 1, 1.0 and True equal, but a function can tell them apart.
+    return None if deployed is None else (deployed, msgspec.json.encode(dict(deployed.config), order="sorted"))
 
 
 class SourceTable:
@@ -40,7 +47,7 @@ class SourceTable:
     def set_deployment(self, source: FunctionSource, deployed: DeployedSource | None) -> bool:
         """Record the revision for `source`, or None for its removal. Return whether that is a change."""
         previous = self._runs.get(source)
-        if deployed == (previous and previous.source):
+        if _identify(deployed) == _identify(None if previous is None else previous.source):
             return False
         if deployed is None:
             del self._runs[source]

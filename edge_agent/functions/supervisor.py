@@ -249,32 +249,32 @@ class FunctionSupervisor:
             self._reloads.request(source, self._clock.monotonic_s())
             self.wake()
 
-    def deploy(self, name: str, deployed: DeployedSource) -> None:
+    def deploy(self, name: str, deployed: DeployedSource, *, urgent: bool = False) -> None:
         """Run a revision in place of the previous one, or of the local source `name`, once that has stopped.
 
-        Do nothing if an equal revision is already deployed.
+        Do nothing if an equal revision is already deployed. An `urgent` switch does not wait long for the spool.
         """
         assert self._accepts_deployments, "otherwise a file that cannot load would end the agent"
         self._ports.reserve(self._sources.find_source(name).path, deployed.path)
-        self._switch(name, deployed)
+        self._switch(name, deployed, urgent=urgent)
 
     def undeploy(self, name: str) -> None:
         """Stop a deployment, if there is one, and then run the local source that it has hidden."""
-        self._switch(name, None)
+        self._switch(name, None, urgent=True)
 
     def deployment_status(self, name: str) -> DeploymentStatus | None:
         """Return the status of a deployment, or None if it is unknown or its removal has finished."""
         source = self._sources.find_source(name)
         return self._sources.get_status(source, self.functions, self._reloads.problem(source))
 
-    def _switch(self, name: str, deployed: DeployedSource | None) -> None:
+    def _switch(self, name: str, deployed: DeployedSource | None, *, urgent: bool) -> None:
         source = self._sources.find_source(name)
         if not self._sources.set_deployment(source, deployed):
             return
         if all(function.state == "new" for function in self.functions if function.source == source):
             self._replace_functions(source)  # Code that is replaced before it has started must not run at all.
         else:
-            self._reloads.request(source, self._clock.monotonic_s())
+            self._reloads.request(source, self._clock.monotonic_s(), urgent=urgent)
             self.wake()
 
     def send_queued_inputs(self, function: FunctionProcess) -> None:
@@ -387,7 +387,7 @@ class FunctionSupervisor:
     @property
     def has_started(self) -> bool:
         """Whether every function is either running or has failed to start."""
-        return all(function.state not in ("new", "starting") for function in self.functions)
+        return all(function.starts > 1 or function.state not in ("new", "starting") for function in self.functions)
 
     @property
     def has_stopped(self) -> bool:

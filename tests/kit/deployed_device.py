@@ -85,6 +85,7 @@ class PlayedSupervisor:
     def __init__(self, clock: Clock) -> None:
         self.sources: dict[str, DeployedSource] = {}
         self.started: list[DeployedSource] = []
+        self.urgent: list[bool] = []
         self.is_switching = False
         self._clock = clock
         self._runs: dict[str, tuple[float, bytes]] = {}
@@ -92,10 +93,11 @@ class PlayedSupervisor:
     def wake(self) -> None:
         """The tests poll."""
 
-    def deploy(self, name: str, deployed: DeployedSource) -> None:
+    def deploy(self, name: str, deployed: DeployedSource, *, urgent: bool) -> None:
         if self.sources.get(name) != deployed:
             self.sources[name] = deployed
             self.started.append(deployed)
+            self.urgent.append(urgent)
             self._runs[name] = (self._clock.monotonic_s(), Path(deployed.path).read_bytes())
 
     def undeploy(self, name: str) -> None:

@@ -82,6 +82,14 @@ def test_failed_revision_is_rolled_back_and_tried_again_only_with_a_new_attempt(
     assert (restarted.report.state, restarted.code) == ("trial", RAISES)
 
 
+def test_only_the_start_of_a_trial_waits_for_a_full_spool(device: DeployedDevice, files: ReleaseServer) -> None:
+    device.assign(2, release(files, RAISES), TRIAL)
+    device.run(150)
+    device.assign(3, release(files, BETTER))
+    device.run()
+    assert device.supervisor.urgent[1:] == [False, True] * 3 + [True]
+
+
 def test_revision_without_a_trial_must_still_load(device: DeployedDevice, files: ReleaseServer) -> None:
     device.assign(2, release(files, b"syntax error"))
     device.run(30)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import os
 import signal
@@ -15,6 +16,8 @@ import pytest
 from edge_agent.functions.deployed_sources import HUNG_AFTER_S, DeployedSource, DeploymentStatus, FunctionCounters
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.process_handle import RESTART_MAX_S
+from edge_agent.functions.reloads import RELOAD_TIMEOUT_S, URGENT_WAIT_S
+from edge_agent.functions.supervisor import LOAD_TIMEOUT_S
 from tests.kit.function_device import HEADER, Device, listener
 from tests.kit.http import HttpCaller
 
@@ -42,7 +45,12 @@ class DeployedDevice(Device):
         self.supervisor.on_output = lambda name, lines: self.output.extend(f"{name}: {line}" for line in lines)
 
     def deploy(
-        self, text: str, name: str = "boiler", files: dict[str, str] | None = None, **options: Any
+        self,
+        text: str,
+        name: str = "boiler",
+        files: dict[str, str] | None = None,
+        urgent: bool = False,
+        **options: Any,
     ) -> DeployedSource:
         number = next(self._numbers)
         folder = self.folder / str(number)
@@ -50,7 +58,7 @@ class DeployedDevice(Device):
             (folder / file).parent.mkdir(parents=True, exist_ok=True)
             (folder / file).write_text(content)
         source = DeployedSource(str(folder / f"{name}.py"), bytes([number] * 8), (str(folder / "wheels"),), **options)
-        self.supervisor.deploy(name, source)
+        self.supervisor.deploy(name, source, urgent=urgent)
         return source
 
     def status(self, name: str = "boiler") -> DeploymentStatus:
@@ -147,7 +155,62 @@ class TestSwitching:
         assert (device.supervisor.losses.messages, device.filters[-1]) == (2, ())
 
 
+class TestFullSpool:
+    def fill_spool(self, device: DeployedDevice, rows: int) -> None:
+        device.spool_is_full = True
+        device.accept()
+        device.deploy(ONCE.format(f"[('a', n) for n in range({rows})]"))
+        device.wait(lambda: len(device.unanswered) == 8)
+
+    def test_rollback_proceeds_after_a_limited_wait_and_loses_no_row(self, device: DeployedDevice) -> None:
+        self.fill_spool(device, 9500)
+        device.deploy(NEIGHBOUR, urgent=True)
+        device.clock.advance(URGENT_WAIT_S - 1)
+        device.wait(lambda: "spool" in device.status().problem)
+        device.clock.advance(1)
+        device.wait_for_state("running")
+        assert (device.values, device.supervisor.losses.rows) == (list(range(9500)), 0)
+
+        device.deploy(ONCE.format(-1))
+        device.clock.advance(3600)
+        device.wait(lambda: "spool" in device.status().problem)
+        device.spool_is_full = False
+        device.wait(lambda: device.values[-1] == -1)
+
+    def test_answers_of_the_spool_do_not_reach_a_process_twice(self, device: DeployedDevice) -> None:
+        self.fill_spool(device, 20_000)
+        device.supervisor.undeploy("boiler")
+        device.clock.advance(URGENT_WAIT_S)
+        device.wait(lambda: len(device.unanswered) == 16)
+        device.spool_is_full = False
+        device.wait(lambda: device.status() is None)
+        assert (device.values, device.supervisor.losses.rows) == (list(range(20_000)), 0)
+
+    @pytest.mark.long
+    def test_removal_counts_the_rows_that_do_not_fit_into_memory(self, device: DeployedDevice) -> None:
+        self.fill_spool(device, 20_000)
+        device.supervisor.undeploy("boiler")
+        device.clock.advance(URGENT_WAIT_S)
+        device.wait(lambda: len(device.unanswered) == 16 and device.supervisor.functions[0].held_rows)
+        device.clock.advance(RELOAD_TIMEOUT_S)
+        device.wait(lambda: device.status() is None)
+        assert (len(device.values), device.supervisor.losses.rows) == (16_000, 4000)
+
+
 class TestLoadErrors:
+    def test_file_that_hangs_on_import_fails_and_its_retry_does_not_delay_readiness(
+        self, device: DeployedDevice
+    ) -> None:
+        device.accept()
+        device.deploy("block('load')\n")
+        device.wait_at("1/load")
+        assert not device.supervisor.has_started
+        device.clock.advance(LOAD_TIMEOUT_S)
+        assert "did not finish loading" in device.wait_for_state("failed").load_error
+        device.clock.advance(RESTART_MAX_S)
+        device.poll()
+        assert (device.supervisor.functions[0].state, device.supervisor.has_started) == ("starting", True)
+
     def test_agent_without_files_starts_nothing_and_survives_a_file_that_exits(self, device: DeployedDevice) -> None:
         device.accept()
         device.poll()
@@ -215,6 +278,13 @@ class TestCounters:
 
 
 class TestConfigAndOutput:
+    def test_value_that_changes_only_its_type_restarts_the_function(self, device: DeployedDevice) -> None:
+        device.accept()
+        source = device.deploy(NEIGHBOUR, config={"limit": 1})
+        device.wait_for_state("running")
+        device.supervisor.deploy("boiler", dataclasses.replace(source, config={"limit": 1.0}))
+        assert device.status().state == "switching"
+
     def test_secrets_override_config_which_overrides_the_header(self, device: DeployedDevice) -> None:
         header = "# /// script\n# [tool.edgewater]\n# config = { a = 1, b = 1, c = 1 }\n# ///\n"
         text = header + "from edgewater import config\n" + ONCE.format("[(k, int(config[k])) for k in 'abc']")
@@ -240,6 +310,11 @@ class TestConfigAndOutput:
         assert device.output == ["boiler.py: loading ***", "boiler.py: subprocess ***", "boiler.py: unfinished ***"]
         assert capsys.readouterr().err == "loading ***\nsubprocess ***\nunfinished ***\n"
         assert "hunter2" not in caplog.text + str(device.supervisor.describe_functions())
+
+    def test_long_secret_is_masked_in_an_error_that_shortens_it(self, device: DeployedDevice) -> None:
+        device.accept()
+        device.deploy("from edgewater import config\nint(config['jwt'])\n", secrets={"jwt": "hunter2" * 40})
+        assert device.wait_for_state("failed").load_error.endswith("base 10: '*** (boiler.py:9)")
 
     def test_secret_is_masked_in_a_warning_about_a_value(
         self, device: DeployedDevice, caplog: pytest.LogCaptureFixture
