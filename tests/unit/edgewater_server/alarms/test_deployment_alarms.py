@@ -14,6 +14,7 @@ from edgewater_server.alarms.service import AlarmService
 from edgewater_server.status.reader import StackObservation
 from lake.commits import open_commits
 from tests.kit.ingest_status import build_ingest_status
+from tests.kit.wait import DEADLINE_S
 
 PAUSED = {"deployment": "boiler", "kind": "paused", "text": "is paused at revision 4: {pump-1} went offline"}
 RULES = '[[alarms]]\nname = "hot"\nreading = "t"\nabove = 80\nto = ["log"]\n[to.log]\nfile = "{}"\n'
@@ -32,7 +33,7 @@ def test_lasting_problem_reaches_the_receivers_once_and_ends_with_it(tmp_path):
         status["deployment_problems"] = problems
         clock.advance(seconds)
         service.run_once()
-        service._sender.wait(60)
+        service._sender.wait(DEADLINE_S)
         return [json.loads(line)["event"] for line in received.read_text().splitlines()]
 
     with open_commits(tmp_path / "lake", create=True) as lake:
