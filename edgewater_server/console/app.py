@@ -9,6 +9,9 @@
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
     GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail
     GET  /api/calls             the gateway's latest calls, and the devices that serve each function
+    GET  /api/deployments       the controller's state and all deployments
+    GET  /api/deployment        the devices and the history of one deployment; ?name=
+    GET  /api/device-deployments  the desired and reported revisions of one device; ?id=
     GET  /api/jobs              jobs, the plan and state of their tables, and dead letters grouped by reason
     GET  /api/letter            the reason and payload of a dead letter; ?id=
     GET  /api/tables            tables and their columns
@@ -20,12 +23,11 @@ Every request that changes something is a POST below /api/do/:
     POST /api/do/confirm, mute  acknowledge or mute {"alarm": number}
     POST /api/do/close          end {"alarm": number} although its condition holds
     POST /api/do/register       update the device registry: {"device": ..., "values": {"site": ...}}
+    POST /api/do/pause, resume, rollback  change the rollout of {"deployment": name, "revision": number}
     POST /api/do/file           reserve space for an upload, {"name": ..., "bytes": ...}; returns {"id": ...}
     POST /api/do/file/ID        upload the file and start its preview
     POST /api/do/plan/ID        preview it again with {"device": ..., "options": {...}}
     POST /api/do/import/ID      import it with the options of the last preview
-
-The routes of deployments are in `deployments_api.py`.
 
 Errors are returned as `{"error": ...}`, with the same messages as on the command line. Modules that need the lake's
 libraries are imported on first use, because those take 100 MB of memory.
@@ -52,7 +54,7 @@ from starlette.staticfiles import StaticFiles
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
 from edgewater_server.status.reader import get_lake_location, observe_stack, read_status_files
 
-from .deployments_api import DeploymentRoutes
+from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
 from .device_list import DeviceListCache, DeviceSearchResult
 from .import_api import ImportManager
 from .monitoring_api import build_monitoring_routes
@@ -95,7 +97,13 @@ class ConsoleApp:
                 for action in ("confirm", "mute", "close", "register")
             ),
             Route("/api/calls", self._get_calls),
-            *DeploymentRoutes(watch.directory, _read_body).routes,
+            Route("/api/deployments", self._get_deployments),
+            Route("/api/deployment", self._get_deployment),
+            Route("/api/device-deployments", self._get_device_deployments),
+            *(
+                Route(f"/api/do/{action}", self._post_rollout_change, methods=["POST"])
+                for action in ("pause", "resume", "rollback")
+            ),
             Route("/api/jobs", self._get_jobs),
             Route("/api/letter", self._get_dead_letter),
             Route("/api/tables", self._get_tables),
@@ -193,8 +201,7 @@ class ConsoleApp:
         alarms = list_alarms(self._get_snapshot(), datetime.now(UTC) - timedelta(days=30))
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": alive.get("alarms", False)}
         lists = {key: files.get("alarms", {}).get(key, []) for key in ("rules", "failing_receivers")}
-        content = msgspec.json.encode({**document, **lists})
-        return Response(content, media_type="application/json")
+        return _encode_response({**document, **lists})
 
     def _get_calls(self, _: Request) -> Response:
         files, alive = read_status_files(self._poller.directory)
@@ -209,6 +216,20 @@ class ConsoleApp:
         )
         if action == "register":
             await run_in_threadpool(self._devices.invalidate)
+        return JSONResponse({})
+
+    def _get_deployments(self, _: Request) -> Response:
+        return _encode_response(fetch_deployments(self._poller.directory))
+
+    def _get_deployment(self, request: Request) -> Response:
+        return _encode_response(fetch_deployment(self._poller.directory, request.query_params.get("name", "")))
+
+    def _get_device_deployments(self, request: Request) -> Response:
+        return _encode_response(fetch_device_status(self._poller.directory, request.query_params.get("id", "")))
+
+    async def _post_rollout_change(self, request: Request) -> Response:
+        action, body = request.url.path.rpartition("/")[2], await _read_body(request)
+        await run_in_threadpool(change_rollout, self._poller.directory, action, body, request.scope["user"])
         return JSONResponse({})
 
     def _get_jobs(self, _: Request) -> Response:
@@ -264,6 +285,11 @@ class ConsoleApp:
     async def _start_import(self, request: Request) -> Response:
         self._imports.start_import(request.path_params["id"])
         return JSONResponse({})
+
+
+def _encode_response(document: object) -> Response:
+    """Return a JSON response for a document with structs or datetimes, which `JSONResponse` cannot encode."""
+    return Response(msgspec.json.encode(document), media_type="application/json")
 
 
 def _read_chunks(file: IO[str]) -> Iterator[str]:

@@ -190,6 +190,9 @@ def test_deployments_page_and_device_page_show_states_and_text_from_devices_as_t
             assert browser.errors == []
             shown(browser, f"{stack.url}/device.html?id=pump-1", "main", error, size)
         rows = browser.value("[...document.querySelector('#revisions tbody').rows].map((row) => row.innerText)")
+        browser.open(f"{stack.url}/device.html?id=pump-2", width=390, height=844)  # It has never sent data.
+        wait_for_text(browser, "#revisions", "desired 1, reported 1")
+        wait_for_text(browser, "h1", "pump-2")
     assert [row.split()[:4] for row in rows[:2]] == [["boiler", "4", "4", "on"], ["door", "2", "1", "cannot"]]
 
 

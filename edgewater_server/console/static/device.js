@@ -77,7 +77,7 @@ async function drawDetails() {
     if (pairs.length) submit("register", { device: id, values: Object.fromEntries(pairs) }).then(refresh).then(drawDetails).then(() => showToast("Saved", equivalentCommand(pairs)), (error) => fill(failed, errorNotice(error)));
   };
 }
-/** Draw the desired and reported revisions. Without a controller, the section stays hidden. */
+/** Draw and return the desired and reported revisions. Without a controller, the section stays hidden. */
 async function drawDeployments() {
   let status;
   try { status = await data("device-deployments", { id }); } catch (error) { $("#deployed").hidden = false; fill("#revisions", errorNotice(error)); return; }
@@ -85,6 +85,7 @@ async function drawDeployments() {
   if (!status) return;
   fill("#revisions", revisionsTable("Deployments", { head: "Deployment", cell: (item) => h("a", { href: "deployments.html" }, safeText(item.deployment)) }, status.deployments,
     status.accepts ? "None. This device accepts deployments." : "None. A device accepts deployments only if its agent has the option --accept-deployments."));
+  return status;
 }
 async function refresh() {
   device = await data("device", { id });
@@ -92,5 +93,7 @@ async function refresh() {
   drawDeployments(); // Not awaited: the rest of the page does not depend on the controller.
 }
 refresh().then(drawDetails).then(() => draw().then(() => repeatWhileLive(() => REFRESH_MS, () => refresh().then(() => (!zoom && Date.now() - drawnAt > windowMs / 1000 ? draw() : null), () => {}))), (error) => {
-  fill("#main", h("div.top", {}, h("h1", {}, error.status === 404 ? "No such device" : safeText(id)), h("p", {}, safeText(error.message))), h("p", {}, h("a.button", { href: "devices.html" }, "Show all devices")));
+  fill("#main", h("div.top", {}, h("h1", {}, error.status === 404 ? "No such device" : safeText(id)), h("p", {}, safeText(error.message))), $("#deployed"), h("p", {}, h("a.button", { href: "devices.html" }, "Show all devices")));
+  // A device whose first deployment failed may never have sent data.
+  drawDeployments().then((status) => { if (status?.accepts || status?.deployments.length) fill("h1", safeText(id)); else $("#deployed").hidden = true; });
 });

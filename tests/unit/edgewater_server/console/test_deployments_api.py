@@ -46,6 +46,12 @@ def test_routes_tell_a_stack_without_a_controller_from_one_whose_controller_has_
         assert response.json()["error"].startswith("the controller is not running")
 
 
+def test_controller_is_not_asked_about_a_name_that_no_agent_can_have(page: TestClient, controller: Any) -> None:
+    assert page.get("/api/device-deployments?id=pump-1").json()["deployments"][0]["desired"] == 4
+    assert page.get("/api/device-deployments", params={"id": "attic / north"}).json() is None
+    controller.get_device.assert_called_once_with("pump-1")
+
+
 @pytest.mark.usefixtures("controller")
 def test_large_deployment_lists_devices_that_need_attention_first_and_counts_the_rest(page: TestClient) -> None:
     details = page.get("/api/deployment?name=weather").json()
