@@ -1,0 +1,143 @@
+"""Deploy a Flask application and a secret to real agents under `up`, and steer a rollout from the console."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import zipfile
+from collections.abc import Iterator
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edgewater_server.controller.api_types import ConfigRequest
+from tests.kit.fleet import Fleet, fleet_under_up
+from tests.kit.http import call
+from tests.kit.processes import ROOT
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+
+SECRET = "plum-kettle-4711-north"  # noqa: S105 - test data
+LEAKING = """\
+from edgewater import config, every
+
+calls = 0
+
+
+@every(0.1)
+def meter():
+    global calls
+    calls += 1
+    key = config.get("api_key", "")
+    print("using", key)
+    if key and calls % 5 == 0:
+        raise ValueError(f"the key {key} was rejected")
+    return {"key": sum(key.encode()), "limit": config.get("limit", 0)}
+"""
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    with fleet_under_up(tmp_path_factory.mktemp("fleet")) as fleet:
+        fleet.add_device("pump-7", site="north")
+        fleet.add_device("pump-8", site="north")
+        yield fleet
+
+
+def repack_installed(folder: Path, *names: str) -> None:
+    """Write a wheel for each of these distributions, from its files in this environment."""
+    folder.mkdir(parents=True, exist_ok=True)
+    for name in names:
+        distribution = metadata.distribution(name)
+        lines = (distribution.read_text("WHEEL") or "").splitlines()
+        tag = next(line.removeprefix("Tag: ") for line in reversed(lines) if line.startswith("Tag: "))
+        with zipfile.ZipFile(folder / f"{name}-{distribution.version}-{tag}.whl", "w") as wheel:
+            for file in distribution.files or ():
+                if ".." not in file.parts and file.suffix != ".pyc":
+                    wheel.writestr(zipfile.ZipInfo(str(file)), file.read_binary())
+
+
+def get_port(fleet: Fleet, service: str) -> int:
+    return int(json.loads((fleet.data_dir / "ports.json").read_text("utf-8"))[service])
+
+
+def test_unmodified_flask_application_is_served_on_the_device_and_through_the_gateway(fleet: Fleet) -> None:
+    shutil.copy(ROOT / "examples" / "hello_flask.py", fleet.workspace)
+    repack_installed(fleet.workspace / "wheels", "waitress")
+    fleet.run("deploy", "hello_flask.py", "--to", "pump-7", "--find-links", "wheels", "--trial", "1s")
+
+    def find_url() -> Any:
+        functions = (fleet.devices["pump-7"].status() or {})["functions"]
+        return next((function["url"] for function in functions if function.get("url")), None)
+
+    port = int(fleet.wait(find_url, "the application's address").rstrip("/").rpartition(":")[2])
+    assert call(port, "POST", "/add", {"a": 1, "b": 2}).json == {"result": 3}
+    assert call(get_port(fleet, "gateway"), "GET", "/d/pump-7/f/hello_flask/").body == b"Hello, World!"
+
+
+def test_secret_reaches_only_its_device_and_is_not_in_broker_traffic_logs_output_or_the_lake(fleet: Fleet) -> None:
+    observer = fleet.observe_broker()
+    fleet.write("meter.py", LEAKING)
+    outputs = [
+        fleet.run("deploy", "meter.py", "--to", "all", "--now"),
+        fleet.run("config", "set", "meter", "limit=85", "--to", "pump-8", "--now"),
+        fleet.run("config", "set", "meter", "limit=70", "--to", "site=north", "--now"),
+        fleet.run("secrets", "set", "meter", "api_key", "--to", "pump-7", "--now", stdin=SECRET + "\n"),
+    ]
+    fleet.wait_for_latest("limit", {"pump-7": 70, "pump-8": 85})
+    fleet.wait_for_latest("key", {"pump-7": sum(SECRET.encode()), "pump-8": 0})
+    outputs.append(fleet.wait(lambda: "was rejected" in (log := fleet.run("logs", "pump-7")) and log, "the error"))
+    assert "using" in outputs[-1]
+    fleet.devices["pump-7"].terminate()
+    fleet.devices["pump-7"].start()
+    fleet.wait(
+        lambda: any(b"was rejected" in payload for topic, payload in observer.received if "reported" in topic),
+        "a report with the error",
+    )
+    outputs += [
+        fleet.run(*words, "meter")
+        for words in (("deployments", "status"), ("deployments", "history"), ("config", "list"), ("secrets", "list"))
+    ]
+    outputs.append(call(get_port(fleet, "console"), "GET", "/api/deployment?name=meter").body.decode())
+    assert "pump-7" in outputs[-1]
+
+    assert any(topic == "edgewater/desired/pump-7" for topic, _ in observer.received)
+    tables = [row["name"] for row in fleet.query("SHOW TABLES")]
+    assert "readings" in tables
+    places = {
+        "broker": b"".join(payload for _, payload in observer.received),
+        "commands": "".join(outputs).encode(),
+        "lake": repr([fleet.query(f'FROM "{table}"') for table in tables]).encode(),
+        **{str(path): path.read_bytes() for path in (*fleet.list_logs(), *fleet.directory.glob("devices/*/*.json"))},
+        **{str(path): path.read_bytes() for path in fleet.run_dir.glob("*.json")},
+    }
+    assert [place for place, content in places.items() if SECRET.encode() in content] == []
+
+
+def test_console_pauses_resumes_and_rolls_back_with_its_own_certificate(fleet: Fleet) -> None:
+    port = get_port(fleet, "console")
+    fleet.write("door.py", "from edgewater import every\n\n@every(0.1)\ndef door():\n    return 1\n")
+    fleet.run("deploy", "door.py", "--to", "all", "--now")
+    fleet.controller.configure("door", ConfigRequest(values={"limit": 1}, trial_s=3600))
+
+    def change(action: str, revision: int = 2) -> tuple[int, str]:
+        status = call(port, "POST", f"/api/do/{action}", {"deployment": "door", "revision": revision}).status
+        deployments = call(port, "GET", "/api/deployments").json["deployments"]
+        return status, next(item["rollout"]["state"] for item in deployments if item["name"] == "door")
+
+    fleet.wait(lambda: ("trial", 2) in fleet.get_states("door").values(), "the trial")
+    assert change("pause") == (200, "paused")
+    assert change("resume") == (200, "running")
+    assert change("rollback", revision=1) == (400, "running")
+    assert change("rollback")[0] == 200
+    fleet.wait(lambda: {state for state, _ in fleet.get_states("door").values()} == {"running"}, "the rollback")
+    assert fleet.controller.get_config("door") == []
+    revisions = len(fleet.controller.get_history("door"))
+    assert change("rollback")[0] == 400
+    assert len(fleet.controller.get_history("door")) == revisions
+    device = call(port, "GET", "/api/device-deployments?id=pump-8").json
+    assert [
+        entry["desired"] == entry["reported"] for entry in device["deployments"] if entry["deployment"] == "door"
+    ] == [True]
