@@ -73,11 +73,11 @@ def _run(arguments: argparse.Namespace) -> int:
 
     from edgewater.protocol.releases import decode_manifest, release_version
     from edgewater_server.controller.api_types import DeployRequest
-    from edgewater_server.releases.build import build_release, read_source
+    from edgewater_server.releases.build import NoPlatformError, build_release, read_source
     from edgewater_server.releases.platforms import parse_platform
     from edgewater_server.releases.upload import upload_release
 
-    from .rollout_progress import describe_devices, follow_rollout
+    from .rollout_progress import describe_devices, explain_unreached, follow_rollout
 
     source = read_source(arguments.file)
     if source.header.warning:
@@ -92,13 +92,18 @@ def _run(arguments: argparse.Namespace) -> int:
     # The pins are those that the targeted devices run, so that a trial of --upgrade elsewhere does not spread.
     in_use = [digest for digest in releases if any(device.release == digest for device in devices)] or releases
     with tempfile.TemporaryDirectory(prefix="edgewater-deploy-") as folder:
-        release = build_release(
-            source,
-            [*filter(None, map(_get_platform, devices)), *extra_platforms],
-            Path(folder),
-            previous=manifests[in_use[-1]] if in_use and not arguments.upgrade else None,
-            find_links=arguments.find_links,
-        )
+        try:
+            release = build_release(
+                source,
+                [*filter(None, map(_get_platform, devices)), *extra_platforms],
+                Path(folder),
+                previous=manifests[in_use[-1]] if in_use and not arguments.upgrade else None,
+                find_links=arguments.find_links,
+            )
+        except NoPlatformError as error:
+            if any(device.accepts for device in devices):
+                raise
+            raise RejectError(f"nothing was deployed: {explain_unreached(devices)}\n{error}") from None
         if not arguments.dry_run:
             upload_release(client, release)
     request = DeployRequest(release=release.digest, to=arguments.to, **get_rollout_options(arguments))

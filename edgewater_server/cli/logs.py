@@ -69,8 +69,13 @@ def _run(arguments: argparse.Namespace) -> int:
             if arguments.gateway or _is_remote(arguments):
                 raise
             device_error = f"; trying it as a device failed too: {error}"
+    if not available and _is_remote(arguments):
+        raise StopError("with a login, name one device: edgewater logs DEVICE; the services' logs are on the server")
     if not available:
-        raise StopError(f"there are no logs in {run_dir}; start a stack: edgewater up --dir {arguments.dir}")
+        raise StopError(
+            f"there are no logs in {run_dir}; start a stack: edgewater up --dir {arguments.dir}"
+            + ("; for a device's log from another machine, use `edgewater login`" if device_error else "")
+        )
     for service in arguments.parts:
         if service not in available:
             raise StopError(

@@ -27,7 +27,7 @@ from edgewater_server.controller.client import ControllerClient
 
 from .controller_options import print_line, print_rows
 
-__all__ = ["describe_devices", "follow_rollout", "print_dry_run", "report_change"]
+__all__ = ["describe_devices", "explain_unreached", "follow_rollout", "print_dry_run", "report_change"]
 
 _POLL_MIN_S, _POLL_MAX_S = 0.2, 2.0
 _UNREACHABLE_MAX_S = 120.0
@@ -56,13 +56,29 @@ def describe_devices(devices: Sequence[TargetDevice]) -> str:
     return text
 
 
+def explain_unreached(devices: Sequence[TargetDevice]) -> str:
+    """Return the reason and the next step for targets of which none accepts deployments."""
+    if not devices:
+        return "no device matches; check the targets against `edgewater devices` on the server"
+    return (
+        f"there is no agent that accepts deployments on {_format_names([device.device for device in devices])}; "
+        "check the targets, or run `sudo edgewater agent install --accept-deployments` there"
+    )
+
+
 def report_change(client: ControllerClient, name: str, result: ChangeResult, *, dry_run: bool = False) -> int:
     """Print the revision of a change that has no new code, and follow it. Return the exit status."""
     unchanged = "" if result.changed else " (unchanged)"
     print_line(f"{name} revision {result.revision}{unchanged}: {describe_devices(result.devices)}")
-    if not dry_run:
+    if dry_run:
+        print_dry_run(result.devices, [], {})
+    elif any(device.accepts for device in result.devices):
         return follow_rollout(client, name, result)
-    print_dry_run(result.devices, [], {})
+    else:
+        print_line(
+            f"stored, but no device has changed: none of the targets has {name}; check the name and the targets "
+            f"against `edgewater deployments status {name}`"
+        )
     return 0
 
 
@@ -77,7 +93,7 @@ def print_dry_run(devices: Sequence[TargetDevice], columns: Sequence[str], cells
 def follow_rollout(client: ControllerClient, name: str, result: ChangeResult) -> int:
     """Print the progress until the rollout ends or pauses. Return 0 unless it stops short or a device fails."""
     if not any(device.accepts for device in result.devices):
-        print_line("no device that accepts deployments matches yet; check the targets, and --accept-deployments")
+        print_line(f"stored, but no device gets it yet: {explain_unreached(result.devices)}")
         return 0
     if not any(device.online and device.accepts for device in result.devices):
         print_line(f"no device is connected; `edgewater deployments status {name}` shows when one gets it")
@@ -152,7 +168,7 @@ class _ProgressPrinter:
             self._print_stages(rollout, status.devices)
             # After a rollback, the device no longer reports why it failed.
             if rollout.failure:
-                self.print_once(rollout.failure)
+                self._print_failure(rollout.failure)
         self._print_problems(devices)
         if rollout.state == "paused":
             self.print(f"paused: {rollout.reason}")
@@ -180,7 +196,12 @@ class _ProgressPrinter:
             ):
                 self._problems.add(problem)
                 label = "" if device.state == "failed" else f"{device.state}: "
-                self.print_once(f"{device.device}: {label}{device.detail}")
+                self._print_failure(f"{device.device}: {label}{device.detail}")
+
+    def _print_failure(self, text: str) -> None:
+        self.print_once(text)
+        if "ModuleNotFoundError" in text:
+            self.print_once("name the missing package in the file's header, under `dependencies`")
 
     def _print_stages(self, rollout: RolloutStatus, devices: Sequence[DeviceDeployment]) -> None:
         for number, stage in enumerate(rollout.stages[self._stages_printed :], self._stages_printed + 1):

@@ -36,9 +36,21 @@ from edgewater.scripts.wsgi import mentions_app
 
 from .platforms import merge_platforms
 
-__all__ = ["FunctionSource", "Release", "build_release", "count_download_bytes", "list_pins", "read_source"]
+__all__ = [
+    "FunctionSource",
+    "NoPlatformError",
+    "Release",
+    "build_release",
+    "count_download_bytes",
+    "list_pins",
+    "read_source",
+]
 
 _PRIVATE_KEY = re.compile(rb"(?m)^-----BEGIN [A-Z ]*PRIVATE KEY-----")
+
+
+class NoPlatformError(RejectError):
+    """The release needs wheels, but no platform is known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,9 +133,9 @@ def build_release(
         requirements = list_requirements(source.dependencies)
     builds = list(previous.builds) if previous and previous.requirements == requirements else []
     if requirements and not platforms and not builds:
-        raise RejectError(
-            "no targeted device has reported its platform, so its wheels cannot be chosen; start the agents with "
-            "--accept-deployments, or name a platform, as in --platform aarch64/3.11"
+        raise NoPlatformError(
+            "wheels cannot be chosen until a targeted device has reported its platform; to deploy before that, name "
+            "one, as in --platform aarch64/3.11"
         )
     for platform in platforms if requirements else ():
         if not _has_build(builds, platform):

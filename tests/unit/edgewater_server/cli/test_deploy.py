@@ -182,6 +182,26 @@ def test_deploy_does_not_wait_forever_for_devices_or_the_controller(run, control
     assert "check the targets" in run("deploy boiler.py --to typo")
 
 
+@pytest.mark.parametrize(
+    ("names", "reason"), [([], "no device matches"), (["old"], "no agent that accepts deployments on old; check")]
+)
+def test_targets_that_reach_no_device_are_explained(run, controller: FakeController, names, reason: str) -> None:
+    controller.devices = [TargetDevice(device=name, online=False, accepts=False) for name in names]
+    Path("probed.py").write_text('# /// script\n# dependencies = ["probe"]\n# ///\n')
+    assert reason in run("deploy probed.py --to typo", status=1)
+    assert controller.requests == []
+    assert reason in run("deploy boiler.py --to typo")
+    for line in ("config set boilr limit=85", "deployments remove boilr --from typo"):
+        assert "no device has changed: none of the targets has boilr" in run(line)
+
+
+def test_missing_module_on_a_device_points_to_the_header(run, controller: FakeController) -> None:
+    controller.statuses = [make_status("rolled back", "running", failure="pump-7: ModuleNotFoundError: numpy")]
+    assert "under `dependencies`" in run("deploy boiler.py --to all", status=1)
+    controller.statuses = [make_status("rolled back", "running", failure="pump-7: KeyError: 'temp'")]
+    assert "under `dependencies`" not in run("deploy boiler.py --to all", status=1)
+
+
 def test_terminal_gets_a_progress_line_without_the_controls_of_a_device(controller, capsys, monkeypatch) -> None:
     downloading = make_status("running", "updating", OPEN)
     downloading.devices[0] = replace(downloading.devices[0], detail=HOSTILE)

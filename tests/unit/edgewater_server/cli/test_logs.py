@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from edgewater.cli.login_folder import CONTROLLER_URL, get_login_folder
 from edgewater.errors import StopError
 from edgewater_server.cli.logs import add_logs_command
 from edgewater_server.status.service_logs import ServiceLogFollower, format_log_line, read_lines_since
@@ -82,3 +83,16 @@ def test_a_long_log_is_read_only_as_far_as_its_lines_are_consumed(run_dir: Path)
     next(lines)
     log.write_text("")  # Any line that is yielded after this was read ahead.
     assert sum(1 for _ in lines) < 10_000
+
+
+def test_without_a_stack_the_error_says_how_to_read_a_device_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    with pytest.raises(StopError, match="use `edgewater login`"):
+        _run("pump-7")
+    get_login_folder().mkdir(parents=True)
+    (get_login_folder() / CONTROLLER_URL).write_text("https://127.0.0.1:1")
+    with pytest.raises(StopError, match="name one device"):
+        _run()
