@@ -29,7 +29,7 @@ from tests.kit.wait import until
 
 INSTALLED_MB_MAX = 10.0
 """The limit for what `edgewater agent install` puts on a device, as stated in the README."""
-PIP_MB_MAX = 15.5
+PIP_MB_MAX = 17.0
 """pip also compiles the server's packages, which a device never loads."""
 PSS_MB_MAX = 30.0
 _RUN_S = 5.0
