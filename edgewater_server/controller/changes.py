@@ -121,7 +121,9 @@ def _find_revision_before_rollout(deployment: Deployment) -> Revision | None:
             f"`edgewater deployments history {name}`"
         )
     if deployment.previous_complete is None:
-        raise RejectError(f"{name} has no earlier revision; to remove it, run: edgewater deployments remove {name}")
+        raise RejectError(
+            f"{name} has no earlier revision; to remove it, run: edgewater deployments remove {name} --from all"
+        )
     return deployment.previous_complete
 
 

@@ -217,6 +217,9 @@ def _describe_progress(report: protocol.DeploymentReport | None) -> tuple[Device
     if report is None:
         return "updating", ""
     if report.state == protocol.DOWNLOADING and report.total_bytes and not report.reason:
+        # Unpacking and byte-compiling a large package takes minutes on a slow board.
+        if report.downloaded_bytes >= report.total_bytes:
+            return "updating", "is unpacking the release"
         return "updating", f"has downloaded {report.downloaded_bytes:,} of {report.total_bytes:,} bytes"
     return _STATES.get(report.state, "updating"), report.reason or report.last_error
 
