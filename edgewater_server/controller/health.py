@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from edgewater.text.plurals import count_of
 
+from .api_types import DeviceDeployment
 from .fleet import Fleet
 from .revisions import Deployment
 from .views import list_device_states
@@ -36,14 +37,19 @@ class DeploymentHealth:
         self._conditions: list[_Condition] = []
         self._alerts = deque[dict[str, Any]](maxlen=_LISTED_MAX)
         self._alert_count = 0
+        self._failed: dict[str, list[DeviceDeployment]] = {}
 
     def update(self, fleet: Fleet) -> None:
         """Look at all deployments. This takes time in proportion to the number of devices."""
         alerted = {condition[:3] for condition in self._conditions}
+        self._failed = {
+            name: _list_failed(fleet, deployment, self._failed.get(name, []))
+            for name, deployment in fleet.deployments.items()
+        }
         self._conditions = [
             condition._replace(text=condition.text[:_TEXT_CHARACTERS_MAX])
             for deployment in fleet.deployments.values()
-            for condition in _find_conditions(fleet, deployment)
+            for condition in _find_conditions(fleet, deployment, self._failed[deployment.name])
         ]
         for condition in self._conditions:
             if condition[:3] not in alerted:
@@ -65,7 +71,17 @@ class DeploymentHealth:
         }
 
 
-def _find_conditions(fleet: Fleet, deployment: Deployment) -> Iterator[_Condition]:
+def _list_failed(fleet: Fleet, deployment: Deployment, before: list[DeviceDeployment]) -> list[DeviceDeployment]:
+    """Return the devices that do not run their revision. One that cannot report at the moment keeps its last state."""
+    known = {(row.device, row.desired): row for row in before}
+    rows = [
+        known.get((row.device, row.desired), row) if row.state in ("updating", "offline") else row
+        for row in list_device_states(fleet, deployment)
+    ]
+    return [row for row in rows if row.state in ("failed", "inconclusive", "blocked")]
+
+
+def _find_conditions(fleet: Fleet, deployment: Deployment, rows: list[DeviceDeployment]) -> Iterator[_Condition]:
     name, rollout = deployment.name, deployment.newest.rollout
     if rollout.state == "paused" and not rollout.paused_by_user:
         text = f"is paused at revision {rollout.revision}: {rollout.reason}; see: edgewater deployments status {name}"
@@ -76,11 +92,7 @@ def _find_conditions(fleet: Fleet, deployment: Deployment) -> Iterator[_Conditio
             name, rollout.revision, "rolled back", f"was rolled back: {rollout.reason} ({rollout.failure})"
         )
     # A device that is part of a pause is not named twice.
-    failed = [
-        row
-        for row in list_device_states(fleet, deployment)
-        if row.state in ("failed", "inconclusive", "blocked") and row.device not in rollout.stuck
-    ]
+    failed = [row for row in rows if row.device not in rollout.stuck]
     if failed:
         first = f"{failed[0].device} ({failed[0].state}): {failed[0].detail}"
         text = f"is not up to date on {count_of(len(failed), 'device')}: {first}"

@@ -15,13 +15,22 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from edgewater.errors import RejectError
-from edgewater.protocol.deployments import BLOCKED, FAILED, INCONCLUSIVE, RUNNING, DeploymentReport, TrialOptions
+from edgewater.protocol.deployments import (
+    BLOCKED,
+    DOWNLOADING,
+    FAILED,
+    INCONCLUSIVE,
+    RUNNING,
+    DeploymentReport,
+    TrialOptions,
+)
 from edgewater.text.plurals import count_of
 
 __all__ = ["DeviceProgress", "Rollout", "Stage", "StageMember"]
 
 _OFFLINE_WINDOWS = 5
 _OFFLINE_MIN_S = 120.0
+_STALLED_S = 1800.0
 
 
 class DeviceProgress(NamedTuple):
@@ -39,11 +48,13 @@ class StageMember(msgspec.Struct, omit_defaults=True):
 
 
 class Stage(msgspec.Struct, omit_defaults=True):
-    """A stage that has started."""
+    """A stage that has started. `downloaded_bytes` is the sum over its devices, which last changed at `download_at`."""
 
     started_at: float
     ended_at: float | None = None
     members: dict[str, StageMember] = {}
+    downloaded_bytes: int = 0
+    download_at: float = 0.0
 
     def count(self, outcome: str) -> int:
         return sum(member.outcome == outcome for member in self.members.values())
@@ -206,6 +217,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         """Return True if 90 % have a verdict. Pause if that cannot happen."""
         members = {name: member for name, member in self.stages[-1].members.items() if member.outcome != "skipped"}
         pending = {name: member for name, member in members.items() if not member.outcome}
+        self._record_downloads([self._get_report(devices[name]) for name in pending], now)
         obstacles = {name: self._find_obstacle(devices[name], member, now) for name, member in pending.items()}
         stuck = sorted(name for name, obstacle in obstacles.items() if obstacle)
         if 10 * len(stuck) > len(members):
@@ -221,6 +233,15 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             return not untried
         return 10 * len(pending) <= len(members)
 
+    def _record_downloads(self, reports: list[DeploymentReport | None], now: float) -> None:
+        """Note the progress of the whole stage, because a device may have to wait for the others' downloads."""
+        stage = self.stages[-1]
+        sizes = [report.downloaded_bytes for report in reports if report is not None and report.state == DOWNLOADING]
+        if not sizes:
+            stage.downloaded_bytes, stage.download_at = 0, 0.0
+        elif sum(sizes) != stage.downloaded_bytes or not stage.download_at:
+            stage.downloaded_bytes, stage.download_at = sum(sizes), now
+
     def _find_obstacle(self, device: DeviceProgress, member: StageMember, now: float) -> str:
         assert self.trial is not None, "a rollout without a trial has no stages"
         report = self._get_report(device)
@@ -231,6 +252,8 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         limit_s = max(_OFFLINE_MIN_S, _OFFLINE_WINDOWS * self.trial.window_s)
         if member.offline_since is not None and now - member.offline_since >= limit_s:
             return "went offline and has not come back"
+        if report is not None and report.state == DOWNLOADING and now - self.stages[-1].download_at >= _STALLED_S:
+            return f"has downloaded nothing for {_STALLED_S / 60:.0f} minutes"
         return ""
 
 

@@ -8,7 +8,15 @@ import msgspec
 import pytest
 
 from edgewater.errors import RejectError
-from edgewater.protocol.deployments import BLOCKED, FAILED, INCONCLUSIVE, RUNNING, DeploymentReport, TrialOptions
+from edgewater.protocol.deployments import (
+    BLOCKED,
+    DOWNLOADING,
+    FAILED,
+    INCONCLUSIVE,
+    RUNNING,
+    DeploymentReport,
+    TrialOptions,
+)
 from edgewater_server.controller.rollout import DeviceProgress, Rollout
 
 
@@ -61,6 +69,17 @@ def test_stages_reach_one_device_then_a_tenth_then_all_that_are_connected(count,
 def test_rollout_without_a_trial_or_without_devices_is_complete_at_once():
     assert Rollout.start(7, None).includes("pump-1")
     assert Script(0).rollout.state == "complete"
+
+
+def test_download_without_progress_pauses_until_it_continues():
+    script = Script(3)
+    (canary,) = script.started
+    states = []
+    for size in (0, 0, 10, 10, 10, 20):
+        script.devices[canary] = DeviceProgress(True, DeploymentReport("boiler", 7, DOWNLOADING, downloaded_bytes=size))
+        script.advance(1000)
+        states.append(script.rollout.reason)
+    assert states == [*[""] * 4, f"stage 1 cannot end: {canary} has downloaded nothing for 30 minutes", ""]
 
 
 def test_rollout_waits_while_no_device_is_connected():
