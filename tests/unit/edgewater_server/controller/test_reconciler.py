@@ -132,8 +132,10 @@ def test_few_failed_devices_are_a_problem_until_the_release_is_deployed_again(fl
         ["deployment boiler is not up to date on 1 device: south-1 (failed): no such sensor"],
     )
     health = DeploymentHealth()
-    for late.online in (True, False, True):
-        fleet.run(200)
+    for late.online, seconds in ((True, 0), (False, 200), (True, 0)):
+        if late.online:
+            fleet.report(late)
+        fleet.run(seconds)
         health.update(fleet.state)
         fields = health.get_status_fields()
         assert (len(fields["deployment_problems"]), fields["alarm_count"]) == (1, 1), "an outage ends no problem"
