@@ -146,6 +146,7 @@ class SimulatedDevice(asyncio.Protocol):
         return bytes(content)
 
     async def _exchange(self, request: protocol.ChunkRequest) -> protocol.Chunk | protocol.ChunkRefusal | None:
+        self._replies = asyncio.Queue()  # Like an agent, drop the replies that came while no request was open.
         self._publish(request)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._pacer.timeout_s):
