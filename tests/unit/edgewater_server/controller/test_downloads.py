@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
 from edgewater.protocol.releases import describe_blob
 from edgewater_server.controller import downloads
@@ -51,12 +53,12 @@ def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet, monke
     assert isinstance(request(fleet, "north-2", V1), Chunk)
 
 
+@pytest.mark.long
 def test_devices_ask_again_later_the_more_of_them_wait(fleet):
-    names = [f"pump-{number}" for number in range(DOWNLOADS_MAX + 300)]
+    names = [f"pump-{number}" for number in range(downloads.DOWNLOADS_MAX + 300)]
     for name in names:
-        fleet.devices[name] = ScriptedDevice(name, "")
-        fleet.report(fleet.devices[name])
+        fleet.add(name)
     fleet.deploy("v1", to="all", now=True)
-    refusals = [request(fleet, name, V1) for name in names][DOWNLOADS_MAX:]
+    refusals = [request(fleet, name, V1) for name in names][downloads.DOWNLOADS_MAX :]
     assert max(refusal.retry_after_s for refusal in refusals[:50]) <= 3
     assert min(refusal.retry_after_s for refusal in refusals[-50:]) > 3
