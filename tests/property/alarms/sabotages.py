@@ -32,10 +32,12 @@ SABOTAGES = {
     "removed-rules-stay-open": _replace(
         3,
         "tracker:AlarmTracker.set_rules",
-        "self._end(entry, now, NOT_WATCHED)",
-        'entry.kind == "limit" or self._end(entry, now, NOT_WATCHED)',
+        "self._end(entry, now, ",
+        'entry.kind == "limit" or self._end(entry, now, ',
     ),
-    "unexpected-devices-stay-silent": _replace(2, "no_data_rules:NoDataEvaluator._find_end", '== "no"', '== "never"'),
+    "unexpected-devices-stay-silent": _replace(
+        2, "no_data_rules:NoDataEvaluator._find_end", "if may_be_silent(", "if False and may_be_silent("
+    ),
     # Time
     "time-alone-changes-nothing": _replace(
         4, "threshold_rules:ThresholdEvaluator.evaluate", "at <= present.at", "False"

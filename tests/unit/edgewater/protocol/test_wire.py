@@ -69,7 +69,7 @@ def test_deeply_nested_message_raises_decode_error(kilobyte: bytes) -> None:
         (shard_tables.decode_table, b"\x94\x01\x01\x90"),
         (decode_dead_letter, b"\x97\x01\x01\xa0\xa0\xc4\x00\x01"),
         (decode_checkpoint, b"\x96\x01\xa0\x01\xc4\x00\x01"),
-        (decode_from_function, b"\x9b\xa6report\x01\x01\x01\xc2\x01\x01\x01\xa0\x01"),
+        (decode_from_function, b"\x9d\xa6report\x01\x01\x01\xc2\x01\x01\x01\xa0\x01\x01\x01"),
     ):
         with pytest.raises(DecodeError, match="recursion"):
             decode(start + kilobyte)

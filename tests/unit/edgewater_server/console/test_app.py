@@ -146,7 +146,7 @@ def test_problems_list_a_stopped_service_before_a_silent_device() -> None:
     }
     document: dict[str, Any] = {
         "at": 61.0, "processes": [], "bridges": [], "functions": [], "workers": [], "brokers": [], "tables": [],
-        "devices": {"devices": [device], "silent": 1},
+        "devices": {"devices": [device], "silent": 1}, "deployment_problems": [],
         "problems": ["device a is silent: it was last seen 60 s ago", "worker is down: process 7 is gone"],
     }  # fmt: skip
     assert [(one["level"], one["title"]) for one in list_problems(document)] == [
