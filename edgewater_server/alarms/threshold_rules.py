@@ -278,13 +278,13 @@ class ThresholdEvaluator:
         starts = []
         if series is not None and series.is_active:
             starts.append(series.spans[-1][0] - self._timeline.era.back)
-        elif summary is not None and summary.received < now - _VALUE_AGE_MAX:
+        elif summary is not None and self._timeline.get_age_s(summary.received) > _VALUE_AGE_MAX.total_seconds():
             alarms = [rule for rule in alarms if rule.holds]
         rules = SeriesRules.from_rules(alarms)
         if summary is not None and (summary.low < rules.low or summary.high > rules.high):
             delay = timedelta(seconds=max(rule.hold_s + rule.ends_after_s for rule in alarms))
             starts += [summary.recent, min(summary.last, now) - delay - _REPLAY_PERIOD]
-        return (rules, min(starts)) if starts else None
+        return (rules, self._timeline.find_earliest(min(starts))) if starts else None
 
     def _finish_replay(
         self, key: SeriesKey, alarms: list[AlarmRule], replayed: SeriesState, last: datetime | None

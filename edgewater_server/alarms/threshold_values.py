@@ -112,6 +112,7 @@ class ValueReader:
             return {}
         now = self._timeline.now
         since = max(now - period, min(_find_start_of_newest_rows(snapshot) or now - period, now - _SUMMARY_PERIOD_MIN))
+        since = self._timeline.find_earliest(since)
         selected = "r.device IS NOT NULL"
         if devices is not None and len(devices) <= _DEVICES_IN_SQL_MAX:
             selected = f"r.device IN ({', '.join(map(quote_literal, devices))})"

@@ -157,6 +157,12 @@ class Timeline:
             era, latest = step.before, step.old_until
         return era
 
+    def find_earliest(self, since: datetime) -> datetime:
+        """Return a wall time that no row has preceded from `since` on. It is earlier if the clock stepped forward."""
+        steady = since + self.era.steady_offset
+        eras = [step.before for step in self._steps if step.old_until + step.before.steady_offset >= steady]
+        return min([since, *(steady - era.steady_offset for era in eras)])
+
     def get_age_s(self, at: datetime) -> float:
         """Return the time that has elapsed since the server's clock showed `at`."""
         return max(0.0, (self.steady - at - self.find_era(at).steady_offset).total_seconds())
