@@ -8,7 +8,7 @@ thread of their own while nothing changes.
 Guarantees: a desired state takes effect only if it is signed for this device and its present nonce. The nonce changes
 at each start, after each accepted state and every NONCE_LIFE_S.
 
-Limits: reports are at least REPORT_GAP_S apart, and one signature is checked at a time.
+Limits: reports other than the last are at least REPORT_GAP_S apart, and one signature is checked at a time.
 """
 
 from __future__ import annotations
@@ -80,6 +80,7 @@ class DeploymentService:
         self._change_nonce()
         self._incoming: SignedState | None = None
         self._reported: object = None
+        self._last_report: Report | None = None
         self._reported_at_s = self._subscribed_at_s = self._step_at_s = float("-inf")
         self._deployments: tuple[DeploymentReport, ...] = self._reconciler.describe()
 
@@ -146,6 +147,12 @@ class DeploymentService:
             self._report_if_due(now_s)
         self._step_at_s = now_s + (_SETTLED_STEP_S if self._reconciler.is_settled else _STEP_S)
 
+    def report_stop(self) -> None:
+        """Tell the controller not to wait for this device. Do not call `poll()` afterwards."""
+        # A new report could name a state that is not saved yet.
+        if self._last_report is not None:
+            self.link.send(msgspec.structs.replace(self._last_report, stopping=True))
+
     def _open_state(self, signed: SignedState) -> tuple[str, dict[str, Assignment | None]]:
         """Verify a state and decrypt its secrets. This runs in a worker."""
         state = verify_state(signed, self._device, signed.nonce, self._identity)
@@ -190,10 +197,9 @@ class DeploymentService:
         self._report_requested |= essentials != self._reported or now_s >= self._reported_at_s + interval_s
         if self._report_requested and now_s >= self._reported_at_s + REPORT_GAP_S:
             self._report_requested, self._reported, self._reported_at_s = False, essentials, now_s
-            state_id = self._reconciler.state.id
-            self.link.send(
-                Report(self._nonce, self._platform, state_id, self._deployments, self._read_certificate(), problem)
-            )
+            state_id, certificate = self._reconciler.state.id, self._read_certificate()
+            self._last_report = Report(self._nonce, self._platform, state_id, self._deployments, certificate, problem)
+            self.link.send(self._last_report)
 
     def _read_certificate(self) -> str:
         try:

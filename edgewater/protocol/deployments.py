@@ -156,6 +156,7 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
         certificate: The device's certificate in PEM format. The controller must check its issuer and its name before it
             encrypts secrets to it.
         problem: Why the device refused the last desired state, or cannot store it.
+        stopping: Whether this is the last report of an agent that is shutting down.
     """
 
     nonce: _Nonce
@@ -164,6 +165,7 @@ class Report(msgspec.Struct, tag="report", frozen=True, omit_defaults=True):
     deployments: Annotated[tuple[DeploymentReport, ...], msgspec.Meta(max_length=DEPLOYMENTS_MAX)] = ()
     certificate: _Pem = ""
     problem: _Text = ""
+    stopping: bool = False
 
 
 class ReportRequest(msgspec.Struct, tag="ask", frozen=True):

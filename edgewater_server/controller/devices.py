@@ -1,10 +1,11 @@
 """Track the devices that accept deployments: their last reports, and whether they are online.
 
-A device is online until it has been silent for `offline_after_s`, although it was asked to report. Silence does not
-count while the controller itself is away from the brokers, or in the first SETTLE_S after it has connected.
+A device is online until it reports that it is stopping, or has been silent for `offline_after_s` although it was asked
+to report. Silence does not count while the controller itself is away from the brokers, or in the first SETTLE_S after
+it has connected.
 
-Limits: a changed state is stored within seconds, and mere signs of life every few minutes. Losing either does no harm,
-because the device reports again.
+Limits: there are at most DEVICES_MAX devices. A changed state is stored within seconds, and mere signs of life every
+few minutes. Losing either does no harm, because the device reports again.
 """
 
 from __future__ import annotations
@@ -14,22 +15,26 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from edgewater.protocol.deployments import DeploymentReport, Report
+from edgewater.errors import LimitError
+from edgewater.protocol.deployments import FAILED, DeploymentReport, Report
 
-__all__ = ["CONFIRM_S", "SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
+__all__ = ["CONFIRM_S", "DEVICES_MAX", "SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
 
+DEVICES_MAX = 20_000
+_FAILURES_KEPT = 8
 SETTLE_S = 60.0
 CONFIRM_S = 10.0
 """A device that has not answered a message after this long is asked to report, which repairs the loss of either."""
 
 
-class StoredDevice(msgspec.Struct, frozen=True):
+class StoredDevice(msgspec.Struct, frozen=True, omit_defaults=True):
     """The part of a `Device` that survives a restart."""
 
     name: str
     report: Report
     seen_at: float
     online: bool
+    failed_revisions: dict[str, list[int]] = {}
 
 
 @dataclass(slots=True)
@@ -40,6 +45,8 @@ class Device:
     report: Report
     seen_at: float
     online: bool
+    failed_revisions: dict[str, list[int]] = field(default_factory=dict)
+    """The last revisions that the device has failed, by deployment. A report only tells about the newest revision."""
     broker: int | None = None
     """The index of the broker that delivered the report, or None if the report was loaded from the store."""
     seen_s: float = -math.inf
@@ -67,12 +74,19 @@ class DeviceTable:
     _first_answers_due_s: float = math.inf
 
     def record(self, name: str, report: Report, broker: int, now_at: float, now_s: float) -> bool:
-        """Record a report, and return True if it says more than that the device is still there."""
+        """Record a report, and return True if it says more than that the device is still there.
+
+        Raise LimitError if the device is new and the table is full.
+        """
         device = self.by_name.get(name)
         is_news = device is None or not device.online or _summarize(device.report) != _summarize(report)
         if device is None:
+            if len(self.by_name) >= DEVICES_MAX:
+                advice = "retire unused ones with `edgewater devices remove`"
+                raise LimitError("the number of devices with deployments", len(self.by_name) + 1, DEVICES_MAX, advice)
             device = self.by_name[name] = Device(name, report, now_at, online=True)
-        device.report, device.broker, device.online = report, broker, True
+        device.report, device.broker, device.online = report, broker, not report.stopping
+        device.failed_revisions = _update_failures(device.failed_revisions, report)
         device.seen_at, device.seen_s, device.ask_at_s = now_at, now_s, now_s + self.offline_after_s / 2
         self._awaited.discard(name)
         (self.changed if is_news else self.seen).add(name)
@@ -118,6 +132,15 @@ class DeviceTable:
         return due
 
 
+def _update_failures(known: dict[str, list[int]], report: Report) -> dict[str, list[int]]:
+    failures = {}
+    for entry in report.deployments:
+        numbers = {*known.get(entry.name, ()), *([entry.revision] if entry.state == FAILED else [])}
+        if numbers:
+            failures[entry.name] = sorted(numbers)[-_FAILURES_KEPT:]
+    return failures
+
+
 def _summarize(report: Report) -> object:
     states = [(entry.name, entry.revision, entry.attempt, entry.state) for entry in report.deployments]
-    return report.platform, report.certificate, report.problem, report.state_id, states
+    return report.platform, report.certificate, report.problem, report.state_id, report.stopping, states

@@ -44,7 +44,9 @@ class Fleet:
         self.deployments = {name: Deployment(revisions) for name, revisions in by_name.items()}
         self.devices = DeviceTable(offline_after_s)
         for stored in store.load_devices():
-            self.devices.by_name[stored.name] = Device(stored.name, stored.report, stored.seen_at, stored.online)
+            self.devices.by_name[stored.name] = Device(
+                stored.name, stored.report, stored.seen_at, stored.online, stored.failed_revisions
+            )
         self.registry: Registry | None = None
         self.generation = 0
         """Counts the changes that may affect the plan of any device."""
@@ -70,9 +72,12 @@ class Fleet:
         """Return what the device must run now."""
         if (plan := self._plans.get(device.name)) is None:
             values = self.require_registry().get_values(device.name)
-            distrust = self.signer.check_recipient(device.name, device.report.certificate, self.get_now())
+            distrust = self._find_distrust(device)
             plan = self._plans[device.name] = plan_device(device, values, self.deployments, self.store.key, distrust)
         return plan
+
+    def _find_distrust(self, device: Device) -> str:
+        return self.signer.check_recipient(device.name, device.report.certificate, self.get_now())
 
     def discard_plan(self, device: str) -> None:
         self._plans.pop(device, None)
@@ -131,14 +136,25 @@ class Fleet:
                     self.commit(deployment.name, [replace(deployment.newest, rollout=rollout)])
 
     def list_progress(self, deployment: Deployment) -> dict[str, DeviceProgress]:
-        """Return the devices that the active rollout changes, each with its report about the revision."""
+        """Return the devices that the active rollout changes, each with its report about the revision.
+
+        A client without a valid certificate is left out, because it cannot try anything. If there are only such
+        clients, they stay in, so that the rollout pauses with the reason instead of completing untried.
+        """
         registry, rollout = self.require_registry(), deployment.newest.rollout
+        changed = {
+            name: device
+            for name, device in self.devices.by_name.items()
+            if is_changed_by_rollout(deployment, device, registry.get_values(name))
+        }
+        trusted = {name for name, device in changed.items() if not self._find_distrust(device)}
         return {
             name: DeviceProgress(
                 device.online, self.get_current_report(device, deployment.name) if rollout.includes(name) else None
             )
-            for name, device in self.devices.by_name.items()
-            if is_changed_by_rollout(deployment, device, registry.get_values(name))
+            for name, device in changed.items()
+            # The revision itself may be why a device that has started it has lost its certificate.
+            if name in trusted or not trusted or rollout.includes(name)
         }
 
     def get_current_report(self, device: Device, name: str) -> DeploymentReport | None:
@@ -162,7 +178,10 @@ class Fleet:
         table = self.devices
         if names := table.changed | table.seen if with_seen else set(table.changed):
             present = [table.by_name[name] for name in names if name in table.by_name]
-            stored = [StoredDevice(device.name, device.report, device.seen_at, device.online) for device in present]
+            stored = [
+                StoredDevice(device.name, device.report, device.seen_at, device.online, device.failed_revisions)
+                for device in present
+            ]
             self.store.save_devices(stored, names - table.by_name.keys())
             table.changed.clear()
             table.seen -= names

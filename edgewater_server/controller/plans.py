@@ -99,6 +99,11 @@ def _assign(deployment: Deployment, device: Device, values: Mapping[str, str]) -
     if revision is None or rule is None or (content := index.resolve(device.name, values)) is None:
         return None if report is None else Assignment(deployment.newest.number, None)
     trial = _choose_trial(deployment, revision, rule, report)
+    if trial is None and report is not None and report.current_revision > revision.number:
+        # The device has passed a revision that was rolled back. What it has failed before must be tried again.
+        for number in device.failed_revisions.get(deployment.name, ()):
+            if rule.revision <= number <= revision.number and _has_content(deployment, number, device, values, content):
+                trial = deployment.revisions[number].rollout.trial
     if report is None or report.state not in (FAILED, INCONCLUSIVE) or deployment.find_unknown_revision(report):
         return Assignment(revision.number, content, revision.rollout.attempt, trial)
     # A device tries again whenever the number or the attempt changes.
@@ -107,13 +112,20 @@ def _assign(deployment: Deployment, device: Device, values: Mapping[str, str]) -
         is_verdict_kept = report.state == FAILED
     elif revision is deployment.complete and rule.revision <= report.revision < revision.number:
         # Changes for other devices are no reason to try again.
-        tried = deployment.get_index(report.revision).resolve(device.name, values)
-        is_verdict_kept = tried is not None and tried.encode() == content.encode()
+        is_verdict_kept = _has_content(deployment, report.revision, device, values, content)
     else:
         is_verdict_kept = False
     if is_verdict_kept:
         return Assignment(report.revision, content, report.attempt, trial)
     return Assignment(revision.number, content, revision.rollout.attempt, trial)
+
+
+def _has_content(
+    deployment: Deployment, number: int, device: Device, values: Mapping[str, str], content: Content
+) -> bool:
+    """Return True if revision `number` is known, and gives the device this content."""
+    own = deployment.get_index(number).resolve(device.name, values) if number in deployment.revisions else None
+    return own is not None and own.encode() == content.encode()
 
 
 def _choose_trial(

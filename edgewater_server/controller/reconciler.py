@@ -13,7 +13,7 @@ import math
 import random
 from collections.abc import Callable
 
-from edgewater.errors import RejectError, RetryError, quote_value
+from edgewater.errors import LimitError, RejectError, RetryError, quote_value
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import ChunkRequest, DesiredDeployment, DesiredState, Report, ReportRequest
 
@@ -85,11 +85,16 @@ class Reconciler:
         fleet = self._fleet
         if fleet.has_left(name, report.certificate, fleet.get_now()):
             return
-        self._has_news |= fleet.devices.record(name, report, broker, fleet.get_now(), fleet.clock.monotonic_s())
+        try:
+            self._has_news |= fleet.devices.record(name, report, broker, fleet.get_now(), fleet.clock.monotonic_s())
+        except LimitError as error:
+            if self._is_due("full", _WARNING_S):
+                log.warning("ignored the report of %s: %s", name, error)
+            return
         fleet.discard_plan(name)
-        if all(entry.state != protocol.DOWNLOADING for entry in report.deployments):
+        if report.stopping or all(entry.state != protocol.DOWNLOADING for entry in report.deployments):
             self.downloads.finish(name)
-        if fleet.registry is not None:
+        if fleet.registry is not None and not report.stopping:
             self._send_state_if_behind(fleet.devices.by_name[name])
 
     def _send_state_if_behind(self, device: Device) -> None:

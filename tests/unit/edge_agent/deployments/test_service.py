@@ -211,3 +211,9 @@ def test_deployments_need_a_certificate_with_the_devices_name(world: World) -> N
         world.start(device="pump-8", deployments_identity=str(world.identity))
     world.service = world.start(device="pump-7", deployments_identity=str(world.identity))
     assert world.step().certificate == world.reports[0].certificate
+
+
+def test_stopping_agent_repeats_its_last_report_at_once_and_says_that_it_stops(world: World) -> None:
+    world.service.report_stop()
+    first, last = world.reports
+    assert (first.stopping, last) == (False, msgspec.structs.replace(first, stopping=True))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from edgewater.protocol.deployments import FAILED, TRIAL, ChunkRefusal, ChunkRequest, TrialOptions
 from edgewater_server.controller import changes
@@ -54,6 +55,24 @@ def test_device_does_not_return_from_a_rollback_to_a_revision_that_it_has_failed
     fleet.end_trial(device, FAILED)
     fleet.run()
     assert (device.reports[NAME].revision, device.reports[NAME].state) == (2, TRIAL)
+
+
+@pytest.mark.parametrize("has_changed_elsewhere", [False, True])
+def test_device_that_has_passed_a_rolled_back_revision_tries_what_it_had_failed(fleet, has_changed_elsewhere):
+    device = fail_second_revision_on_one_device(fleet)
+    if has_changed_elsewhere:
+        fleet.configure(to="north-2", values={"limit": 1}, now=True)
+    fleet.deploy("v3")
+    fleet.end_trial(fleet.list_on_trial()[0])
+    fleet.run()
+    fleet.end_trial(device)
+    fleet.run(5)
+    fleet.kill()
+    fleet.start()
+    fleet.run()
+    fleet.end_trial(fleet.list_on_trial()[0], FAILED)
+    fleet.run()
+    assert (set(fleet.get_sources().values()), fleet.list_on_trial()) == ({"v2"}, [device])
 
 
 @pytest.mark.parametrize("how", ["deploy", "rollback"])
@@ -109,6 +128,52 @@ def test_client_without_a_certificate_gets_neither_code_nor_configuration(fleet)
     fleet.send(sensor, ChunkRequest(build_release("v1")[0], 0, 100))
     fleet.run()
     assert (sensor.desired, type(sensor.received[-1])) == ({}, ChunkRefusal)
+
+
+def test_client_without_a_certificate_takes_no_part_in_the_stages(fleet):
+    switch_on(fleet, fleet.devices.setdefault("plug", ScriptedDevice("plug", "")))
+    fleet.deploy("v1", to="all")
+    fleet.finish_trials()
+    status = fleet.get_status()
+    assert (status.rollout.state, status.states) == ("complete", {"running": 3, "blocked": 1})
+    assert [stage.devices for stage in status.rollout.stages] == [1, 2]
+
+
+def test_rollout_pauses_with_the_reason_if_no_target_has_a_certificate(fleet):
+    switch_on(fleet, fleet.devices.setdefault("plug", ScriptedDevice("plug", "")))
+    fleet.deploy("v1", to="plug")
+    assert "plug cannot install it: the device is not trusted" in fleet.get_status().rollout.reason
+
+
+def test_canary_that_loses_its_certificate_is_not_replaced(fleet):
+    fleet.deploy("v1", to="all")
+    (canary,) = fleet.list_on_trial()
+    canary.certificate = ""
+    switch_on(fleet, canary)
+    assert (fleet.get_status().rollout.state, [*fleet.get_sources()]) == ("paused", [canary.name])
+
+
+def test_device_that_reports_its_stop_is_offline_at_once_until_it_reports_again(fleet):
+    stopped = [fleet.devices["north-1"], fleet.devices["south-1"]]
+    for device in stopped:
+        device.online = False
+        fleet.send(device, replace(device.build_report(), stopping=True))
+    fleet.deploy("v1", to="all")
+    assert fleet.get_status().states == {"trial": 1, "offline": 2}
+    fleet.finish_trials()
+    for device in stopped:
+        switch_on(fleet, device)
+    assert fleet.get_status().states == {"running": 1, "trial": 2}
+
+
+def test_new_device_is_refused_while_the_table_is_full(fleet, monkeypatch, caplog):
+    monkeypatch.setattr("edgewater_server.controller.devices.DEVICES_MAX", 4)
+    fleet.add("fourth")
+    fleet.add("fifth")
+    fleet.deploy("v1", to="all", now=True)
+    assert (fleet.get_status().states, "fifth" in fleet.get_sources()) == ({"running": 4}, False)
+    assert "ignored the report of fifth" in caplog.text
+    assert "edgewater devices remove" in caplog.text
 
 
 def test_restarted_controller_soon_shows_a_device_that_does_not_answer_as_offline(fleet):
