@@ -25,6 +25,7 @@ from edgewater.cli.login_folder import CONTROLLER_URL, get_login_folder
 from edgewater.errors import RejectError, RetryError, StopError, quote_value, redact_url
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.releases import check_deployment_name
 from edgewater.text.escaping import escape_text
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater.tls.handshake_errors import explain_tls_error
@@ -122,7 +123,7 @@ class ControllerClient:
 
     def list_targets(self, name: str, to: str | None = None) -> list[TargetDevice]:
         """Return the devices that match `to`, or by default the present targets of the deployment."""
-        query = "" if to is None else "?" + urlencode({"to": to})
+        query = "" if to is None else "?" + urlencode({"to": to}, errors="replace")
         return self._call("GET", _deployment_path(name, "/targets" + query), list[TargetDevice])
 
     def get_device(self, device: str) -> DeviceStatus:
@@ -180,7 +181,10 @@ class ControllerClient:
         return self._call("POST", _deployment_path(name, "/resume"), RolloutStatus, RolloutRequest(by=by, seen=seen))
 
     def _call(self, method: str, path: str, response_type: type[_Response], request: object = None) -> _Response:
-        body = b"" if request is None else msgspec.json.encode(request)
+        try:
+            body = b"" if request is None else msgspec.json.encode(request)
+        except UnicodeEncodeError:
+            raise RejectError("a key or a target is not UTF-8 text; check the terminal's encoding") from None
         return self._decode(self._request(method, path, body, len(body)), response_type)
 
     def _decode(self, body: bytes, response_type: type[_Response]) -> _Response:
@@ -219,7 +223,8 @@ class ControllerClient:
 
 
 def _deployment_path(name: str, rest: str = "") -> str:
-    return f"/deployments/{quote(name, safe='')}{rest}"
+    # The server decodes the path before it routes, so even a quoted slash would lead to another route.
+    return f"/deployments/{check_deployment_name(name)}{rest}"
 
 
 def _explain(error: Exception) -> str:

@@ -12,6 +12,7 @@ from typing import Any
 from edgewater.errors import RejectError, RetryError, quote_value, redact_url
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.names import check_device
+from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater_server.gateway.client import create_connection
 
 __all__ = ["fetch_device_log"]
@@ -21,7 +22,7 @@ _LINE_ID = re.compile(r"[A-Za-z0-9_.:-]{0,100}")
 
 
 def fetch_device_log(gateway: str, identity: Path, device: str, after: str) -> Any:
-    """Return the lines that follow the line `after`. Raise RetryError with the gateway's reason if that fails."""
+    """Return the lines that follow the line `after`. Raise RetryError or RejectError with the gateway's reason."""
     if not gateway:
         raise RejectError("this controller knows no gateway, so it cannot fetch logs; start it with --gateway URL")
     if not _LINE_ID.fullmatch(after):
@@ -33,7 +34,13 @@ def fetch_device_log(gateway: str, identity: Path, device: str, after: str) -> A
             with connection.getresponse() as response:
                 document = json.load(response)
         if response.status != http.HTTPStatus.OK:
-            raise RetryError(str(document["error"]))
+            reason = str(document["error"])
+            if response.status == http.HTTPStatus.FORBIDDEN and CONTROLLER_SERVICE in reason:
+                raise RejectError(
+                    f'{reason}; add a [[calls]] rule with function = "@logs" and callers = "{CONTROLLER_SERVICE}" '
+                    "to the gateway's settings file"
+                )
+            raise RetryError(reason)
         return document["log"]
-    except (OSError, KeyError, TypeError, http.client.HTTPException, *DECODE_ERRORS) as error:
+    except (OSError, KeyError, TypeError, http.client.HTTPException, json.JSONDecodeError, *DECODE_ERRORS) as error:
         raise RetryError(f"the controller's request to the gateway {redact_url(gateway)} failed: {error}") from None

@@ -147,6 +147,18 @@ def test_invalid_requests_and_web_pages_are_refused(fleet):
     assert fleet.state.deployments == {}
 
 
+def test_client_explains_a_path_in_place_of_a_name_and_text_that_is_not_utf_8(fleet):
+    def act(url: str) -> None:
+        client = connect(fleet, url, "user:anna")
+        with pytest.raises(RejectError, match="deployment name 'new/boiler' is not allowed"):
+            client.get_deployment("new/boiler")
+        with pytest.raises(RejectError, match="not UTF-8"):
+            client.configure(NAME, ConfigRequest(secrets={"s\udcfcd": "x"}))
+        assert client.list_targets(NAME, "site=s\udcfcd") == []
+
+    serve(fleet, act)
+
+
 def test_client_sends_nothing_to_another_service_of_the_same_host(fleet):
     def act(url: str) -> None:
         with pytest.raises(StopError, match="is 'service:mqtt', not the controller"):
