@@ -99,6 +99,7 @@ def _run(arguments: argparse.Namespace) -> int:
                 Path(folder),
                 previous=manifests[in_use[-1]] if in_use and not arguments.upgrade else None,
                 find_links=arguments.find_links,
+                on_fetch=lambda platform: print(escape_text(f"fetching the wheels for {platform}"), file=sys.stderr),
             )
         except NoPlatformError as error:
             if any(device.accepts for device in devices):

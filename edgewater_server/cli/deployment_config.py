@@ -12,6 +12,7 @@ import sys
 from typing import Any
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.text.escaping import escape_text
 
 from .controller_options import (
     TARGETS_HELP,
@@ -145,6 +146,8 @@ def _change(arguments: argparse.Namespace, **fields: Any) -> int:
     result = client.configure(
         arguments.name, ConfigRequest(to=arguments.to, **fields, **get_rollout_options(arguments))
     )
+    for warning in result.warnings:
+        print(f"edgewater: warning: {escape_text(warning)}", file=sys.stderr)
     return report_change(client, arguments.name, result, dry_run=arguments.dry_run)
 
 

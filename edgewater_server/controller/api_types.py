@@ -120,6 +120,8 @@ class ChangeResult(Struct, frozen=True, kw_only=True):
     revision: int
     changed: bool
     devices: list[TargetDevice]
+    warnings: list[str] = []
+    """Signs that a name in the request is misspelt."""
 
 
 class Counters(Struct, frozen=True):

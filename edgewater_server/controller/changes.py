@@ -7,6 +7,7 @@ that is rolling out and supersedes it, so that a broken rollout never blocks its
 from __future__ import annotations
 
 import copy
+import difflib
 from typing import Any
 
 import msgspec
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.deployments import CONFIG_BYTES_MAX, DEPLOYMENTS_MAX, FAILED, INCONCLUSIVE, TrialOptions
-from edgewater.protocol.releases import Blob, check_deployment_name, release_version
+from edgewater.protocol.releases import Blob, check_deployment_name, decode_manifest, release_version
 
 from .api_types import Change, ChangeResult, ConfigRequest, DeployRequest, RemoveRequest, RollbackRequest
 from .files import check_digest
@@ -67,7 +68,33 @@ def configure(fleet: Fleet, name: str, user: str, request: ConfigRequest) -> Cha
     if not parts:
         raise RejectError("the request has no value to set or unset")
     revision = _draft(fleet, name, user, f"{', '.join(parts)} for {to}", spec, request)
-    return _revise(fleet, revision, to, dry_run=request.dry_run, among=spec)
+    warnings = _find_misspellings(fleet, name, spec, request)
+    return replace(_revise(fleet, revision, to, dry_run=request.dry_run, among=spec), warnings=warnings)
+
+
+def _find_misspellings(fleet: Fleet, name: str, spec: Spec, request: ConfigRequest) -> list[str]:
+    """Return warnings. These are no errors, because values may be set before the code that reads them is deployed."""
+    if not spec.releases and (request.values or request.secrets):
+        deployed = sorted(other for other, deployment in fleet.deployments.items() if deployment.head_spec.releases)
+        text = f"there is no deployment {quote_value(name)} yet, so this has no effect until {name}.py is deployed"
+        return [text + _suggest(name, deployed, "there are")]
+    try:
+        manifests = [decode_manifest(fleet.store.files.read_manifest(release.digest)) for release in spec.releases]
+    except RejectError as error:
+        return [str(error)]
+    # Secrets usually have no default, so their keys are not checked.
+    known = sorted({key for manifest in manifests for key in manifest.config})
+    return [
+        f"{quote_value(key)} is not in the `config` of the header of {name}.py{_suggest(key, known, 'it has')}"
+        for key in request.values
+        if known and key not in known
+    ]
+
+
+def _suggest(name: str, candidates: list[str], otherwise: str) -> str:
+    if matches := difflib.get_close_matches(name.lower(), candidates, n=1):
+        return f"; did you mean {matches[0]}?"
+    return f"; {otherwise} {', '.join(candidates[:20])}" if candidates else ""
 
 
 def remove(fleet: Fleet, name: str, user: str, request: RemoveRequest) -> ChangeResult:

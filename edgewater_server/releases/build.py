@@ -13,7 +13,7 @@ import re
 import sys
 import warnings
 import zipfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -115,11 +115,13 @@ def build_release(
     *,
     previous: Manifest | None = None,
     find_links: Sequence[str] = (),
+    on_fetch: Callable[[Platform], None] = lambda _: None,
 ) -> Release:
     """Build the release for `platforms`, downloading wheels into the empty `folder`.
 
-    Without `previous`, the newest versions of all packages are chosen. Raise RejectError if a wheel is missing or a
-    limit is exceeded, and StopError if the package index cannot be used.
+    Without `previous`, the newest versions of all packages are chosen. `on_fetch` is called before each platform's
+    wheels are fetched, which can take minutes. Raise RejectError if a wheel is missing or a limit is exceeded, and
+    StopError if the package index cannot be used.
     """
     platforms = merge_platforms(platforms)
     contents: dict[str, bytes | Path] = {}
@@ -142,6 +144,7 @@ def build_release(
             from .resolver import WheelResolver
 
             pins = list_pins(_find_wheels_to_keep(previous, platform)) if previous else []
+            on_fetch(platform)
             paths = WheelResolver(folder, find_links).fetch_wheels(requirements, platform, pins)
             _check_unpacked_size(files, paths, platform)
             builds.append(Build(platform, tuple(_add_file(contents, path.name, path) for path in paths)))

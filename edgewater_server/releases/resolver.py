@@ -11,7 +11,6 @@ from __future__ import annotations
 import ast
 import functools
 import importlib.util
-import logging
 import os
 import re
 import subprocess
@@ -33,8 +32,6 @@ _PIN = re.compile(r"^[A-Za-z0-9._-]+==[^\s;]+", re.MULTILINE)
 _UV_VARIABLES_KEPT = ("UV_CACHE_DIR", "UV_HTTP_TIMEOUT", "UV_NATIVE_TLS", "UV_OFFLINE", "UV_SYSTEM_CERTS")
 """uv's other settings could make it choose versions that pip's indexes lack."""
 
-log = logging.getLogger("edgewater.deploy")
-
 
 class WheelResolver:
     """Downloads wheels into `folder`, from pip's indexes and from the folders or pages in `find_links`."""
@@ -53,7 +50,6 @@ class WheelResolver:
         """
         folder = self._folder / f"{platform.machine}-{platform.python}-{platform.libc}"
         folder.mkdir()
-        log.info("fetching the wheels for %s", platform)
         if resolved := self._resolve(requirements, platform, pins, folder):
             self._download(resolved, platform, folder)
         return sorted(folder.glob("*.whl"))

@@ -66,6 +66,7 @@ class FakeController:
         self.files: dict = {}
         self.requests: list = []
         self.changed = True
+        self.warnings: list[str] = []
 
     def get_deployment(self, name):
         status = self.statuses.pop(0) if self.statuses[1:] else self.statuses[0]
@@ -94,7 +95,7 @@ class FakeController:
 
     def configure(self, name, request):
         self.requests.append(request)
-        return ChangeResult(revision=4, changed=self.changed, devices=self.devices)
+        return ChangeResult(revision=4, changed=self.changed, devices=self.devices, warnings=self.warnings)
 
     def roll_back(self, name, revision):
         return replace(self.configure(name, revision), devices=[])
@@ -233,7 +234,8 @@ def test_pins_are_those_of_the_targeted_devices_until_an_upgrade(run, controller
     versions = iter(["1.0", "2.0"])
     monkeypatch.setattr(WheelResolver, "fetch_wheels", lambda *_: [build_wheel(tmp_path, "probe", next(versions))])
     Path("boiler.py").write_text('# /// script\n# dependencies = ["probe"]\n# ///\n')
-    assert "built for aarch64/3.11: probe 1.0" in run("deploy boiler.py --to all")
+    lines = run("deploy boiler.py --to all").splitlines()
+    assert {"fetching the wheels for aarch64/3.11", "built for aarch64/3.11: probe 1.0"} <= set(lines)
     assert "probe 2.0" in run("deploy boiler.py --to pump-19 --upgrade")
     controller.devices = [replace(controller.devices[0], release=controller.targets[0].release)]
     assert "probe 1.0" in run("deploy boiler.py --to pump-7")
@@ -282,6 +284,11 @@ def test_config_values_are_json_or_else_text(run, controller: FakeController) ->
     assert "is not KEY=VALUE" in run("config set boiler limit", status=1)
     assert "is not KEY=VALUE in UTF-8" in run("config set boiler a=\udcff", status=1)
     assert run("config list boiler").split() == ["KEY", "TO", "VALUE", "limit", "all", '"85"']
+
+
+def test_warnings_about_a_change_are_printed(run, controller: FakeController) -> None:
+    controller.warnings = [HOSTILE]
+    assert r"edgewater: warning: KeyError\x1b[2J" in run("config set boiler limt=85")
 
 
 def test_secret_comes_from_standard_input_and_is_never_printed(run, controller: FakeController) -> None:

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol.deployments import CONFIG_BYTES_MAX, DEPLOYMENTS_MAX, FAILED
+from edgewater.protocol.releases import decode_manifest, describe_blob, encode_manifest
 from edgewater_server.controller import changes, views
-from edgewater_server.controller.api_types import ChangeResult, DeployRequest, RemoveRequest, RollbackRequest
+from edgewater_server.controller.api_types import (
+    ChangeResult,
+    ConfigRequest,
+    DeployRequest,
+    RemoveRequest,
+    RollbackRequest,
+)
 from edgewater_server.controller.revisions import SPECS_KEPT
-from tests.kit.controlled_fleet import NAME, ControlledFleet, build_release
+from tests.kit.controlled_fleet import NAME, ControlledFleet, build_release, upload
 
 
 def roll_back(fleet: ControlledFleet, **options) -> ChangeResult:
@@ -185,3 +193,24 @@ def test_change_without_stages_cannot_take_untried_configuration_to_all_devices(
         fleet.deploy("v2", now=True)
     remove(fleet, "all")
     assert fleet.get_sources() == {}
+
+
+def test_key_that_the_header_lacks_gets_a_warning_unless_the_header_has_no_configuration(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    assert fleet.configure(values={"anything": 1}, now=True).warnings == []
+    plain = decode_manifest(fleet.state.store.files.read_manifest(fleet.upload("v1")))
+    manifest = encode_manifest(replace(plain, config={"limit": 90, "unit": "C"}))
+    upload(fleet.state.store.files, digest := describe_blob(manifest).digest, manifest)
+    changes.deploy(fleet.state, NAME, "ben", DeployRequest(release=digest, now=True))
+    assert fleet.configure(values={"limt": 85, "unit": "F", "x": 1}, secrets={"api_key": "s"}).warnings == [
+        "'limt' is not in the `config` of the header of boiler.py; did you mean limit?",
+        "'x' is not in the `config` of the header of boiler.py; it has limit, unit",
+    ]
+
+
+def test_values_and_secrets_for_a_name_without_code_get_a_warning_each_time(fleet):
+    fleet.deploy("v1", to="all", now=True)
+    for request in (ConfigRequest(values={"limit": 85}), ConfigRequest(secrets={"api_key": "s"})):
+        assert changes.configure(fleet.state, "boilr", "ben", request).warnings == [
+            "there is no deployment 'boilr' yet, so this has no effect until boilr.py is deployed; did you mean boiler?"
+        ]
