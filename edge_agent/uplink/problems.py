@@ -17,10 +17,11 @@ class ProblemTracker:
     latest: str = ""
     _errors: dict[str, str] = field(default_factory=dict)
 
-    def record(self, activity: str, error: str) -> None:
-        """Keep `error` until the activity succeeds, and log it if it is new."""
+    def record(self, activity: str, error: str, *, quiet: bool = False) -> None:
+        """Keep `error` until the activity succeeds, and log it if it is new, unless `quiet` is set."""
         if error != self._errors.get(activity):
-            log.warning("%s", error)
+            if not quiet:
+                log.warning("%s", error)
             self._errors.pop(activity, None)
             self._errors[activity] = self.latest = error
 

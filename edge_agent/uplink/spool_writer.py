@@ -7,6 +7,7 @@ block. Batches that do not fit into a full spool are retried.
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -26,6 +27,9 @@ __all__ = ["AcknowledgeBatch", "SpoolWriter", "SubmittedBatch"]
 EARLY_COMMIT_BATCHES = UNACKED_BATCHES_MAX - 2
 """More than a function flushes per second by default, but few enough that it can keep working during the sync."""
 _RETRY_S = 0.25
+_WARNING_INTERVAL_S = 60.0
+
+log = logging.getLogger("edgewater.agent")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +68,8 @@ class SpoolWriter:
         """The number of batches that have been accepted or permanently rejected."""
         self._retry_at_s = 0.0
         self._commit_at_s = 0.0
+        self._warning = ""
+        self._warn_at_s = 0.0
 
     @property
     def due_at_s(self) -> float | None:
@@ -122,4 +128,10 @@ class SpoolWriter:
     def _retry_later(self, batches: list[SubmittedBatch], error: RetryError, now_s: float) -> None:
         self.pending += batches
         self._retry_at_s = now_s + _RETRY_S
-        self._problems.record("append", str(error))
+        if "append" not in self._problems:
+            self._warning = ""
+        # The error has the spool's size, so it changes with every small batch that still fits.
+        if str(error) != self._warning and now_s >= self._warn_at_s:
+            log.warning("%s", error)
+            self._warning, self._warn_at_s = str(error), now_s + _WARNING_INTERVAL_S
+        self._problems.record("append", str(error), quiet=True)

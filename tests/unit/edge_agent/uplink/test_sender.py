@@ -170,6 +170,21 @@ class TestSender:
         assert [token for token, _ in bench.answers] == [0, 1, 2, 3]
         bench.spool.close()
 
+    def test_full_spool_warns_once_a_minute_while_small_batches_still_fit(
+        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        bench = Bench(tmp_path, SpoolSettings(compress=False, bytes_max=40_000))
+        bench.sender.run_once([SubmittedBatch(number, batch(pad=25_000)) for number in range(2)])
+        for _ in range(10):
+            bench.clock.advance(1)
+            bench.sender.run_once([SubmittedBatch("small", replace(batch(), function="other"))])
+        assert (len(bench.answers), caplog.text.count("has no room")) == (11, 1)
+        for _ in range(3):
+            bench.clock.advance(60)
+            bench.sender.run_once([])
+        assert caplog.text.count("has no room") == 2
+        bench.spool.close()
+
     def test_old_connection_keeps_sending_until_the_new_certificate_is_accepted(self, bench: Bench) -> None:
         old = bench.connected()
         bench.sender.request_reconnect()
