@@ -12,7 +12,7 @@ ends the drain. On SIGUSR1, changed function files are reloaded while the functi
 
 The syntax of each function file is checked before anything starts. If no source can be loaded, the agent exits, because
 the user must fix it. If some sources load, they run and the others are retried. An agent that accepts
-deployments (see `edge_agent/deployments/service.py`) keeps running even if nothing loads.
+deployments (see `edge_agent/deployments/service.py`) keeps running even if nothing compiles or loads.
 
 Guarantees: see `edge_agent/spool/spool.py` and `edge_agent/uplink/send_window.py`. Messages are delivered to functions
 at most once (see `edge_agent/functions/supervisor.py`). The agent can be killed at any time and resumes from its spool.
@@ -79,27 +79,36 @@ _STATUS_INTERVAL_S = 0.5
 log = logging.getLogger("edgewater.agent")
 
 
-def resolve_sources(files: Sequence[str], builtins: str, *, default_to_host: bool = True) -> list[FunctionSource]:
+def resolve_sources(files: Sequence[str], builtins: str, *, accepts_deployments: bool = False) -> list[FunctionSource]:
     """Return the sources to run: the files in order, then the built-in functions. The default is `host`.
 
     Raise SettingsError for an unknown built-in function, and StopError for a file that is unreadable or does not
-    compile.
+    compile. With `accepts_deployments` there is no default, and such a file is a source that fails to load.
     """
     names = [name.strip() for name in builtins.split(",") if name.strip()]
     for name in names:
         if name not in BUILTINS:
             raise SettingsError(f"there is no built-in function {name}; known: {', '.join(BUILTINS)}")
     for file in files:
-        check_syntax(Path(file))
-    if default_to_host and not files and not names:
+        try:
+            check_syntax(Path(file))
+        except StopError as error:
+            if not accepts_deployments:
+                raise
+            log.warning("%s", error)
+    if not (accepts_deployments or files or names):
         names = [BUILTINS[0]]
     return [FunctionSource(str(Path(file).resolve())) for file in files] + [
         FunctionSource(name, builtin=True) for name in names
     ]
 
 
-def _hash_source(source: FunctionSource) -> int:
-    return hash(locate(Path(source.path)).read_bytes())
+def _hash_source(source: FunctionSource) -> int | None:
+    """Return a hash of the file's content, or None if it cannot be read, which `check_syntax` reports."""
+    try:
+        return hash(locate(Path(source.path)).read_bytes())
+    except OSError:
+        return None
 
 
 class Agent:
@@ -113,7 +122,7 @@ class Agent:
         self._stream_names = StreamNameChecker(self.device, self._priorities)
         self._clock = SystemClock()
         self._connect = AgentConnectionFactory(settings, self.device)
-        sources = resolve_sources(files, settings.functions, default_to_host=not settings.accept_deployments)
+        sources = resolve_sources(files, settings.functions, accepts_deployments=settings.accept_deployments)
         rng = random.SystemRandom()
         self._identity = CertificateRenewer(Path(settings.identity), self._clock, rng) if settings.identity else None
         endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")

@@ -47,7 +47,8 @@ def _run_agent(arguments: argparse.Namespace) -> int:
         from edge_agent.enrollment.join import resolve_join_setting
         from edge_agent.functions.loader import check_syntax
 
-        for file in arguments.files:
-            check_syntax(Path(file))
+        if not settings.accept_deployments:
+            for file in arguments.files:
+                check_syntax(Path(file))
         settings = resolve_join_setting(settings)
     return Agent(settings, arguments.files).run()

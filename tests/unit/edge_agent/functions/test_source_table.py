@@ -111,6 +111,13 @@ class TestSwitching:
         assert (device.values, device.status("file_0")) == ([1, 2, 3], None)
         assert device.state("neighbour")["pid"] == neighbour_pid
 
+    def test_deployment_repairs_a_local_file_that_does_not_compile(self, device: DeployedDevice) -> None:
+        device.accept("def f(:\n")
+        device.wait(lambda: "SyntaxError" in device.supervisor.problem)
+        device.deploy(ONCE.format(2), "file_0")
+        device.wait(lambda: device.values == [2])
+        assert device.supervisor.fatal_load_error == device.supervisor.problem == ""
+
     def test_local_file_that_is_hidden_from_the_start_never_runs(self, device: DeployedDevice) -> None:
         device.accept(ONCE.format(1))
         device.deploy(ONCE.format(2), "file_0")
