@@ -7,8 +7,9 @@
 The launcher runs every `functions/*.py`, so included modules must not be there. Python finds them and the packages
 because a function file's own folder is on `sys.path`.
 
-Guarantees: the installed files change only after all new ones are complete, and those with a header have loaded. For a
-file without a header, a failed check is only a warning: earlier releases installed it, and it may load in the service.
+Guarantees: the installed files change only after all new ones are complete, and those with `[tool.edgewater]` have
+loaded. For any other file, an invalid header, a missing package or a failed check is only a warning: earlier releases
+installed it, and it may load in the service. After a power cut, the launcher finds the old or the new file.
 
 Limits: a file has LOAD_TIMEOUT_S to load. The check runs as the agent's user, but outside its systemd unit.
 """
@@ -16,6 +17,7 @@ Limits: a file has LOAD_TIMEOUT_S to load. The check runs as the agent's user, b
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -30,13 +32,14 @@ from edgewater.scripts.includes import check_local_imports, expand_includes
 from edgewater.system.durable_folders import make_folder, sync_folder
 
 from .function_packages import install_packages
-from .launch import FOLDER_SUFFIX
+from .launch import FOLDER_SUFFIX, REPLACED_PREFIX
 from .steps import FileOwner
 
 __all__ = ["FunctionFile", "activate_functions", "check_functions_load", "read_function_files", "stage_functions"]
 
 LOAD_TIMEOUT_S = 120.0
 _STAGING = ".new"
+_OWN_TABLE = re.compile(rb"^#\s*\[tool\.edgewater\b", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +49,8 @@ class FunctionFile:
     path: Path
     header: ScriptHeader
     included: Mapping[str, Path]
+    must_pass_checks: bool
+    """True if the header has `[tool.edgewater]`. Any other header may have been written for uv."""
 
     @property
     def folder_name(self) -> str:
@@ -53,16 +58,13 @@ class FunctionFile:
 
     @property
     def needs_folder(self) -> bool:
-        return bool(self.included or self.header.dependencies)
+        """True if it always gets a folder. Any other file gets one only if pip installs something for it."""
+        return self.must_pass_checks and bool(self.included or self.header.dependencies)
 
-    @property
-    def must_pass_checks(self) -> bool:
-        return self.needs_folder or bool(self.header.config)
-
-    @property
-    def relative_path(self) -> Path:
-        """Where the file's contents are, relative to the folder of functions."""
-        return Path(self.folder_name if self.needs_folder else "", self.path.name)
+    def locate_staged(self, staging: Path) -> Path:
+        """Return where the file's contents are in `staging`."""
+        folder = staging / self.folder_name
+        return (folder if folder.is_dir() else staging) / self.path.name
 
 
 def read_function_files(paths: Sequence[Path], functions: Path, *, check_imports: bool) -> list[FunctionFile]:
@@ -70,10 +72,17 @@ def read_function_files(paths: Sequence[Path], functions: Path, *, check_imports
     files = []
     for path in {path.name: path for path in paths}.values():
         check_syntax(path)
-        header = read_header(path)
+        has_own_table = _OWN_TABLE.search(path.read_bytes()) is not None
+        try:
+            header = read_header(path)
+        except RejectError as error:
+            if has_own_table:
+                raise
+            header = ScriptHeader(warning=f"{error}; the header is ignored")
         if header.warning:
             print(f"warning: {header.warning}", file=sys.stderr)
-        files.append(FunctionFile(path, header, expand_includes(path, header.include)))
+        must_pass_checks = has_own_table or bool(header.include or header.config)
+        files.append(FunctionFile(path, header, expand_includes(path, header.include), must_pass_checks))
     if check_imports:
         _check_imports(files, functions)
     return files
@@ -100,13 +109,34 @@ def stage_functions(files: Sequence[FunctionFile], functions: Path, python: Path
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir()
     for file in files:
-        folder = (staging / file.relative_path).parent
-        folder.mkdir(exist_ok=True)
-        install_packages(file.header, file.path, folder, python)
+        _stage_packages(file, functions, python)
+        folder = file.locate_staged(staging).parent
         for name, source in {**file.included, file.path.name: file.path}.items():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(source, folder / name)
             (folder / name).chmod(0o755 if name in file.included and os.access(source, os.X_OK) else 0o644)
+
+
+def _stage_packages(file: FunctionFile, functions: Path, python: Path) -> None:
+    """Install the file's packages into its staged folder, which remains only if the file needs it."""
+    folder = functions / _STAGING / file.folder_name
+    folder.mkdir(exist_ok=True)
+    try:
+        install_packages(file.header, file.path, folder, python, prefer_system=not file.must_pass_checks)
+    except StopError as error:
+        # A file that has got its packages before must not lose them.
+        if file.must_pass_checks or _links_into_folder(file, functions):
+            raise
+        print(f"warning: {error}", file=sys.stderr)
+        shutil.rmtree(folder)
+        return
+    if not (file.needs_folder or any(folder.iterdir())):
+        folder.rmdir()
+
+
+def _links_into_folder(file: FunctionFile, functions: Path) -> bool:
+    link = functions / file.path.name
+    return link.is_symlink() and link.readlink() == Path(file.folder_name, file.path.name)
 
 
 def check_functions_load(
@@ -114,13 +144,13 @@ def check_functions_load(
 ) -> list[str]:
     """Load each staged file with `python`, and return the failures. `config` is `function_config`.
 
-    Raise StopError if a file with a header fails.
+    Raise StopError if a file with `[tool.edgewater]` fails.
     """
     failures = []
     for file in files:
-        staged = functions / _STAGING / file.relative_path
+        staged = file.locate_staged(functions / _STAGING)
         command: list[str | Path] = [python, "-I", "-B", "-m", f"{__package__}.load_check", staged]
-        if not file.needs_folder:
+        if staged.parent.name == _STAGING:
             command.append(functions)
         try:
             result = subprocess.run(
@@ -156,19 +186,22 @@ def activate_functions(files: Sequence[FunctionFile], functions: Path) -> None:
     staging = functions / _STAGING
     os.sync()
     for file in files:
-        folder, replaced = functions / file.folder_name, staging / f"{file.folder_name}.old"
-        link = functions / file.path.name
-        had_folder = link.is_symlink() and link.readlink() == Path(file.folder_name, file.path.name)
-        if file.needs_folder:
+        folder, replaced = functions / file.folder_name, functions / (REPLACED_PREFIX + file.folder_name)
+        had_folder, has_folder = _links_into_folder(file, functions), (staging / file.folder_name).is_dir()
+        if folder.exists() and replaced.exists():
+            shutil.rmtree(replaced)
+        if has_folder:
             if folder.exists():
                 # The user may have made a folder of that name, which must not be deleted.
                 if not (folder / file.path.name).is_file():
                     raise StopError(f"{folder} is needed for the files of {file.path.name}; move it elsewhere")
-                folder.rename(replaced)
+                folder.rename(replaced)  # The launcher uses this one until the next rename.
             (staging / file.folder_name).rename(folder)
-            (staging / file.path.name).symlink_to(file.relative_path)
-        (staging / file.path.name).replace(link)
-        if had_folder and not file.needs_folder and folder.exists():
+            (staging / file.path.name).symlink_to(Path(file.folder_name, file.path.name))
+        (staging / file.path.name).replace(functions / file.path.name)
+        if had_folder and not has_folder and folder.exists():
             folder.rename(replaced)
-    sync_folder(functions)
+        sync_folder(functions)
+        if replaced.exists():
+            shutil.rmtree(replaced)
     shutil.rmtree(staging)

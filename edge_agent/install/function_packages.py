@@ -25,8 +25,11 @@ _PYTHON_MIN = re.compile(r">=\s*(\d+)\.(\d+)")
 _LIST_PACKAGES = "from importlib import metadata; print(*(each.metadata['Name'] for each in metadata.distributions()))"
 
 
-def install_packages(header: ScriptHeader, script: Path, folder: Path, python: Path) -> None:
-    """Install into `folder` the dependencies of `script` that `python` lacks. Raise StopError if that fails."""
+def install_packages(header: ScriptHeader, script: Path, folder: Path, python: Path, *, prefer_system: bool) -> None:
+    """Install into `folder` the dependencies of `script` that `python` lacks. Raise StopError if that fails.
+
+    With `prefer_system`, nothing is installed if the system has all of them, in whatever versions.
+    """
     minimum = _PYTHON_MIN.search(header.requires_python)
     if minimum and tuple(map(int, minimum.groups())) > sys.version_info[:2]:
         raise StopError(f"{script} requires Python {header.requires_python}, and the agent runs {THIS_PYTHON}")
@@ -36,6 +39,9 @@ def install_packages(header: ScriptHeader, script: Path, folder: Path, python: P
     present = set(map(_package_name, run_system_command(python, "-I", "-c", _LIST_PACKAGES).split()))
     wanted = [text for text in requirements if not (_NAME.fullmatch(text) and _package_name(text) in present)]
     if not wanted:
+        return
+    if prefer_system and present.issuperset(map(_package_name, wanted)):
+        print(f"  {script} has no [tool.edgewater], so the system's versions are used for {', '.join(wanted)}")
         return
     if pip_python := next(filter(_has_pip, (Path(sys.executable), python)), None):
         _run_pip(pip_python, wanted, script, folder)

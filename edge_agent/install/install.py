@@ -41,6 +41,7 @@ from .steps import (
     write_file,
 )
 from .systemd_unit import render_unit
+from .uninstall import delete_deployments
 
 __all__ = [
     "InstallOptions",
@@ -203,6 +204,11 @@ def install_steps(options: InstallOptions, layout: InstallLayout, program: Progr
     yield InstallAction(
         f"write the unit, {at(layout.unit)}, and enable it at boot", lambda: _write_unit(options, layout)
     )
+    if options.accept_deployments is False:
+        yield InstallAction(
+            f"delete the deployed releases and secrets in {at(options.spool)}",
+            lambda: _delete_deployments(options, layout),
+        )
     if options.start and layout.root is None and is_systemd_running():
         yield restart_step(layout)
 
@@ -239,6 +245,14 @@ def _deployments_step(marker: Path, *, accept: bool) -> InstallAction:
         return InstallAction(f"accept no deployments, and stop running deployed functions: remove {marker}", remove)
     text = "While this file exists, the agent runs the functions that `edgewater deploy` sends to it.\n"
     return InstallAction(f"accept deployments: create {marker}", lambda: write_file(marker, text, 0o644))
+
+
+def _delete_deployments(options: InstallOptions, layout: InstallLayout) -> None:
+    try:
+        delete_deployments(layout, layout.resolve(options.spool), may_stop=options.start)
+    except (StopError, OSError) as error:
+        # The next step must still restart the agent.
+        print(f"warning: the releases and secrets are not deleted: {error}; then run this command again")
 
 
 def restart_step(layout: InstallLayout) -> InstallAction:

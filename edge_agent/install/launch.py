@@ -36,6 +36,7 @@ from typing import Any
 __all__ = [
     "ACCEPT_DEPLOYMENTS",
     "FOLDER_SUFFIX",
+    "REPLACED_PREFIX",
     "TRIAL",
     "TRIES_MAX",
     "VERDICT",
@@ -55,6 +56,8 @@ TRIAL, VERDICT, CURRENT = "trial.json", "verdict.json", "current"
 ACCEPT_DEPLOYMENTS = "accept-deployments"
 FOLDER_SUFFIX = ".d"
 """`boiler.py` links into the folder `boiler.d` if it has included files or packages."""
+REPLACED_PREFIX = ".old-"
+"""While `boiler.d` is being replaced, the previous folder is `.old-boiler.d`."""
 _POLL_S = 0.25
 _BYTES_MAX = 64 * 1024
 _TERMINATE_TIMEOUT_S = 10.0
@@ -246,7 +249,10 @@ def agent_command(program: Path, run_dir: Path, settings: Path, functions: Path)
 def _follow_own_link(path: Path) -> Path:
     """Return the file in its own folder, so that it finds its included files beside `__file__`."""
     target = Path(path.stem + FOLDER_SUFFIX, path.name)
-    return path.parent / target if path.is_symlink() and path.readlink() == target else path
+    if not (path.is_symlink() and path.readlink() == target):
+        return path
+    replaced = path.parent / f"{REPLACED_PREFIX}{target}"
+    return replaced if not path.exists() and replaced.exists() else path.parent / target
 
 
 def main(arguments: list[str]) -> None:

@@ -18,12 +18,21 @@ from edge_agent.spool.inspection import read_spool
 from edge_agent.spool_file import FILE_NAME, LOCK_NAME
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.loading import load_settings
+from edgewater.system.durable_folders import sync_folder
 from edgewater.text.plurals import count_of
 
 from .paths import USER, InstallLayout
 from .steps import InstallAction, is_systemd_running, look_up_user, run_system_command
 
-__all__ = ["confirm_discard", "count_unsent", "find_spool_folder", "removal_steps", "restart_agent", "stop_agent"]
+__all__ = [
+    "confirm_discard",
+    "count_unsent",
+    "delete_deployments",
+    "find_spool_folder",
+    "removal_steps",
+    "restart_agent",
+    "stop_agent",
+]
 
 
 def find_spool_folder(layout: InstallLayout) -> Path:
@@ -44,6 +53,10 @@ def stop_agent(layout: InstallLayout, spool: Path) -> None:
     """Stop the agent's service. Raise StopError if some other process still has the spool open."""
     if _is_managed_by_systemd(layout):
         run_system_command(*layout.systemctl.split(), "stop", layout.unit.name)
+    _check_spool_is_unused(spool)
+
+
+def _check_spool_is_unused(spool: Path) -> None:
     if not (spool / LOCK_NAME).exists():
         return
     descriptor = os.open(spool / LOCK_NAME, os.O_RDWR | os.O_CLOEXEC)
@@ -114,9 +127,26 @@ def _remove_unit(layout: InstallLayout) -> None:
 
 
 def _spool_files(spool: Path) -> list[Path]:
+    return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME, *_find_deployments(spool)]
+
+
+def _find_deployments(spool: Path) -> list[Path]:
     # Deployments include secrets. A folder of that name without their record is the user's own.
-    deployments = [path.parent for path in spool.glob("deployments/state.json")]
-    return [*spool.glob(f"{FILE_NAME}*"), spool / LOCK_NAME, *deployments]
+    return [path.parent for path in spool.glob("deployments/state.json")]
+
+
+def delete_deployments(layout: InstallLayout, spool: Path, *, may_stop: bool) -> None:
+    """Delete the stored releases and secrets. Raise StopError if an agent runs, because it would write them again.
+
+    With `may_stop`, the service is stopped first, and the caller must start it again.
+    """
+    if folders := _find_deployments(spool):
+        if may_stop:
+            stop_agent(layout, spool)
+        else:
+            _check_spool_is_unused(spool)
+        _remove(*folders)
+        sync_folder(spool)
 
 
 def _remove_user(layout: InstallLayout) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 import zipfile
@@ -9,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.install import function_packages, install, launch
+from edge_agent.install import function_packages, install, launch, uninstall
 from edge_agent.install.paths import user_layout
 from edgewater.cli.main import main
 from tests.kit.certificates import Authority
+from tests.kit.failing_files import Call, watched
+from tests.kit.spooled import open_spool
 
 SENSOR = "from edgewater import config, every\n{}\n@every(1)\ndef f():\n    return 1\n"
 
@@ -147,7 +150,7 @@ def test_dependencies_come_from_the_system_or_from_wheels(device: Device, monkey
         wheel.writestr("gauge-2.0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
         wheel.writestr("gauge-2.0.dist-info/RECORD", "")
     monkeypatch.setenv("PIP_FIND_LINKS", str(device.folder))
-    device.write("sensor.py", header('dependencies = ["gauge>=3"]') + SENSOR.format("import gauge"))
+    device.write("sensor.py", header('dependencies = ["gauge>=3"]', "[tool.edgewater]") + SENSOR.format("import gauge"))
     assert "pip cannot install the packages of sensor.py" in device.install("sensor.py", status=1)
     device.write(
         "sensor.py", header('dependencies = ["gauge>=2", "PyTest", "edgewater>=0"]') + SENSOR.format("import gauge")
@@ -161,10 +164,106 @@ def test_missing_dependency_without_pip_and_an_old_python_are_named(
     device: Device, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(function_packages, "_has_pip", lambda _python: False)
-    device.write("sensor.py", header('dependencies = ["pytest>=1", "gauge"]') + SENSOR.format(""))
+    device.write("sensor.py", header('dependencies = ["pytest>=1", "gauge"]', "[tool.edgewater]") + SENSOR.format(""))
     assert "sensor.py needs gauge, and there is no pip" in device.install("sensor.py", status=1)
-    device.write("sensor.py", header('requires-python = ">=3.99"') + SENSOR.format(""))
+    device.write("sensor.py", header('requires-python = ">=3.99"', "[tool.edgewater]") + SENSOR.format(""))
     assert "requires Python >=3.99" in device.install("sensor.py", status=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ('dependencies = ["pytest>=1"]', "the system's versions are used for pytest>=1"),
+        ('dependencies = ["gauge"]', "warning: sensor.py needs gauge"),
+        ('name = "sensor"', "the header is ignored"),
+    ],
+)
+def test_file_with_a_header_for_uv_is_installed_as_in_earlier_releases(
+    device: Device, monkeypatch: pytest.MonkeyPatch, line: str, message: str
+) -> None:
+    monkeypatch.setattr(function_packages, "_has_pip", lambda _python: False)
+    device.write("sensor.py", header(line) + SENSOR.format("open('no-such-bus')"))
+    output = device.install("sensor.py")
+    assert message in output
+    assert "warning: sensor.py cannot load here: FileNotFoundError" in output
+    assert "installed;" not in output
+    assert device.started() == os.listdir(device.layout.functions) == ["sensor.py"]
+
+
+def test_invalid_header_with_the_edgewater_table_is_refused(device: Device) -> None:
+    device.write("sensor.py", header("[tool.edgewater]", "includes = []") + SENSOR.format(""))
+    assert "'includes' of [tool.edgewater] is unknown" in device.install("sensor.py", status=1)
+
+
+@pytest.mark.slow
+def test_file_with_a_header_for_uv_gets_missing_packages_and_keeps_them_when_pip_is_gone(
+    device: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(function_packages, "_has_pip", lambda _python: True)
+    monkeypatch.setattr(function_packages, "_run_pip", lambda *arguments: (arguments[-1] / "gauge.py").touch())
+    device.write("sensor.py", header('dependencies = ["gauge"]') + SENSOR.format("import gauge"))
+    assert "installed;" in device.install("sensor.py")
+    monkeypatch.setattr(function_packages, "_has_pip", lambda _python: False)
+    assert "there is no pip" in device.install("sensor.py", status=1)
+    assert device.started() == ["sensor.d/sensor.py"]
+    assert (device.layout.functions / "sensor.d" / "gauge.py").exists()
+
+
+def test_launcher_finds_a_complete_file_at_every_moment_of_an_interrupted_and_repeated_installation(
+    device: Device,
+) -> None:
+    functions = device.layout.functions
+    device.write("sensor.py", header("[tool.edgewater]", 'include = ["model"]') + SENSOR.format(""))
+    device.write("model", "old")
+    device.install("sensor.py", "--no-check")
+    device.write("model", "new")
+    models: list[str] = []
+
+    def start(_call: Call) -> bool:
+        (path,) = (functions / name for name in device.started())
+        models.append(path.with_name("model").read_text() if path.exists() else "missing")
+        return True
+
+    def interrupt(call: Call) -> bool:
+        if (call.operation, call.path) == ("rename", str(functions / "sensor.d")):
+            raise OSError(errno.EIO, "the power is cut")
+        return start(call)
+
+    with watched(functions, interrupt):
+        device.install("sensor.py", "--no-check", status=1)
+    with watched(functions, start):
+        device.install("sensor.py", "--no-check")
+    assert list(dict.fromkeys(models)) == ["old", "new"]
+    assert sorted(os.listdir(functions)) == ["sensor.d", "sensor.py"]
+
+
+def test_opting_out_deletes_releases_and_secrets_once_no_agent_runs(device: Device) -> None:
+    spool, stored = open_spool(device.layout.spool), device.layout.spool / "deployments"
+    (stored / "releases").mkdir(parents=True)
+    (stored / "state.json").write_text("{}")
+    assert "secrets are not deleted: an agent still runs" in device.install("--no-accept-deployments")
+    spool.close()
+    device.install()
+    others = set(device.layout.spool.iterdir()) - {stored}
+    assert (stored / "state.json").exists()
+    device.install("--no-accept-deployments")
+    assert set(device.layout.spool.iterdir()) == others
+
+
+def test_opting_out_stops_the_service_before_deleting_and_starts_it_afterwards(
+    device: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = device.layout.spool / "deployments" / "state.json"
+    state.parent.mkdir(parents=True)
+    state.write_text("{}")
+    commands: list[tuple[tuple[str, ...], bool]] = []
+    for module in (install, uninstall):
+        monkeypatch.setattr(module, "is_systemd_running", lambda: True)
+        monkeypatch.setattr(module, "run_system_command", lambda *words: commands.append((words[2:3], state.exists())))
+    options = ["--user", "--device", "d", "--mqtt", "mqtt://127.0.0.1:1", "--no-accept-deployments"]
+    assert main(["agent", "install", *options]) == 0
+    assert (commands[0], commands[-1]) == ((("stop",), True), (("restart",), False))
 
 
 def test_opt_in_stays_until_it_is_taken_back_and_is_hidden_from_an_older_version(device: Device) -> None:
