@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from edgewater.errors import EdgewaterError
@@ -54,7 +54,8 @@ class ReleaseInstaller:
         self._queue: list[Blob] = []
         self._installing: Blob | None = None
         self._failures: dict[Blob, _Failure] = {}
-        self._kept: set[Blob] = set()
+        self._kept: set[Blob] | None = set()
+        self._cleaned: set[Blob] = set()
 
     def find_installed(self, releases: Iterable[Blob]) -> None:
         """Look for releases that an earlier process has installed. Call this once, at the start; it reads the disk."""
@@ -62,12 +63,20 @@ class ReleaseInstaller:
             if (found := self._store.find(release)) is not None:
                 self.installed[release] = found
 
+    def request_garbage_collection(self) -> None:
+        """Collect garbage at the next `update()`, even if nothing is to be kept."""
+        self._kept = None
+
     def retry_now(self) -> None:
         """End the backoff of all releases that could not be installed."""
         self._failures.clear()
 
-    def update(self, needed: Sequence[Blob], kept: set[Blob]) -> None:
-        """Work towards a store in which `needed` is installed and nothing but `kept`, which includes it, remains."""
+    def update(self, needed: Sequence[Blob], kept: set[Blob], to_clean: Collection[Blob] = ()) -> None:
+        """Work towards a store in which `needed` is installed and nothing but `kept`, which includes it, remains.
+
+        The releases in `to_clean` lose the files that their functions have created.
+        """
+        self._cleaned.intersection_update(to_clean)
         missing = [release for release in needed if release not in self.installed]
         new = [release for release in missing if release not in self._queue]
         self._queue = new + [release for release in self._queue if release in missing]
@@ -76,6 +85,8 @@ class ReleaseInstaller:
                 self._downloader.interrupt()
         elif kept != self._kept:
             self._collect_garbage(kept)
+        elif not self._cleaned.issuperset(to_clean):
+            self._clean(to_clean)
         elif (release := next(filter(self._is_due, self._queue), None)) is not None:
             self._install(release)
 
@@ -89,6 +100,14 @@ class ReleaseInstaller:
             functools.partial(self._store.collect_garbage, kept),
             lambda _: None,
             lambda error: log.warning("cannot delete old releases: %s", error),
+        )
+
+    def _clean(self, releases: Collection[Blob]) -> None:
+        self._cleaned = set(releases)
+        self.worker.start(
+            functools.partial(self._store.delete_written_files, releases),
+            lambda _: None,
+            lambda error: log.warning("cannot delete the files that stopped releases have written: %s", error),
         )
 
     def _install(self, release: Blob) -> None:

@@ -81,6 +81,8 @@ class Reconciler:
         self._releases_in_use: dict[str, set[Blob]] = {}
         """The releases from which processes may still run, by deployment."""
         installer.find_installed(self._saved_releases)
+        if self.state.id:  # A damaged state has no id, and its releases are probably still wanted.
+            installer.request_garbage_collection()
         for name, deployment in self.state.deployments.items():
             if deployment.trial is not None and not deployment.verdict:
                 deployment.trial.record_restart()
@@ -219,7 +221,11 @@ class Reconciler:
             for revision in (deployment.current, None if deployment.verdict else deployment.candidate)
             if revision is not None
         ]
-        self._installer.update(needed, self.state.releases.union(self._saved_releases, *self._releases_in_use.values()))
+        in_use = {release for releases in self._releases_in_use.values() for release in releases}
+        kept = self.state.releases | self._saved_releases | in_use
+        current = {deployment.current.release for deployment in self.state.deployments.values() if deployment.current}
+        # A release may have filled the disk from its working directory, but `state.json` on disk still needs it.
+        self._installer.update(needed, kept, kept - in_use - current if self._save_error else ())
 
     # -- reporting ---------------------------------------------------------------------------------------------
 

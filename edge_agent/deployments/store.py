@@ -212,6 +212,17 @@ class ReleaseStore:
                 if path.name.removesuffix(PARTIAL_SUFFIX) not in keep:
                     delete(path)
 
+    def delete_written_files(self, releases: Collection[Blob]) -> None:
+        """Delete the files that functions have created in the folders of `releases`. The releases stay complete."""
+        written: set[Path] = set()
+        for release in releases:
+            if self.find(release) is not None:
+                folder = self._releases / release.digest
+                found = {Path(parent, name) for parent, _, names in os.walk(folder) for name in names}
+                written |= found - {folder / file.path for file in self._read_manifest(release).files}
+        for path in written:
+            path.unlink(missing_ok=True)
+
     def _delete_folder(self, folder: Path) -> None:
         """Delete a folder, if it exists, so that no part of it remains under its name after a power cut."""
         self._delete_unfinished()

@@ -216,6 +216,42 @@ def test_full_disk_starts_no_trial_but_allows_a_rollback(
     assert (device.reconciler.problem, DeployedDevice(tmp_path, files).code) == ("", GOOD)
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_release_that_fills_the_disk_loses_its_own_files_once_it_has_stopped(
+    device: DeployedDevice, files: ReleaseServer, tmp_path: Path, is_removed: bool
+) -> None:
+    counter = Path(device.supervisor.sources[NAME].path).with_name("counter")
+    counter.touch()
+    device.assign(2, files.add_release({"boiler.py": RAISES, "lib/model": b""}), TRIAL)
+    device.run(8)
+    assert device.code == RAISES
+    folder = Path(device.supervisor.sources[NAME].path).parent
+    dump = folder / "lib" / "dump"
+    dump.touch()
+    with watched(tmp_path, lambda call: not dump.exists() or refuse_writes(call)):
+        device.reconciler.accept("next", {})
+        device.run(3)
+        assert device.reconciler.problem
+        assert dump.exists()
+        if is_removed:
+            device.reconciler.accept("removal", {NAME: None})
+        device.run(150)
+    assert device.reconciler.problem == ""
+    if not is_removed:
+        assert (device.report.state, device.code, counter.exists()) == ("failed", GOOD, True)
+        assert {path.name for path in folder.rglob("*")} == {"boiler.py", "lib", "model"}
+
+
+def test_files_of_the_last_deployment_are_deleted_after_a_restart(
+    device: DeployedDevice, files: ReleaseServer, tmp_path: Path
+) -> None:
+    device.reconciler.accept("removal", {NAME: None})
+    device.step()
+    assert any((tmp_path / "releases").iterdir())
+    DeployedDevice(tmp_path, files).run()
+    assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["state.json"]
+
+
 def test_deleted_release_is_installed_again(device: DeployedDevice, files: ReleaseServer, tmp_path: Path) -> None:
     shutil.rmtree(tmp_path / "releases")
     device = DeployedDevice(tmp_path, files)
