@@ -222,6 +222,8 @@ class Agent:
         try:
             self._poll_while(lambda: self._stop_signal_count == 0, "running")
             self._notifier.notify_stopping()
+            if self._deployments is not None:
+                self._deployments.report_stop()
             self.sender.disable_commit_delay()
             self._supervisor.stop()
             self._poll_while(lambda: not self._supervisor.has_stopped, "stopping")

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -46,3 +47,18 @@ def test_stopped_agent_leaves_no_threads_or_open_descriptors(tmp_path: Path, mon
         monkeypatch.setattr(agent, "_poll_while", lambda _condition, _state: None)
         assert agent.run() == 0
         assert list_resources() - before == set()
+
+
+@pytest.mark.usefixtures("_own_signals")
+def test_agent_reports_its_stop_before_it_waits_for_its_functions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        url = f"mqtt://127.0.0.1:{refusing.getsockname()[1]}"
+        agent = Agent(AgentSettings(device="pump-7", mqtt=url, dir=tmp_path / "spool"), [])
+        events: list[str] = []
+        monkeypatch.setattr(agent, "_deployments", Mock(problem="", report_stop=lambda: events.append("report")))
+        monkeypatch.setattr(agent, "_poll_while", lambda _condition, state: events.append(state))
+        assert agent.run() == 0
+    assert events == ["running", "report", "stopping"]
