@@ -24,7 +24,7 @@ def assign_column_roles(
     columns = FileColumns(profile, options, notes)
     device = columns.index(options.device_column, "device-column") if options.device_column else None
     time = plan_timestamps(columns)
-    readings = ValueColumnPlanner(columns)
+    readings = ValueColumnPlanner(columns, numbers_only=numbers_only)
     used_indexes = {*time.indexes, *([] if device is None else [device])}
     if numbers_only:
         name, values = None, readings.choose_numeric_columns(used_indexes)

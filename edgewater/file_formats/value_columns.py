@@ -40,9 +40,10 @@ _UNIT_IN_NAME = re.compile(r"[(\[]\s*\*?([^()\[\]]{1,12}?)\s*[)\]]|,\s*([^\s,()]
 
 
 class ValueColumnPlanner:
-    """Chooses and plans the value columns of a file."""
+    """Chooses and plans the value columns of a file. With `numbers_only`, words never outvote a column's numbers."""
 
-    def __init__(self, columns: FileColumns) -> None:
+    def __init__(self, columns: FileColumns, *, numbers_only: bool) -> None:
+        self._numbers_only = numbers_only
         self._columns = columns
         self._options = columns.options
         self._survey = columns.survey
@@ -205,7 +206,8 @@ class ValueColumnPlanner:
             for shape in profile.shapes
         )
         missing = self._detect_missing_markers(column)
-        texts = words + profile.other_cells > 0.5 * column.filled or _has_hex_identifiers(column)
+        is_mostly_words = words + profile.other_cells > 0.5 * column.filled
+        texts = (is_mostly_words and not self._numbers_only) or _has_hex_identifiers(column)
         return ColumnPlan(
             name=column.name,
             index=column.index,

@@ -22,6 +22,12 @@ def test_csv_with_bom_crlf_blank_lines_and_no_final_newline_is_read(tmp_path: Pa
     assert values(file) == [(2, 1, [3]), (4, 4, [6])]
 
 
+def test_numbers_of_a_requested_column_are_read_although_most_of_its_cells_are_words(tmp_path: Path) -> None:
+    file, _ = opened(tmp_path, "t,a\n0,1.5\n1,x\n2,x\n", columns=("a",))
+    assert values(file) == [(2, 0, [1.5])]
+    assert [*reasons(file).values()] == ["a: 'x' is no number"] * 2
+
+
 def test_quoted_cell_may_contain_delimiters_quotes_and_newlines(tmp_path: Path) -> None:
     file, _ = opened(tmp_path, 't,n,a\n1,"x, ""y""",5\n2,"two\nlines",6\n3,5" pipe,7\n4,"z",8\n', columns=("a",))
     assert values(file) == [(2, 1, [5]), (3, 2, [6]), (5, 3, [7]), (6, 4, [8])]
