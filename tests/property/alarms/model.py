@@ -142,9 +142,8 @@ class Model:
         self.deliveries.note_stop()
         # A new service cannot know when an edit was made, except that it was after the last stored pass.
         self.oracle.previous_s = to_seconds(self._world.stored_at)
-        if self.counts["step back"]:
-            # A failure is stored with its wall time. If that has occurred twice, a new service takes the later one.
-            self._shown_since_s.clear()
+        # A new service knows only the failures of the messages that still wait, which may have begun later.
+        self._shown_since_s.clear()
 
     def _run(self, killed: str) -> None:
         self._world.write_settings(self.oracle.rules.values(), self._addresses)
