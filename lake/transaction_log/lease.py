@@ -91,6 +91,7 @@ class LeaseMonitor:
         self._last_activity: tuple[int, int] | None = None
         self._seen_s = 0.0
         self._last_liveness_check: tuple[int, float] | None = None
+        self._was_gone = False
 
     def is_free(self, state: LeaseState | None) -> bool:
         """Return True if the lease may be taken over now."""
@@ -119,9 +120,10 @@ class LeaseMonitor:
             and self._last_liveness_check[0] == state.number
             and now_s - self._last_liveness_check[1] < _LIVENESS_CHECK_INTERVAL_S
         ):
-            return False
+            return self._was_gone
         self._last_liveness_check = state.number, now_s
-        return process_is_gone(state.lease.place, state.lease.process)
+        self._was_gone = process_is_gone(state.lease.place, state.lease.process)
+        return self._was_gone
 
 
 class Renewal:

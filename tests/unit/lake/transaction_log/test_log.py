@@ -327,6 +327,14 @@ def test_released_lease_is_free() -> None:
     assert LeaseMonitor(ManualClock(AT_US)).is_free(_watched(duration_ms=0).state.lease)
 
 
+def test_lease_of_a_dead_holder_stays_free_between_two_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lake.transaction_log.lease.process_is_gone", lambda place, process: process == "1 1")
+    handmade, watch = _watched(process="1 1"), LeaseMonitor(ManualClock(AT_US))
+    assert [watch.is_free(handmade.state.lease) for _ in range(2)] == [True, True]
+    handmade.give(Lease(1, "next", 10_000, "", "2 2"))
+    assert [watch.is_free(handmade.state.lease) for _ in range(2)] == [False, False]
+
+
 def test_holder_liveness_check_is_rate_limited_per_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     looks: list[str] = []
     monkeypatch.setattr(
