@@ -26,10 +26,10 @@ def detect_platform() -> Platform:
 
 def _detect_libc() -> tuple[str, str]:
     try:
-        found = re.match(r"glibc ([0-9]+\.[0-9]+)", os.confstr("CS_GNU_LIBC_VERSION") or "")
+        glibc_match = re.match(r"glibc ([0-9]+\.[0-9]+)", os.confstr("CS_GNU_LIBC_VERSION") or "")
     except (ValueError, OSError):
-        found = None
-    if found:
-        return "glibc", found[1]
+        glibc_match = None
+    if glibc_match:
+        return "glibc", glibc_match[1]
     # Every distribution with musl and a supported Python has musl 1.2, the newest version that wheels can ask for.
     return ("musl", "1.2") if any(Path("/lib").glob("ld-musl-*")) else ("", "")

@@ -222,10 +222,12 @@ class Reconciler:
             if revision is not None
         ]
         in_use = {release for releases in self._releases_in_use.values() for release in releases}
-        kept = self.state.releases | self._saved_releases | in_use
+        releases_to_keep = self.state.releases | self._saved_releases | in_use
         current = {deployment.current.release for deployment in self.state.deployments.values() if deployment.current}
         # A release may have filled the disk from its working directory, but `state.json` on disk still needs it.
-        self._installer.update(needed, kept, kept - in_use - current if self._save_error else ())
+        self._installer.update(
+            needed, releases_to_keep, releases_to_keep - in_use - current if self._save_error else ()
+        )
 
     # -- reporting ---------------------------------------------------------------------------------------------
 

@@ -85,8 +85,8 @@ class Deployment(msgspec.Struct, omit_defaults=True):
     @property
     def releases(self) -> set[Blob]:
         """The releases that must stay on disk."""
-        kept = {revision.release for revision in (self.current, self.candidate) if revision is not None}
-        return kept if self.previous is None else kept | {self.previous}
+        releases = {revision.release for revision in (self.current, self.candidate) if revision is not None}
+        return releases if self.previous is None else releases | {self.previous}
 
     def compare_counters(self) -> tuple[Counters, Counters]:
         """Return the totals before the desired revision, and those of that revision."""

@@ -37,22 +37,22 @@ def install_packages(header: ScriptHeader, script: Path, folder: Path, python: P
     if not requirements:
         return
     present = set(map(_package_name, run_system_command(python, "-I", "-c", _LIST_PACKAGES).split()))
-    wanted = [text for text in requirements if not (_NAME.fullmatch(text) and _package_name(text) in present)]
-    if not wanted:
+    to_install = [text for text in requirements if not (_NAME.fullmatch(text) and _package_name(text) in present)]
+    if not to_install:
         return
-    if prefer_system and present.issuperset(map(_package_name, wanted)):
-        print(f"  {script} has no [tool.edgewater], so the system's versions are used for {', '.join(wanted)}")
+    if prefer_system and present.issuperset(map(_package_name, to_install)):
+        print(f"  {script} has no [tool.edgewater], so the system's versions are used for {', '.join(to_install)}")
         return
     if pip_python := next(filter(_has_pip, (Path(sys.executable), python)), None):
-        _run_pip(pip_python, wanted, script, folder)
+        _run_pip(pip_python, to_install, script, folder)
         return
     # A requirement with a marker may not apply here. If it does, the file fails to load.
-    if missing := [text for text in wanted if ";" not in text and _package_name(text) not in present]:
+    if missing := [text for text in to_install if ";" not in text and _package_name(text) not in present]:
         raise StopError(
             f"{script} needs {', '.join(missing)}, and there is no pip here. Install the packages or python3-pip with "
             "apt-get, or install with --accept-deployments and no file, and send it with `edgewater deploy`"
         )
-    print(f"  there is no pip, so the system's packages are used without checking: {', '.join(wanted)}")
+    print(f"  there is no pip, so the system's packages are used without checking: {', '.join(to_install)}")
 
 
 def _package_name(requirement: str) -> str:
