@@ -8,11 +8,12 @@ from collections import Counter
 from collections.abc import Sequence
 
 from .columns import ClassifiedColumn
-from .number_formats import cell_shape, strip_affixes
+from .number_formats import cell_shape, is_number, strip_affixes
 
-__all__ = ["clean_column", "detect_affixes"]
+__all__ = ["clean_column", "detect_affixes", "find_list"]
 
 _AFFIXED_NUMBER = re.compile(r"[-(]?([$€£¥₹])?\s?-?\d[\d.,]*(\s?)([^\d\s.,:)+-][^\d\s)]{0,9}[23]?)?\)?")
+_LIST = re.compile(r"-?9+(\.9+)?(,-?9+(\.9+)?){2,}")
 
 
 def detect_affixes(column: ClassifiedColumn) -> tuple[str, ...]:
@@ -27,6 +28,21 @@ def detect_affixes(column: ClassifiedColumn) -> tuple[str, ...]:
             counts[tuple(filter(None, (match[1], match[3])))] += column.survey.shapes[shape]
     counts.pop((), None)
     return next(iter(counts)) if len(counts) == 1 and 2 * counts.total() > column.filled else ()
+
+
+def find_list(column: ClassifiedColumn, *, mixed: bool = True) -> str:
+    """Return an example if the column holds lists of numbers, some of which look like one number, or else "".
+
+    Either all such cells have four or more groups of three digits, as in 120,118,121,119, or (with `mixed`) a fifth of
+    the cells are lists that cannot be one number, as in 1,2,3.
+    """
+    numbers = column.number_examples
+    if numbers and all(re.fullmatch(r"\d{3}([.,])\d{3}(\1\d{3}){2,}", cell) for cell in numbers):
+        return numbers[0]
+    lists = [shape for shape in column.survey.shapes if _LIST.fullmatch(shape.strip()) and not is_number(shape.strip())]
+    if mixed and numbers and 5 * sum(column.survey.shapes[shape] for shape in lists) >= column.filled:
+        return column.survey.examples[lists[0]][0].strip()
+    return ""
 
 
 def clean_column(column: ClassifiedColumn, words: Sequence[str], affixes: Sequence[str]) -> ClassifiedColumn:

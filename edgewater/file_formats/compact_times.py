@@ -12,16 +12,43 @@ from .columns import IDENTIFIER_COLUMN_NAMES, ClassifiedColumn, FileColumns
 from .date_formats import parse_date_us
 from .time_components import split_short_date
 
-__all__ = ["find_compact_pairs", "is_compact_clock", "is_named_as_time", "short_date_orders", "short_dates"]
+__all__ = [
+    "find_compact_pairs",
+    "is_compact_clock",
+    "is_named_as_date",
+    "is_named_as_time",
+    "name_lone_date",
+    "short_date_orders",
+    "short_dates",
+]
 
 _HHMM = re.compile(r"([01]\d|2[0-3])[0-5]\d|2400")
 _HHMMSS = re.compile(r"([01]\d|2[0-3])[0-5]\d[0-5]\d|240000")
-_PATTERN_NAME = re.compile(r"yymmdd|ddmmyy|mmddyy|hhmm", re.IGNORECASE)
+_PATTERN_NAME = re.compile(r"yymm|ddmmyy|mmddyy|hhmm", re.IGNORECASE)
+_DATE_NAME = re.compile(r"date(?!.?time)|datum|fecha|yymm|ddmmyy|mmddyy|^(day|jour|month|monat)$", re.IGNORECASE)
+_YEAR_MONTH = re.compile(r"(1[89]|20)\d\d(0[1-9]|1[0-2])")
 
 
 def is_named_as_time(column: ClassifiedColumn) -> bool:
     """Return True for a name such as DATE, UTC_TIME or HHMM."""
     return is_time_name(column.name) or _PATTERN_NAME.search(column.name) is not None
+
+
+def is_named_as_date(column: ClassifiedColumn) -> bool:
+    """Return True for a name such as DATE or YYMMDD, but not for TIME."""
+    return _DATE_NAME.search(column.name) is not None
+
+
+def name_lone_date(columns: FileColumns, column: ClassifiedColumn) -> tuple[str, ...]:
+    """Return `TimePlan.parts` if this column alone has dates such as 240313 or months such as 202403."""
+    options = columns.options
+    if options.start or options.time_unit or not (options.date_order or is_named_as_date(column)):
+        return ()
+    dates = [date.replace("/", "") for date in short_dates(columns, column)]
+    if dates and not options.date_order and "dd" not in column.name.lower() and all(map(_YEAR_MONTH.fullmatch, dates)):
+        columns.notes.append(f"{dates[0]} is taken as a year and a month (--date-order makes it a day)")
+        return ("year_month",)
+    return ("short_date",) if short_date_orders(columns, column) else ()
 
 
 def short_dates(columns: FileColumns, column: ClassifiedColumn) -> list[str]:

@@ -78,7 +78,8 @@ def detect_day_interval(columns: FileColumns, chosen: Sequence[ClassifiedColumn]
         if time_option_count:
             return NO_INTERVAL
         raise _interval_ambiguity(columns, chosen[0], interval, is_hour=is_hour)
-    if len(chosen) == 1:
+    # Numbers other than 20240313 count seconds or the like, and so include the time of day.
+    if len(chosen) == 1 and all(re.fullmatch(r"\d{8}", cell) for cell in chosen[0].number_examples):
         columns.notes.append(f"{quote_value(chosen[0].name)} has no time of day: all rows of a day are at its midnight")
     return NO_INTERVAL
 

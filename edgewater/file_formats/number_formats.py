@@ -93,11 +93,12 @@ _UNIT_TEXT = (
     "VAh|Ah|mAh|Hz|kHz|MHz|GHz|Pa|hPa|kPa|MPa|mbar|bar|psi|atm|mmHg|inHg|m|mm|cm|km|µm|in|ft|mi|m/s|km/h|mph|kn|kt|kts|"
     "m/s²|l|L|ml|mL|m³|m3|l/min|L/min|l/h|L/h|m³/h|m3/h|gal|ppm|ppb|µg/m³|ug/m3|µg/m3|μg/m³|mg/m³|mg/l|mg/L|g/m³|lx|lux|dB|"
     "dB(A)|dBA|dBm|s|ms|µs|min|h|d|kg|g|t|lb|lbs|oz|J|kJ|MJ|N|Nm|Ω|kΩ|ohm|µS/cm|mS/cm|pH|rpm|U/min|1/min|W/m²|W/m2|MB|GB|kB|"
-    "KB|B|€|$|ct|EUR"
+    "KB|KiB|MiB|GiB|TiB|B|€|$|ct|EUR"
 )
 _UNITS = frozenset(_UNIT_TEXT.split("|"))
-_BASES = ("Wh", "W", "VAh", "VA", "var", "V", "Ah", "A", "Pa", "Hz", "bar", "J", "N", "Ω", "B", "g", "l", "L")
+_BASES = ("Wh", "W", "VAh", "VA", "var", "V", "Ah", "A", "Pa", "Hz", "bar", "J", "N", "Ω", "B", "g", "l", "L", "s")
 _PREFIXES = {"": 1.0, "k": 1e3, "M": 1e6, "G": 1e9, "m": 1e-3, "µ": 1e-6, "h": 1e2}
+_PREFIXES |= {"Ki": 2.0**10, "Mi": 2.0**20, "Gi": 2.0**30, "Ti": 2.0**40}
 _WITH_UNIT = re.compile(r"([+-]?[9.,'\u00a0\u202f]*9[.,]?)\s?(\D+)")
 
 

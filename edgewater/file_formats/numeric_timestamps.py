@@ -12,6 +12,7 @@ from edgewater.errors import SettingsError, quote_value
 from .ambiguity import Answer
 from .cell_kinds import is_time_name
 from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
+from .compact_times import is_named_as_date
 from .date_formats import DAY_US
 from .plan import TimePlan
 from .timestamp_parser import MICROSECONDS_PER_UNIT, TimestampParser
@@ -136,9 +137,10 @@ class NumericTimeDetector:
         ]
         numbers = [float(cell.replace(",", ".")) for cell in cells[:2] if is_float(cell)]
         if numbers and all(20_000 <= number <= 80_000 for number in numbers):
-            answers.append(
-                Answer(option="--time-unit days", field="time_unit", value="days", meaning="spreadsheet serial dates")
+            days = Answer(
+                option="--time-unit days", field="time_unit", value="days", meaning="spreadsheet serial dates"
             )
+            answers.insert(0 if is_named_as_date(column) else 1, days)
         return AmbiguousFileError(
             f"column {quote_value(column.name)} counts from a start ({', '.join(cells[:3])}, ...)",
             answers,

@@ -13,7 +13,7 @@ from edgewater.errors import SettingsError, StopError, quote_value
 from .ambiguity import Answer
 from .cell_kinds import is_time_heading, is_time_name
 from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns
-from .compact_times import find_compact_pairs, is_named_as_time, short_date_orders
+from .compact_times import find_compact_pairs, is_named_as_date, is_named_as_time, name_lone_date, short_date_orders
 from .date_formats import (
     AMBIGUOUS_ZONES,
     classify_time,
@@ -52,14 +52,15 @@ class _TimeColumnFinder:
         columns = [self._columns.all[index] for index in indexes]
         if len(columns) == 1 and columns[0].is_kind("clock"):
             return self._plan_without_dates(columns[0])
-        parts = self._parts.name_parts(columns)
-        interval = NO_INTERVAL if {"year", "short_date"} & {*parts} else detect_day_interval(self._columns, columns)
+        parts = self._parts.name_parts(columns) if len(columns) > 1 else name_lone_date(self._columns, columns[0])
+        is_coded = {"year", "year_month", "short_date"} & {*parts}
+        interval = NO_INTERVAL if is_coded else detect_day_interval(self._columns, columns)
         parts = () if interval.us else parts
         if interval.column is not None and len(columns) == 1:
             columns.append(interval.column)
         unit, start_us, counted = "", 0, False
         chosen_by_user = bool(self._options.time and columns[0].numbers and not columns[0].has_times)
-        if len(columns) == 1 and (columns[0].is_numeric or chosen_by_user):
+        if len(columns) == 1 and not parts and (columns[0].is_numeric or chosen_by_user):
             unit, start_us, counted = self._numbers.detect_unit(columns[0])
         order = ""
         if not unit:
@@ -177,6 +178,7 @@ class _TimeColumnFinder:
         named = named or [
             column for column in numbers if is_time_heading(column.name) and self._numbers.has_serial_dates(column)
         ]
+        named = named or [column for column in numbers if is_named_as_time(column) and is_named_as_date(column)]
         if named:
             return (named[0].index,)
         if len(clocks) > 1:

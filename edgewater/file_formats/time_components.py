@@ -28,6 +28,8 @@ def join_time_parts(parts: Sequence[str], columns: Sequence[Sequence[str]]) -> l
         days = list(cells["date"])
     elif "short_date" in cells:
         days = list(map(split_short_date, part("short_date", "")))
+    elif "year_month" in cells:
+        days = [f"{cell[:4]}-{cell[4:]}-1" for cell in part("year_month", "")]
     elif "day_of_year" in cells:
         days = list(map(_ordinal_date, part("year", ""), part("day_of_year", "")))
     else:

@@ -12,7 +12,7 @@ import msgspec
 from edgewater.errors import SettingsError, StopError, quote_value
 
 from .ambiguity import Answer
-from .cell_cleanup import clean_column, detect_affixes
+from .cell_cleanup import clean_column, detect_affixes, find_list
 from .column_names import is_measurement
 from .columns import BOOLEAN_WORDS, AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
 from .number_formats import (
@@ -142,9 +142,22 @@ class ValueColumnPlanner:
         marks = {
             column.index: analyze_separators(shape.strip() for shape in column.survey.shapes) for column in columns
         }
-        proven = Counter(mark for column in marks.values() if len(column.proven) == 1 for mark in column.proven)
+        # In long format, lists among numbers belong to some of the readings only.
+        lists = {column.index: find_list(column, mixed=not is_long) for column in columns if not self._numbers_only}
+        proven = Counter(
+            mark for at, own in marks.items() if len(own.proven) == 1 and not lists.get(at) for mark in own.proven
+        )
         plans = []
         for column in columns:
+            if example := lists.get(column.index):
+                self._notes.append(
+                    f"column {quote_value(column.name)}: cells such as {quote_value(example)} are taken as "
+                    "lists and stored as texts"
+                )
+                plans.append(
+                    ColumnPlan(name=column.name, index=column.index, missing_words=words[column.index], texts=True)
+                )
+                continue
             decimal = self._detect_decimal_separator(column, marks[column.index], proven)
             plan = self._plan_column(column, marks[column.index], decimal, is_long=is_long)
             if words[column.index] or affixes[column.index]:
@@ -213,12 +226,6 @@ class ValueColumnPlanner:
         missing = self._detect_missing_markers(column)
         is_mostly_words = words + profile.other_cells > 0.5 * column.filled and not (is_long and column.numbers)
         texts = (is_mostly_words and not self._numbers_only) or _has_hex_identifiers(column)
-        if not texts and not self._numbers_only and _has_lists(column):
-            texts = True
-            self._notes.append(
-                f"column {quote_value(column.name)}: cells such as {quote_value(column.examples[0])} are taken as "
-                "lists and stored as texts"
-            )
         return ColumnPlan(
             name=column.name,
             index=column.index,
@@ -336,13 +343,6 @@ def _unit_from_name(name: str) -> str:
         if split_unit("9" + text)[1]:
             return text
     return ""
-
-
-def _has_lists(column: ClassifiedColumn) -> bool:
-    """Return True if all that could be numbers are four or more groups of three digits, as in 120,118,121,119."""
-    return bool(column.number_examples) and all(
-        re.fullmatch(r"\d{3}([.,])\d{3}(\1\d{3}){2,}", cell) for cell in column.number_examples
-    )
 
 
 def _has_hex_identifiers(column: ClassifiedColumn) -> bool:

@@ -10,7 +10,15 @@ import msgspec
 
 from edgewater.file_formats.plan import Plan
 
-from .cells import check_leading_zeros, check_missing_words, check_thousands, check_times_in_lists
+from .cells import (
+    check_bad_quality,
+    check_dropped_signs,
+    check_leading_zeros,
+    check_missing_words,
+    check_thousands,
+    check_times_in_lists,
+)
+from .clocks import check_end_of_day, check_twelve_hour_clock
 from .collisions import check_collisions, check_mixed_series, check_repeated_hour
 from .conservation import check_columns_left_out, check_content_outside_rows, check_unreadable_rows
 from .evidence import Evidence
@@ -33,13 +41,17 @@ _CHECKS = (
     check_times_side_by_side,
     check_time_groups,
     check_years,
+    check_twelve_hour_clock,
     check_stated_zone,
     check_collisions,
     check_repeated_hour,
     check_mixed_series,
+    check_end_of_day,
     check_columns_left_out,
     check_numbers_as_texts,
     check_thousands,
+    check_dropped_signs,
+    check_bad_quality,
     check_extreme_values,
     check_leading_zeros,
     check_missing_words,

@@ -6,6 +6,7 @@ import re
 from collections import Counter, defaultdict
 
 from edgewater.errors import quote_value
+from edgewater.file_formats.column_names import name_words
 from edgewater.file_formats.columns import ClassifiedColumn
 from edgewater.file_formats.number_formats import (
     MISSING_MARKERS,
@@ -19,7 +20,14 @@ from edgewater.text.plurals import count_of
 
 from .evidence import Evidence, list_names, option_answer
 
-__all__ = ["check_leading_zeros", "check_missing_words", "check_thousands", "check_times_in_lists"]
+__all__ = [
+    "check_bad_quality",
+    "check_dropped_signs",
+    "check_leading_zeros",
+    "check_missing_words",
+    "check_thousands",
+    "check_times_in_lists",
+]
 
 _MARKS_SHOWN = 4
 _GROUP = re.compile(r"(?<=9)[^9eE](?=999(?!9))")
@@ -27,6 +35,10 @@ _GROUPS_MAX = 4
 """A number with more groups of digits is at least a million millions."""
 _DIGITS_GAP = 4
 _LEADING_ZERO = re.compile(r"0\d+")
+_COORDINATE = re.compile(r"\b(lat|latitude|lon|long|lng|longitude)\b")
+_QUALITY = re.compile(r"qual|\bqc\b|status")
+_BAD_QUALITY = re.compile(r"(bad|uncertain|invalid|questionable|suspect).*", re.IGNORECASE)
+_OPC_GOOD = "192"
 _LIST_INDEX = re.compile(r"\.\d+(?=\.)")
 
 
@@ -97,6 +109,48 @@ def _number_sizes(plan: ColumnPlan, column: ClassifiedColumn) -> list[tuple[int,
             whole = shape.partition(decimal)[0]
             sizes.append((whole.count("9"), 1 + len(_GROUP.findall(whole)), cell))
     return sizes
+
+
+def check_dropped_signs(evidence: Evidence) -> None:
+    """Report the signs that change a number's value but are dropped: the comma of 4,5, K for thousands, W for west."""
+    for plan in evidence.numeric_plans:
+        if plan.plain:
+            continue
+        cells = [cell for cell in evidence.columns[plan.index].examples if evidence.number(plan, cell)]
+        parts = {cell: split_unit(cell_shape(strip_affixes(cell, plan.affixes))) for cell in cells}
+        has_bare = any(not unit for _, unit in parts.values())
+        thousands = {".": ",", ",": r"\."}.get(plan.decimal)
+        for cell, (shape, unit) in parts.items():
+            finding = (
+                f"column {quote_value(plan.name)} has {quote_value(cell)}, which is read as "
+                f"{evidence.number(plan, cell) or 0:.15g}"
+            )
+            if _COORDINATE.search(name_words(plan.name)) and cell[-1] in "SW":
+                evidence.notes.append(f"{finding}, without a sign for south or west")
+                break
+            if (unit == "K" and has_bare) or (thousands and re.search(f"{thousands}(?!999(?!9))9", shape)):
+                others = [other.name for other in evidence.plan.columns if other is not plan]
+                answers = [option_answer("columns", others, "leave out this column")] if others else []
+                advice = "if that is wrong, write all its numbers in the same plain way"
+                evidence.ask("extremes", f"{finding}; {advice}", answers, "that is right")
+                break
+
+
+def check_bad_quality(evidence: Evidence) -> None:
+    """Note that values are imported although a column that is left out marks them as bad."""
+    imported = {plan.index for plan in evidence.plan.columns}
+    for column in evidence.other_columns:
+        if column.index in imported or not _QUALITY.search(name_words(column.name)):
+            continue
+        cells = sorted({cell.strip() for cell in column.survey.distinct}.union(column.examples))
+        bad = [cell for cell in cells if _BAD_QUALITY.fullmatch(cell)]
+        if _OPC_GOOD in cells:
+            bad += [cell for cell in cells if cell.isdecimal() and float(cell) < float(_OPC_GOOD)]
+        if bad:
+            evidence.notes.append(
+                f"rows with {quote_value(bad[0])} in column {quote_value(column.name)} are imported like the others; "
+                "name it and the values with --columns to keep both"
+            )
 
 
 def check_leading_zeros(evidence: Evidence) -> None:

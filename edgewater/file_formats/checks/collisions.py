@@ -67,6 +67,9 @@ def check_collisions(evidence: Evidence) -> None:
         return
     share = sum(len(group) - 1 for group in groups) / len(evidence.rows)
     finding = f"{count_of(len(groups[0]), 'row')} have the time {evidence.time_text(groups[0][0])}"
+    if _are_marked_copies(evidence, groups):
+        evidence.notes.append(f"some rows repeat the measurements of another, and all are kept: {finding}")
+        return
     is_burst = _are_bursts(evidence, groups)
     is_rare = share <= _RARE_SHARE or _are_in_repeated_hour(evidence, groups)
     is_minor = is_burst or is_rare
@@ -90,6 +93,20 @@ def check_collisions(evidence: Evidence) -> None:
         lines = " and ".join(str(row.line) for row in groups[0][:2])
         subject = f"{finding} (lines {lines}) with different values, and no column tells them apart"
         evidence.ask("same-time", subject, [], otherwise)
+
+
+def _are_marked_copies(evidence: Evidence, groups: Sequence[Sequence[Row]]) -> bool:
+    """Return True if a few rows repeat another's measurements under a different label, as a track's waypoints do."""
+    indexes = [plan.index for plan in evidence.numeric_plans if is_measurement(evidence.columns[plan.index])]
+    values = [{tuple(row.cells[index] for index in indexes) for row in group} for group in groups]
+    copies = [own for own in values if len(own) == 1]
+    return (
+        len(indexes) > 1
+        and 4 * len(groups) < len(evidence.rows)
+        and len(copies) >= 0.8 * len(groups)
+        # Separate devices may agree on one idle state, but not on several.
+        and len(set(itertools.chain(*copies))) > 2
+    )
 
 
 def _are_bursts(evidence: Evidence, groups: Sequence[Sequence[Row]]) -> bool:
@@ -192,6 +209,11 @@ def check_mixed_series(evidence: Evidence) -> None:
         parts = _split_by_label(evidence, evidence.rows, column)
         recurs = 1.5 * sum(map(len, parts)) <= sum(len(rows) for part in parts for rows in part)
         if not parts or not (recurs or (is_text and names_devices(column) and len(parts[0]) > 2)):
+            continue
+        shared = _find_collisions(evidence, evidence.rows)
+        if _are_marked_copies(
+            evidence, [rows for rows in shared if len({row.cells[column.index] for row in rows}) > 1]
+        ):
             continue
         if names_series(column) or any(map(_are_stacked, parts)) or _alternates(evidence, column):
             labels = ", ".join(quote_value(rows[0].cells[column.index].strip()) for rows in parts[0][:3])

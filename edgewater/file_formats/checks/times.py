@@ -45,7 +45,15 @@ _EVENT_NAME = re.compile(r"\b(max\w*|min|minimum|gust|peak|high|low|sun\w*|moon\
 _RECORD_NAME = re.compile(r"updat|modif|creat|export|publi|revis|insert|retriev")
 _ZONE_NAME = re.compile(r"\b(time ?zone|tz|zeitzone|fuseau|(utc|gmt) ?(offset|ofst))\b")
 _LOCAL_NAME = re.compile(r"\b(l[sd]?t|local(e|time)?|lokal\w*|ortszeit|(standard|daylight) time)\b")
-_LOCAL_PHRASE = re.compile(r"\b(local (standard |daylight )?time|ortszeit|heure locale|hora local)\b")
+_LOCAL_PHRASE = re.compile(
+    r"\b((local|standard|daylight( savings?)?|summer|winter|eastern|central|mountain|pacific|european) time"
+    r"|ortszeit|(sommer|winter|normal)zeit|heure locale|hora local)\b"
+)
+_OFFSET_CELL = re.compile(r"[+-](0\d|1[0-4]):(00|30|45)")
+_STATION = re.compile(
+    r",(-?\d\d?(?:\.[05])?),-?\d\d?\.\d+,(-?\d{1,3}\.\d+),|,-?\d\d?\.\d+,(-?\d{1,3}\.\d+),(-?\d\d?(?:\.[05])?),"
+)
+"""Matches a station's offset before its latitude and longitude (TMY3), or after them (EPW)."""
 _OFFSET = re.compile(r"([+-]?)(\d\d?)(?::?([03]0|45)|[.,](0+|50*|75))?(?: ?h(?:ours?|rs?)?)?")
 _REGIONS = {
     "CET CEST MEZ MESZ": "Europe/Berlin",
@@ -234,11 +242,21 @@ def check_stated_zone(evidence: Evidence) -> None:
     mentions = [place for place, text in places.items() if _ZONE_NAME.search(name_words(text))]
     mentions += [place for place, text in places.items() if _LOCAL_PHRASE.search(name_words(text))]
     says_utc = any(re.search(r"\b(UTC|GMT|Z)\b|^time zone [+0:.]+$", text) for text in places.values())
-    if stated:
+    changing = [
+        column
+        for column in evidence.other_columns
+        if len(column.survey.distinct - {""}) > 1
+        and all(_OFFSET_CELL.fullmatch(cell.removeprefix("UTC").removeprefix("GMT")) for cell in column.examples)
+    ]
+    zones: list[str]
+    if changing:
+        # Each of the offsets would be wrong for some rows, so the user has to name the region.
+        reason, zones = f"column {quote_value(changing[0].name)} has several offsets from UTC", []
+    elif stated:
         place = next(iter(stated))
         reason, zones = f"{place} mentions one", [z for name in stated[place] for z in _zones_for(name, stated[place])]
     elif offsets:
-        reason, zones = f"it says {quote_value(next(iter(offsets.values())))}", list(offsets)
+        reason, zones = f"it says {' and '.join(map(quote_value, list(offsets.values())[:2]))}", list(offsets)
     elif local:
         reason, zones = f"column {quote_value(local[0].name)} says that they are local", []
     elif mentions and not says_utc:
@@ -257,6 +275,16 @@ def _stated_offsets(evidence: Evidence) -> dict[str, str]:
     for cells, below in itertools.pairwise([*lines, []]):
         labelled += itertools.pairwise(filter(str.strip, cells))
         labelled += zip(cells, below, strict=False) if len(cells) > 2 else ()
+    labelled += [
+        ("UTC offset", cell)
+        for column in evidence.other_columns
+        if all(map(_OFFSET_CELL.fullmatch, column.examples))
+        for cell in sorted(column.survey.distinct)[:4]
+    ]
+    for station in filter(None, map(_STATION.search, evidence.census.above[:2])):
+        hours, longitude = station[1] or station[4], station[2] or station[3]
+        if abs(float(longitude) / 15 - float(hours)) < 2:
+            labelled.append((f"time zone at longitude {longitude}", hours))
     offsets: dict[str, str] = {}
     for label, value in ((label.strip('#" '), value.strip('" ')) for label, value in labelled):
         if _ZONE_NAME.search(name_words(label)) and (match := _OFFSET.fullmatch(value)):

@@ -8,10 +8,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
 from edgewater.errors import SettingsError, quote_value
+from edgewater.file_formats.cell_cleanup import find_list
 from edgewater.file_formats.cell_kinds import classify_cell
 from edgewater.file_formats.column_names import is_status, names_series
 from edgewater.file_formats.columns import BOOLEAN_WORDS, AmbiguousFileError, ClassifiedColumn
-from edgewater.file_formats.number_formats import strip_affixes
+from edgewater.file_formats.number_formats import cell_shape, strip_affixes
 from edgewater.file_formats.plan import ColumnPlan
 from edgewater.text.plurals import count_of
 
@@ -87,10 +88,12 @@ def _columns_summed_in(evidence: Evidence, row: Row) -> list[ColumnPlan]:
     return summed if terms_max >= 6 or 2 * len(summed) >= len(evidence.numeric_plans) else []
 
 
-def _texts_in(plan: ColumnPlan, column: ClassifiedColumn) -> Counter[str]:
+def _texts_in(evidence: Evidence, plan: ColumnPlan, column: ClassifiedColumn) -> Counter[str]:
     """Return an example for each shape of cell that is not a number, with the number of such cells."""
     texts: Counter[str] = Counter()
-    for shape, count in column.survey.shapes.items():
+    # The cells of rows without a time, such as those of a legend, are not stored at all.
+    untimed = Counter(cell_shape(row.cells[column.index]) for row in evidence.pad(evidence.sample.untimed))
+    for shape, count in (column.survey.shapes - untimed).items():
         cell = column.survey.examples[shape][0].strip()
         is_text = classify_cell(strip_affixes(cell, plan.affixes)) in {"word", "time"}
         if is_text and cell.lower() not in BOOLEAN_WORDS and cell not in {column.name, *plan.missing_words}:
@@ -108,7 +111,9 @@ def check_numbers_as_texts(evidence: Evidence) -> None:
         column = evidence.columns[plan.index]
         if names_series(column) or (plan.texts and (is_status(column) or column.kinds.total() > 2 * column.kinds[""])):
             continue
-        texts = _texts_in(plan, column)
+        if plan.texts and find_list(column):
+            continue
+        texts = _texts_in(evidence, plan, column)
         decorated = [
             cell for cell in texts if _DECORATED_NUMBER.fullmatch(cell) and re.search(r"\d[.,]\d|[\s<>]", cell)
         ]
@@ -124,7 +129,12 @@ def check_numbers_as_texts(evidence: Evidence) -> None:
                 f"{count_of(lost, 'cell')} of column {quote_value(plan.name)}, such as {quote_value(example)}, would "
                 "be stored as texts; to import them as numbers, remove the other signs and words from the column"
             )
-            evidence.ask("texts", subject, [], "store them as texts")
+            cells = {row.cells[plan.index].strip() for row in evidence.rows}.union(texts)
+            shapes = set(map(cell_shape, texts))
+            marks = sorted(cell for cell in cells if cell_shape(cell) in shapes)
+            answer = option_answer("missing", marks, "no reading there; the plain numbers are readings")
+            answers = [answer] if column.numbers and 0 < len(marks) <= _WORDS_MAX else []
+            evidence.ask("texts", subject, answers, "store them as texts")
         elif texts and column.numbers and not plan.texts:
             mixed.append(plan)
             strays += texts
@@ -154,8 +164,13 @@ def check_extreme_values(evidence: Evidence) -> None:
                 found.append((plan.name, mark))
             elif not others:
                 constant.append((plan.name, mark))
-    # A column with nothing but 99 is suspect only in a file that uses such marks, but 9999 always is.
-    found += [(name, mark) for name, mark in constant if found or (len(evidence.rows) > 2 and abs(mark) > 999)]
+    # A column with nothing but 99 is suspect only in a file that uses such marks, but -99 and 9999 always are.
+    found += [(name, mark) for name, mark in constant if found or (len(evidence.rows) > 2 and not 0 < mark <= 999)]
+    if constant and not found:
+        name, mark = constant[0]
+        evidence.notes.append(
+            f"column {quote_value(name)} has only {_format_mark(mark)}, taken as a reading (--missing)"
+        )
     if found:
         listed = ", ".join(f"{_format_mark(mark)} in {quote_value(name)}" for name, mark in found[:4])
         subject = f"some numbers look like marks for missing values: {listed}{', ...' * (len(found) > 4)}"
