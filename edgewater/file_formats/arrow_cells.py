@@ -15,7 +15,7 @@ from array import array
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, overload
 
-__all__ = ["ArrowCells", "select_cells", "split_with_arrow"]
+__all__ = ["ArrowCells", "find_small_remainders", "integer_range", "select_cells", "split_with_arrow"]
 
 CELLS_BEFORE_ARROW = 200_000
 """The first cells of a file are read without pyarrow, so that a small file does not pay for importing it."""
@@ -39,14 +39,13 @@ def _import_arrow() -> Any:
 
 
 def split_with_arrow(
-    lines: Sequence[str], delimiter: str, quote: str, width: int, first_line: int
+    text: str, lines: int, delimiter: str, quote: str, width: int, first_line: int
 ) -> list[Sequence[str]] | None:
-    """Return what `csv_fast_path.columns_of` does for the lines from `first_line` on, or None to leave them to it."""
-    is_large = len(lines) >= ROWS_MIN and (first_line + len(lines)) * width >= CELLS_BEFORE_ARROW
+    """Return what `csv_fast_path.columns_of` does for a text of so many lines, or None to leave them to it."""
+    is_large = lines >= ROWS_MIN and (first_line + lines) * width >= CELLS_BEFORE_ARROW
     if width < 2 or not is_large or not delimiter.isascii():
         return None
     pa = _import_arrow()
-    text = "".join(lines)
     if pa is None or text.startswith("\ufeff"):  # pyarrow would drop it.
         return None
     names = [str(index) for index in range(width)]
@@ -60,7 +59,7 @@ def split_with_arrow(
         )
     except (ValueError, OverflowError):  # There are undecodable bytes, rows of another width, or 2 GiB of text.
         return None
-    if table.num_rows != len(lines):  # A line is empty.
+    if table.num_rows != lines:  # A line is empty.
         return None
     columns = [column.chunk(0) for column in table.combine_chunks().columns]
     pc, limit = pa.compute, csv.field_size_limit()
@@ -74,6 +73,27 @@ def split_with_arrow(
 def select_cells(cells: Sequence[str], rows: Sequence[int]) -> Sequence[str]:
     """Return the cells of these rows, whose indexes must not be negative."""
     return cells.select(rows) if isinstance(cells, ArrowCells) else [cells[row] for row in rows]
+
+
+def integer_range(values: Sequence[int | None]) -> tuple[int, int, int] | None:
+    """Return the lowest and the highest integer and the last minus the first, or None if there is no integer."""
+    if isinstance(values, array) and values and (pa := _import_arrow()):
+        bounds = pa.compute.min_max(_to_arrow(values)).as_py()
+        return bounds["min"], bounds["max"], values[-1] - values[0]
+    valid = [value for value in values if value is not None]
+    return (min(valid), max(valid), valid[-1] - valid[0]) if valid else None
+
+
+def find_small_remainders(values: Sequence[int | None], modulus: int, limit: int) -> Sequence[int]:
+    """Return the indexes of the integers for which `value % modulus < limit`."""
+    if not (isinstance(values, array) and values and (pa := _import_arrow())):
+        return [at for at, value in enumerate(values) if value is not None and value % modulus < limit]
+    pc, numbers = pa.compute, _to_arrow(values)
+    divisor, bound, zero = _to_arrow(array("q", [modulus, limit, 0]))
+    remainders = pc.subtract(numbers, pc.multiply(pc.divide(numbers, divisor), divisor))
+    # pyarrow rounds towards zero, and Python downwards.
+    remainders = pc.if_else(pc.less(remainders, zero), pc.add(remainders, divisor), remainders)
+    return _from_arrow(pc.indices_nonzero(pc.less(remainders, bound)).cast(pa.int64()))
 
 
 def _strip_quotes(cells: Any, quote: str) -> Any:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from io import StringIO
 from itertools import chain, islice
 from pathlib import Path
@@ -76,12 +76,8 @@ class Chunk(NamedTuple):
     """The cells by column, instead of `rows`, if the fast path could split all lines."""
 
 
-def _read_lines(text: TextIO) -> Iterator[str]:
-    """Return the lines with their endings (LF, CR LF or CR). A line that is too long is truncated."""
-    return chain.from_iterable(_read_line_groups(text))
-
-
-def _read_line_groups(text: TextIO) -> Iterator[Iterable[str]]:
+def _read_line_groups(text: TextIO) -> Iterator[str]:
+    """Yield texts of whole lines with their endings (LF, CR LF or CR). A line that is too long is truncated."""
     rest, dropping = "", False
     while chunk := text.read(limits.MIB):
         if dropping:
@@ -93,14 +89,23 @@ def _read_line_groups(text: TextIO) -> Iterator[Iterable[str]]:
         data = rest + chunk
         cut = data.rfind("\n") + 1 or data.rfind("\r", 0, -1) + 1
         if not cut and len(data) > LINE_CHARACTERS_MAX:
-            yield [data[:LINE_CHARACTERS_MAX] + "\n"]
+            yield data[:LINE_CHARACTERS_MAX] + "\n"
             rest, dropping = "", True
             continue
         rest = data[cut:]
         if cut:
-            yield _split_lines(data[:cut])
+            yield data[:cut]
     if rest:
-        yield _split_lines(rest)
+        yield rest
+
+
+def _skip_lines(groups: Iterator[str], count: int) -> Iterator[str]:
+    for group in groups:
+        lines = list(_split_lines(group))
+        if len(lines) > count:
+            return chain(["".join(lines[count:])], groups)
+        count -= len(lines)
+    return groups
 
 
 def _split_lines(text: str) -> Iterable[str]:
@@ -122,12 +127,51 @@ def text_chunks(
     """Yield the rows after line `after_line`. If `width` is given, chunks of clean lines are returned as columns."""
     with open_text(path, content, encoding) as text:
         try:
-            lines = _read_lines(text)
-            for _ in islice(lines, after_line):
-                pass
-            yield from csv_chunks(lines, dialect, after_line + 1, rows, width)
+            groups = _skip_lines(_read_line_groups(text), after_line)
+            rest, number = "", after_line + 1
+            if width and _splitter(dialect) is None:
+                rest, number = yield from _leading_clean_chunks(groups, dialect, number, rows, width)
+            lines = chain.from_iterable(map(_split_lines, chain([rest], groups)))
+            yield from csv_chunks(lines, dialect, number, rows, width)
         except DAMAGED_FILE_ERRORS as error:
             raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
+
+
+def _leading_clean_chunks(
+    groups: Iterator[str], dialect: Dialect, number: int, size: int, width: int
+) -> Generator[Chunk, None, tuple[str, int]]:
+    """Yield the same chunks as `csv_chunks` while they are clean and full, without creating a string for each line.
+
+    Return the text that was taken from `groups` but not used, and the number of its first line.
+    """
+    text, count = "", 0
+    for group in groups:
+        text += group
+        if "\r" in group and group.count("\r") != group.count("\r\n"):
+            break  # Only lines that end with LF are counted here.
+        count += group.count("\n")
+        start = 0
+        while count >= size:
+            end = _find_end_of_lines(text, start, size, count)
+            part, layout = text[start:end], (dialect.delimiter, dialect.quote, width)
+            columns = split_with_arrow(part, size, *layout, number) or columns_of([*_split_lines(part)], *layout)
+            if columns is None:
+                return text[start:], number
+            yield Chunk([], range(number, number + size), [], number + size, columns)
+            start, count, number = end, count - size, number + size
+        text = text[start:]
+    return text, number
+
+
+def _find_end_of_lines(text: str, start: int, wanted: int, count: int) -> int:
+    """Return the position after the first `wanted` of the `count` lines that follow `start`."""
+    end = start + (len(text) - start) * wanted // count  # This guess is right if the lines are equally long.
+    found = text.count("\n", start, end)
+    while found >= wanted:
+        end, found = text.rindex("\n", start, end), found - 1
+    while found < wanted:
+        end, found = text.index("\n", end) + 1, found + 1
+    return end
 
 
 def csv_chunks(
@@ -155,8 +199,8 @@ def csv_chunks(
 
 
 def _split_clean_lines(lines: list[str], dialect: Dialect, width: int, number: int) -> list[Sequence[str]] | None:
-    arguments = lines, dialect.delimiter, dialect.quote, width
-    return split_with_arrow(*arguments, number) or columns_of(*arguments)
+    layout = dialect.delimiter, dialect.quote, width
+    return split_with_arrow("".join(lines), len(lines), *layout, number) or columns_of(lines, *layout)
 
 
 def _splitter(dialect: Dialect) -> Callable[[str], list[str]] | None:

@@ -23,6 +23,7 @@ from edgewater.system.clock import SystemClock
 
 from .ambiguity import Answer, Question, apply_answer
 from .answer_trials import try_answers
+from .arrow_cells import integer_range
 from .blocks import Block, blocks
 from .checks import check_plan
 from .checks.evidence import Evidence
@@ -123,14 +124,14 @@ class _TimestampStats:
             self.sample.add(block, [])
             return
         cells = [block.columns[index] for index in self._plan.time.indexes]
-        timestamps = self.times.parse(cells, series_keys(self._plan, block))
+        timestamps = self.times.parse_compact(cells, series_keys(self._plan, block))
         self.sample.add(block, timestamps)
-        valid = [us for us in timestamps if us is not None]
         self.rows = block.row
-        if valid:
-            self.first, self.last = min(self.first, *valid), max(self.last, *valid)
-            self.ups += valid[-1] > valid[0]
-            self.downs += valid[-1] < valid[0]
+        if found := integer_range(timestamps):
+            earliest, latest, change = found
+            self.first, self.last = min(self.first, earliest), max(self.last, latest)
+            self.ups += change > 0
+            self.downs += change < 0
 
     def applies_to(self, plan: Plan) -> bool:
         """Return True if `plan` parses the timestamps in the same way."""

@@ -5,16 +5,28 @@ import functools
 import io
 import random
 import sys
+from array import array
 from datetime import UTC, timedelta
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edgewater.errors import StopError
-from edgewater.file_formats import FileOptions, Plan, arrow_cells, column_profile, plan_file, planner, read_batches
+from edgewater.file_formats import (
+    FileOptions,
+    Plan,
+    arrow_cells,
+    column_profile,
+    csv_rows,
+    plan_file,
+    planner,
+    read_batches,
+)
 from edgewater.file_formats.arrow_cells import ArrowCells, split_with_arrow
 from edgewater.file_formats.blocks import blocks
+from edgewater.file_formats.compression import FileType
 from edgewater.file_formats.table_detection import detect_table
 from tests.property.test_table_files_columns import FORMS, ODD_CELLS, ODD_LINES, START, told
 
@@ -91,7 +103,7 @@ def test_plans_batches_rejected_lines_and_positions_are_the_same_without_pyarrow
 @given(st.lists(st.sampled_from(["a", "é", ",", ",", '"', '"a"', "\n", "\r", "\0", "\ufeff"]), min_size=1, max_size=12))
 def test_splitting_matches_the_csv_module_or_falls_back(parts):
     lines = list(io.StringIO("".join(parts), newline=""))
-    found = split_with_arrow(lines, ",", '"', 2, 1)
+    found = split_with_arrow("".join(lines), len(lines), ",", '"', 2, 1)
     if found is not None:
         assert list(zip(*found, strict=True)) == list(map(tuple, csv.reader(lines, strict=True)))
 
@@ -100,7 +112,34 @@ def test_splitting_matches_the_csv_module_or_falls_back(parts):
     "lines", [["a,b\n", "\n", "c,d\n"], ["\ufeffa,b\n"], ['",b\n', '"a"",b\n'], ["a," + "b" * 200_000]]
 )
 def test_lines_that_pyarrow_would_read_differently_are_left_to_the_csv_module(lines):
-    assert split_with_arrow(lines, ",", '"', 2, 1) is None
+    assert split_with_arrow("".join(lines), len(lines), ",", '"', 2, 1) is None
+
+
+@given(st.lists(st.integers(-(2**62), 2**62) | st.integers(-20, 20), min_size=1), st.integers(0, 7))
+def test_range_and_remainders_of_an_array_match_python(values, limit):
+    numbers = array("q", values)
+    assert arrow_cells.integer_range(numbers) == (min(values), max(values), values[-1] - values[0])
+    expected = [at for at, value in enumerate(values) if value % 7 < limit]
+    assert list(arrow_cells.find_small_remainders(numbers, 7, limit)) == expected
+
+
+def test_chunks_cut_from_the_text_equal_those_made_from_single_lines(tmp_path, monkeypatch, seed):
+    draw, path, dialect = random.Random(seed), tmp_path / "file", csv_rows.Dialect(",")
+    monkeypatch.setattr(csv_rows, "limits", SimpleNamespace(MIB=50))
+
+    def listed(chunks):
+        return [chunk._replace(columns=chunk.columns and [*map(list, chunk.columns)]) for chunk in chunks]
+
+    for _ in range(150):
+        end = draw.choice(("\n", "\r\n"))
+        parts = [f"{at},{'é' * draw.choice((0, 1, 30))}{end}" for at in range(draw.randrange(30))]
+        odd = draw.choice(("", end, "a,b\r", f"a,b\r{end}{end}", f"a,b\rc,d{end}{end}", f'"a{end}b",c{end}', "a,b"))
+        parts.insert(draw.randint(0, len(parts)), odd)
+        path.write_bytes("".join(parts).encode())
+        skipped, size = draw.choice((0, 1, 12)), draw.randint(1, 6)
+        lines = list(io.StringIO("".join(parts), newline=""))[skipped:]
+        found = csv_rows.text_chunks(path, FileType("text"), "utf-8", dialect, skipped, size, 2)
+        assert listed(found) == listed(csv_rows.csv_chunks(iter(lines), dialect, skipped + 1, size, 2))
 
 
 def write_clean_file(path):

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import functools
 import re
+from array import array
 from collections.abc import Sequence
 from datetime import date
 from typing import NamedTuple
 
+from edgewater.file_formats.arrow_cells import find_small_remainders, integer_range
 from edgewater.file_formats.blocks import Block, take_rows
 from edgewater.file_formats.date_formats import DAY_US
 from edgewater.file_formats.plan import RejectedRow
@@ -75,7 +77,7 @@ class RowSample:
             return [Row(block.lines[at], times[at] or 0, cells) for at, cells in zip(indexes, rows, strict=True)]
 
         timed: Sequence[int] = range(len(times))
-        if None in times:
+        if not isinstance(times, array) and None in times:
             timed = [at for at, us in enumerate(times) if us is not None]
             untimed = [at for at, us in enumerate(times) if us is None]
             if len(self.untimed) < _UNTIMED_ROWS_MAX:
@@ -89,12 +91,11 @@ class RowSample:
         self.count += len(timed)
         self.first += take(timed[: min(self._size, 1000) - len(self.first)])
         (self.last,) = take(timed[-1:])
-        if len(self.nights) < self._size and not _repeated_hours().isdisjoint(times):
+        if len(self.nights) < self._size and _has_repeated_hour(times):
             hours = _repeated_hours()
             self.nights += take([at for at in timed if times[at] in hours][: self._size])
-        limit = self._limit
-        chosen = [(us % _MODULUS, at) for at, us in enumerate(times) if us is not None and us % _MODULUS < limit]
-        self._rows += take([at for _, at in sorted(chosen)[: self._size]])
+        chosen = find_small_remainders(times, _MODULUS, self._limit)
+        self._rows += take(sorted(chosen, key=lambda at: (times[at] or 0) % _MODULUS)[: self._size])
         # Sorting after every block would cost more than taking a few rows too many.
         if len(self._rows) >= self._size * 5 // 4:
             self._trim()
@@ -108,6 +109,16 @@ class RowSample:
     def _has_content(self, row: Row) -> bool:
         cells = [cell.strip() for cell in row.cells]
         return cells != self._header and any(re.search(r"\w", cell) for cell in cells)
+
+
+def _has_repeated_hour(times: Sequence[int | None]) -> bool:
+    hours = _repeated_hours()
+    # The range of an array is found much faster than its items are looked up, and it rarely includes such an hour.
+    if isinstance(times, array) and (found := integer_range(times)):
+        earliest, latest, _ = found
+        if not any(earliest <= hour <= latest for hour in hours):
+            return False
+    return not hours.isdisjoint(times)
 
 
 @functools.cache
