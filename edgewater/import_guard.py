@@ -12,6 +12,7 @@ import sys
 from importlib import import_module
 
 from .errors import StopError
+from .server_packages import require_package
 
 __all__ = ["NameTakenError", "import_own_package", "missing_attribute_error"]
 
@@ -31,7 +32,9 @@ def import_own_package(package: str) -> None:
 
     Raises:
         NameTakenError: The other module has already been imported.
+        ServerPackageError: This is a device's installation, which lacks the package.
     """
+    require_package(package)
     loaded = sys.modules.get(package)
     if loaded is None:
         sys.path.insert(0, _ROOT)

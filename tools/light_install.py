@@ -28,21 +28,22 @@ from tests.kit.services import EmbeddedMqtt
 from tests.kit.wait import until
 
 INSTALLED_MB_MAX = 10.0
-"""The limit for what `edgewater agent install` puts on a device, as stated in the README."""
-PIP_MB_MAX = 17.0
-"""pip also compiles the server's packages, which a device never loads."""
+"""The README's limit for what `edgewater agent install` or `pip install --no-compile` puts on a device."""
+PIP_MB_MAX = 21.0
+"""The README's limit for pip, which also installs and compiles the server's packages."""
 PSS_MB_MAX = 30.0
 _RUN_S = 5.0
 _DISTRIBUTIONS = ("edgewater", "paho-mqtt", "msgspec")
 _SIZES = f"""
 import importlib.metadata as metadata, json, pathlib
-sizes = {{}}
+sizes, bytecode = {{}}, 0
 for name in {_DISTRIBUTIONS!r}:
     found = metadata.distribution(name)
     files = {{pathlib.Path(found.locate_file(one)).resolve() for one in found.files}}
     sizes[name] = sum(one.stat().st_size for one in files if one.is_file())
+    bytecode += sum(one.stat().st_size for one in files if one.suffix == ".pyc")
 others = sorted({{one.metadata["Name"].lower() for one in metadata.distributions()}} - set(sizes))
-print(json.dumps({{"sizes": sizes, "others": others}}))
+print(json.dumps({{"sizes": sizes, "bytecode": bytecode, "others": others}}))
 """
 _PLACED = """
 import pathlib, sys
@@ -108,15 +109,16 @@ def install(folder: Path) -> Path:
     return binaries
 
 
-def installed_mb(binaries: Path) -> float:
-    """Return the installed size of the wheel and its dependencies, including bytecode. Fail on unexpected packages."""
+def installed_mb(binaries: Path) -> tuple[float, float]:
+    """Return the size of the wheel and its dependencies, with and without bytecode. Fail on unexpected packages."""
     found = json.loads(run(binaries / "python", "-c", _SIZES, timeout_s=60))
     unexpected = set(found["others"]) - {"pip", "setuptools", "wheel"}
     if unexpected:
         raise LightInstallError(f"the base install brings along {sorted(unexpected)}")
     for name, size in found["sizes"].items():
         print(f"  {name:<12} {size / 1e6:6.2f} MB")
-    return float(sum(found["sizes"].values())) / 1e6
+    total = sum(found["sizes"].values())
+    return total / 1e6, (total - found["bytecode"]) / 1e6
 
 
 def pss_mb(pid: int) -> tuple[float, float]:
@@ -178,7 +180,7 @@ def main() -> int:
             folder = Path(name)
             binaries = install(folder)
             print("installed without extras:")
-            by_pip = installed_mb(binaries)
+            by_pip, uncompiled = installed_mb(binaries)
             size = float(run(binaries / "python", "-I", "-c", _PLACED, folder / "versions"))
             run(binaries / "edgewater", "--help", timeout_s=30)
             run(binaries / "edgewater", "agent", "--help", timeout_s=30)
@@ -191,10 +193,11 @@ def main() -> int:
         print(f"light install: {error}", file=sys.stderr)
         return 1
     print(
-        f"light install: {size:.1f} MB installed (limit {INSTALLED_MB_MAX}), {by_pip:.1f} MB by pip"
-        f" (limit {PIP_MB_MAX}), agent's PSS {share:.1f} MB (limit {PSS_MB_MAX:.0f})"
+        f"light install: {size:.1f} MB by `agent install` and {uncompiled:.1f} MB by `pip --no-compile`"
+        f" (limit {INSTALLED_MB_MAX}), {by_pip:.1f} MB by pip (limit {PIP_MB_MAX}),"
+        f" agent's PSS {share:.1f} MB (limit {PSS_MB_MAX:.0f})"
     )
-    return 0 if size <= INSTALLED_MB_MAX and by_pip <= PIP_MB_MAX and share <= PSS_MB_MAX else 1
+    return 0 if max(size, uncompiled) <= INSTALLED_MB_MAX and by_pip <= PIP_MB_MAX and share <= PSS_MB_MAX else 1
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from edgewater.cli.cluster_retention import find_cluster_retention
 from edgewater.import_guard import import_own_package
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.protocol.names import sanitize_device_name
+from edgewater.server_packages import is_left_out
 from edgewater.settings.loading import load_settings
 from edgewater.system.clock import SystemClock
 from edgewater.system.status_file import read_status
@@ -101,7 +102,7 @@ def open_importer(target: ImportTarget, arguments: argparse.Namespace) -> Import
 def _open_lake(stack: Path | None) -> ImportedRows | None:
     """Return the imported rows of the stack's lake, or None if it is unknown or its libraries are not installed."""
     location = os.environ.get("EDGEWATER_WORKER__LAKE", "")
-    if not (stack or location) or not all(map(importlib.util.find_spec, _LAKE_LIBRARIES)):
+    if not (stack or location) or is_left_out("lake") or not all(map(importlib.util.find_spec, _LAKE_LIBRARIES)):
         return None
     # Like a command, the module is loaded by name, because a device need not have it.
     import_own_package("lake")

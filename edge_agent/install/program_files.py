@@ -7,7 +7,8 @@ thus needs neither pip nor python3-venv, which Debian and Raspberry Pi OS Lite l
 Guarantees: a version is built next to the others and renamed into place once it is complete and synced. A folder named
 after a version is therefore always complete.
 
-Limits: only the three DISTRIBUTIONS are copied, and symbolic links are not preserved.
+Limits: only the three DISTRIBUTIONS are copied, and symbolic links are not preserved. An installed version lacks the
+server's packages, so a wheel that is made from it declares no extras.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -24,6 +26,7 @@ from importlib import metadata
 from pathlib import Path
 
 from edgewater.errors import StopError
+from edgewater.server_packages import SERVER_PACKAGES
 from edgewater.system.durable_folders import make_folder, sync_folder
 
 __all__ = [
@@ -41,10 +44,13 @@ __all__ = [
 DISTRIBUTIONS = ("edgewater", "msgspec", "paho-mqtt")
 """The distributions that a device needs."""
 THIS_PYTHON = "{}.{}".format(*sys.version_info)
-_SOURCE_PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
+_SOURCE_PACKAGES = ("edgewater", "edge_agent", *SERVER_PACKAGES)
 _EXCLUDED_NAMES = ("__pycache__", "direct_url.json", "INSTALLER", "REQUESTED")
 _COMPILED_PACKAGES = ("edge_agent", "edgewater", "msgspec", "paho")
-"""The packages that a device runs. The others are not compiled to bytecode there."""
+"""The packages that a device runs."""
+_RUNS_WITHOUT_SERVER = "edgewater/server_packages.py"
+"""A version without this file expects all of its packages, and is installed whole."""
+_EXTRA_FIELD = re.compile(rb"^(?:Provides-Extra:|Requires-Dist:.*\bextra ==).*\n", re.MULTILINE)
 # The current version may predate `edgewater.cli`, so the old module name is used.
 _WRAPPER_SCRIPT = "#!/bin/sh\nexec '{python}' -m edge_agent.cli \"$@\"\n"
 
@@ -82,6 +88,17 @@ def _source_tree_files() -> Iterator[tuple[str, Path]]:
         for path in sorted((folder / package).rglob("*")):
             if path.is_file() and "__pycache__" not in path.parts:
                 yield str(path.relative_to(folder)), path
+
+
+def _is_server_file(name: str) -> bool:
+    return name.partition("/")[0] in SERVER_PACKAGES
+
+
+def _device_files(program: ProgramFiles) -> dict[str, Path]:
+    files = {name: path for distribution in DISTRIBUTIONS for name, path in program.files(distribution)}
+    if _RUNS_WITHOUT_SERVER not in files:
+        return files
+    return {name: path for name, path in files.items() if not _is_server_file(name)}
 
 
 def running_program() -> ProgramFiles:
@@ -142,10 +159,9 @@ def install_version(program: ProgramFiles, folder: Path, python: Path) -> Path:
     # environment's own packages take precedence.
     (new / "pyvenv.cfg").write_text(f"home = {python.parent}\ninclude-system-site-packages = true\n")
     (new / "bin" / "python3").symlink_to(python)
-    for distribution in DISTRIBUTIONS:
-        for name, path in program.files(distribution):
-            (packages / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(path, packages / name)
+    for name, path in _device_files(program).items():
+        (packages / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(path, packages / name)
     _compile_bytecode(python, packages)
     for path in new.rglob("*"):
         if not path.is_symlink():
@@ -190,6 +206,7 @@ def write_wheel(program: ProgramFiles, distribution: str, folder: Path) -> Path:
         line.split()[1] for line in files[wheel_metadata].read_text("utf-8").splitlines() if line.startswith("Tag:")
     ]
     path = folder / f"{dist_info.removesuffix('.dist-info')}-{tags[0]}.whl"
+    is_for_devices = distribution == "edgewater" and not any(map(_is_server_file, files))
     record = []
     with zipfile.ZipFile(path, "w") as wheel:
 
@@ -200,6 +217,8 @@ def write_wheel(program: ProgramFiles, distribution: str, folder: Path) -> Path:
         for name, file in files.items():
             if name != f"{dist_info}/RECORD":
                 data = file.read_bytes()
+                if is_for_devices and name == f"{dist_info}/METADATA":
+                    data = _EXTRA_FIELD.sub(b"", data)
                 digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
                 record.append(f"{name},sha256={digest},{len(data)}\n")
                 add(name, data)

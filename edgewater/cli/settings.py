@@ -9,6 +9,7 @@ import argparse
 import sys
 from typing import Any
 
+from edgewater.server_packages import is_left_out
 from edgewater.settings.loading import format_default, get_declared_fields, get_metavar, render_sample_section
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.values import format_with_unit
@@ -47,7 +48,7 @@ def add_settings_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    names = [arguments.section] if arguments.section else list(SECTIONS)
+    names = [arguments.section] if arguments.section else [name for name in SECTIONS if not is_left_out(SECTIONS[name])]
     if arguments.markdown:
         sys.stdout.write(render_settings_page())
     else:

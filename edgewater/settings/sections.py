@@ -10,6 +10,8 @@ import importlib
 from collections.abc import Iterable
 from typing import Any
 
+from edgewater.server_packages import require_package
+
 __all__ = ["SECTIONS", "hint_for_unknown_section", "import_settings_class", "suggest_name"]
 
 SECTIONS = {
@@ -37,6 +39,7 @@ TABLES = ("alarm", "alarms", "calls", "home_assistant", "jobs", "mail", "mapping
 def import_settings_class(section: str) -> type[Any]:
     """Import and return the class that declares the settings of `section`."""
     module, _, name = SECTIONS[section].partition(":")
+    require_package(module)
     settings_class: type[Any] = getattr(importlib.import_module(module), name)
     return settings_class
 

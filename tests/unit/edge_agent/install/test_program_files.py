@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
+import zipfile
+from email import message_from_bytes
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -11,6 +14,9 @@ from typing import Any, cast
 import pytest
 
 from edge_agent.install import program_files
+from edge_agent.install.bundle import PLATFORMS
+from edge_agent.install.open_bundle import machine_architecture, unpack_bundle
+from edgewater.server_packages import SERVER_PACKAGES
 
 
 def test_version_is_complete_synced_and_readable_before_it_is_renamed_into_place(
@@ -39,3 +45,67 @@ def test_version_is_complete_synced_and_readable_before_it_is_renamed_into_place
         ]
         assert {path.stat().st_mode & 0o777 for path in files} == {0o644}
     assert synced == [[*program_files.DISTRIBUTIONS], sorted([*program_files.DISTRIBUTIONS] * 2)]
+
+
+@pytest.fixture(scope="module")
+def device(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The site-packages of a real installation."""
+    folder = tmp_path_factory.mktemp("device")
+    version = program_files.install_version(program_files.running_program(), folder, Path(sys.executable).resolve())
+    return next(version.glob("lib/*/site-packages"))
+
+
+def run_on(device: Path, *words: str, cwd: Path) -> subprocess.CompletedProcess[str]:
+    command = [device.parents[2] / "bin" / "python3", "-E", "-s", "-m", "edge_agent.cli", *words]
+    return subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("words", ["--help", "agent install --help", "import --help", "settings", "completion bash"])
+def test_device_commands_work_without_the_server_packages(device: Path, tmp_path: Path, words: str) -> None:
+    assert not any((device / package).exists() for package in SERVER_PACKAGES)
+    result = run_on(device, *words.split(), cwd=tmp_path)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert "agent" in result.stdout or "import" in result.stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("words", ["up", "query", "jobs", "settings bridge"])
+def test_server_command_on_a_device_says_what_to_install(device: Path, tmp_path: Path, words: str) -> None:
+    (tmp_path / "lake.py").write_text("raise SystemExit('the file of the user ran')")
+    result = run_on(device, *words.split(), cwd=tmp_path)
+    assert result.returncode == 1
+    assert "is not installed on a device" in result.stderr
+    assert "pip install 'edgewater[all]'" in result.stderr
+
+
+@pytest.mark.long
+def test_wheel_declares_extras_only_if_it_has_the_server_packages(device: Path, tmp_path: Path) -> None:
+    whole = zipfile.Path(program_files.write_wheel(program_files.running_program(), "edgewater", tmp_path))
+    (dist_info,) = (path for path in whole.iterdir() if path.name.endswith(".dist-info"))
+    assert "all" in message_from_bytes((dist_info / "METADATA").read_bytes()).get_all("Provides-Extra", [])
+
+    (platform,) = (name for name, (machine, _) in PLATFORMS.items() if machine == machine_architecture())
+    options = ("--platform", platform, "--python", program_files.THIS_PYTHON, "--out", "agent.pyz")
+    result = run_on(device, "agent", "bundle", *options, cwd=tmp_path)
+    assert result.returncode == 0, result.stderr
+    unpack_bundle(tmp_path / "agent.pyz", tmp_path, program_files.THIS_PYTHON)
+    assert (tmp_path / "edge_agent" / "agent.py").is_file()
+    small = message_from_bytes((tmp_path / dist_info.name / "METADATA").read_bytes())
+    assert small["Provides-Extra"] is None
+    assert sorted(line.split("<")[0] for line in small.get_all("Requires-Dist", [])) == ["msgspec", "paho-mqtt"]
+
+
+@pytest.mark.parametrize(("module", "has_lake"), [("server_packages", False), ("errors", True)])
+def test_server_packages_are_left_out_unless_the_version_expects_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: str, has_lake: bool
+) -> None:
+    source = tmp_path / "source"
+    source.touch()
+    given = SimpleNamespace(version="9", files=lambda _: [(f"edgewater/{module}.py", source), ("lake/api.py", source)])
+    monkeypatch.setattr(os, "sync", lambda: None)
+    monkeypatch.setattr(program_files, "python_version", lambda _: program_files.THIS_PYTHON)
+    monkeypatch.setattr(program_files, "_compile_bytecode", lambda *_: None)
+    final = program_files.install_version(cast("Any", given), tmp_path / "program", Path(sys.executable))
+    assert any(final.rglob(f"{module}.py"))
+    assert any(final.rglob("lake")) is has_lake
