@@ -100,8 +100,10 @@ class _Topics:
             advice += "; a recording of binary payloads needs --hex" if advice else ""
             self.skip(topic, detected.problems[0] + advice, is_doubt=True)
             return
-        self.formats[topic] = detected.format
-        samples = [parse_sample(SampledMessage(topic, payload), detected.format) for payload in payloads]
+        # A preset's system sends numbers as numbers, so its texts are not split.
+        is_plain = detected.format == "text" and detect_preset(topic, [""]) is not None
+        self.formats[topic] = "json" if is_plain else detected.format
+        samples = [parse_sample(SampledMessage(topic, payload), self.formats[topic]) for payload in payloads]
         if not any(payloads) or (detected.format != "sparkplug" and not detected.values):
             self.skip(topic, "its payloads are empty", is_doubt=False)
         elif self._try_preset(topic, samples):

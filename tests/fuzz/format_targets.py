@@ -16,7 +16,7 @@ _RULES = ('device = "d"', 'device = "d"\nstream = "s"\ncolumns = { a = "string",
 _DECODERS = [
     make_decoder(f'topic = "#"\nformat = "{name}"\n{rule}')
     for rule in _RULES
-    for name in ("influx", "msgpack", "cbor", "json-in-string")
+    for name in ("influx", "msgpack", "cbor", "json-in-string", "text")
 ]
 _SPARKPLUG = make_decoder('format = "sparkplug"').mapping
 _KINDS = ("NBIRTH/n", "NDATA/n", "NDEATH/n", "DBIRTH/n/d", "DDATA/n/d", "DDEATH/n/d")

@@ -10,7 +10,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
+from stream_jobs.mappings.units import split_unit
 
+from .delimited_text import is_decimal
 from .parsers import PARSERS
 from .sparkplug_nodes import MissingBirthError, SparkplugNodes
 
@@ -84,10 +86,22 @@ def _parse_sparkplug(topic: str, payload: bytes) -> Any:
 def _refine_text_format(as_json: DetectedFormat, payloads: Sequence[bytes]) -> DetectedFormat:
     if all(isinstance(value, str) for value in as_json.values):
         influx = _parse_all("influx", payloads)
-        if len(influx.values) > len(influx.problems):
+        # `t=21.5 h=40` is valid line protocol, with the measurement `t=21.5`.
+        has_names = not any("=" in point["name"] for points in influx.values for point in points)
+        if has_names and len(influx.values) > len(influx.problems):
             return influx
+        text = _parse_all("text", payloads)
+        if text.problems == as_json.problems and 2 * sum(map(_has_numbers, text.values)) > len(text.values):
+            return text
     expanded = _parse_all("json-in-string", payloads)
     return expanded if expanded.problems == as_json.problems and expanded.values != as_json.values else as_json
+
+
+def _has_numbers(value: Any) -> bool:
+    """Return True if splitting a text has revealed numbers."""
+    objects = value if isinstance(value, list) else [value]
+    cells = [cell for each in objects if isinstance(each, dict) for cell in each.values()]
+    return any(is_decimal(split_unit(cell)[0]) or is_decimal(cell) for cell in cells)
 
 
 def _is_document(value: Any) -> bool:

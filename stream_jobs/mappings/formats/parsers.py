@@ -8,6 +8,7 @@ from typing import Any
 
 from stream_jobs.mappings.payloads import parse_payload
 
+from .delimited_text import parse_delimited_text
 from .documents import parse_cbor, parse_json_in_string, parse_msgpack
 from .line_protocol import parse_line_protocol
 
@@ -16,6 +17,7 @@ __all__ = ["FORMATS", "PARSERS"]
 PARSERS: Map[str, Callable[[bytes], Any]] = {
     "json": parse_payload,
     "json-in-string": parse_json_in_string,
+    "text": parse_delimited_text,
     "influx": parse_line_protocol,
     "msgpack": parse_msgpack,
     "cbor": parse_cbor,

@@ -28,6 +28,15 @@ from .field_kinds import (
     is_sequence_number,
     is_state,
     is_value_field,
+    last_key,
+    split_words,
+)
+from .missed_roles import (
+    check_compact_dates,
+    check_modifiers,
+    check_stated_zone,
+    check_times_in_names,
+    find_device_numbers,
 )
 from .plausibility import check_stored_values, check_times, list_field_names
 from .records import is_measured
@@ -41,6 +50,7 @@ _SHOWN_FIELDS = 200
 _DECODED_VALUES_MIN = 6
 """With this many measurements beside it, encoded data is taken for the raw form of those."""
 _ANSWERED_FIELDS_MAX = 4
+_SENDER_ADDRESS = re.compile(r"ip(_?addr(ess)?)?|(gateway|gw|hub|router)_?(id|name|mac|sn)?", re.IGNORECASE)
 
 
 def check_mappings(
@@ -62,6 +72,8 @@ def check_mappings(
             findings += [*_check_merges(mapping, own_traces)] or _check_collisions(samples, rows)
             own_times = {path for trace in own_traces for path, _, use in trace.leaves if use.is_time}
             findings += check_times(mapping, own_traces, rows, times - own_times, now_us)
+            findings += [*check_stated_zone(mapping, own_traces), *check_times_in_names(own_traces)]
+            findings += [*check_compact_dates(own_traces), *check_modifiers(own_traces)]
             findings += check_stored_values(own_traces)
         results.append(findings)
     results[0] += _check_conservation(all_traces)
@@ -81,7 +93,8 @@ def explain_unwanted(path: LeafPath, value: Any) -> str:
     """Return why the value should not be a reading, or ""."""
     if is_sequence_number(path, value):
         return "numbers the messages"
-    if is_time(path, value) or (is_time_name(path) and not isinstance(value, bool)):
+    is_fraction = len(path) > 1 and is_time_name(path[:-1]) and "nano" in str(path[-1]).lower()
+    if is_time(path, value) or is_fraction or (is_time_name(path) and not isinstance(value, bool)):
         return "a time, not used for the rows"
     if is_identifier(path, value):
         return "an identifier"
@@ -161,6 +174,14 @@ def _may_separate(path: LeafPath, value: Any) -> bool:
     return not (is_state(path) or explain_unwanted(path, value) or re.match(r"[-+]?\d+[,:. ]\d", value))
 
 
+def _may_name_value(row: Row, path: LeafPath, value: Any) -> bool:
+    """Return True if the row is a field such as `value`, and this field may say what it measures."""
+    is_remark = re.search("stat|qual|^q|rssi|snr|batt|count|uptime|^old|^prev|raw|^lc$", last_key(path), re.IGNORECASE)
+    is_code = type(value) is int or not (is_number(value) or is_measured(path, value))
+    is_unnamed = is_value_field((row.name,)) and len(split_words(row.name)) == 1
+    return is_unnamed and is_code and not (is_remark or is_value_field(path) or explain_unwanted(path, value))
+
+
 def _find_scope(path: LeafPath) -> LeafPath:
     """Return the path of the innermost list element that contains the value."""
     return path[: max((number + 1 for number, step in enumerate(path) if isinstance(step, int)), default=0)]
@@ -184,8 +205,12 @@ def _check_merges(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding
     labels: dict[object, Any] = {}
     moments: dict[object, tuple[Any, dict[str, Any]]] = {}
     found: dict[str, tuple[LeafPath, str, str]] = {}
+    device_numbers = find_device_numbers(traces)
     for number, trace in enumerate(traces):
-        suspects = {path for path, value, _ in trace.leaves if _may_separate(path, value)}
+        suspects = {path for path, value, _ in trace.leaves if _may_separate(path, value)} | device_numbers
+        if (rule := mapping.rule_for(trace.sample.topic)) and not rule.device.fields:
+            # Without another identifier, a gateway or an address may be the sender itself.
+            suspects |= {path for path, _, _ in trace.leaves if _SENDER_ADDRESS.fullmatch(format_path(path))}
         names = {path: format_path(path, any_index=True) for path, _, _ in trace.leaves}
         for row, around in _list_contexts(trace):
             series = (trace.sample.topic, row.device, row.name)
@@ -193,7 +218,7 @@ def _check_merges(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding
             first_value, first_context = moments.setdefault((series, row.time_us or -number), (row.value, context))
             for path, value in around:
                 field = names[path]
-                if path in suspects:
+                if path in suspects or _may_name_value(row, path, value):
                     first = labels.setdefault((series, field), value)
                 elif first_value != row.value and not is_measured(path, value) and not explain_unwanted(path, value):
                     first = first_context.get(field, value)

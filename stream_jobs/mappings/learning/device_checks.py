@@ -12,13 +12,21 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from stream_jobs.mappings.topic_patterns import topic_matches
+from stream_jobs.mappings.topic_patterns import to_device_name, topic_matches
 
 from .drafts import Draft
 from .field_kinds import is_annotation, is_label, is_value_field, rank_device_field
 from .samples import Finding, Keys, Sample, format_path, list_leaves, list_some
 from .tables import parse_table
-from .topic_levels import Likeness, ends_with_quantity, find_repeated_things, format_levels, is_generic, rate_level
+from .topic_levels import (
+    Likeness,
+    ends_with_quantity,
+    find_repeated_things,
+    format_levels,
+    has_serial,
+    is_generic,
+    rate_level,
+)
 from .tracing import decode_samples
 
 __all__ = ["check_devices"]
@@ -26,6 +34,10 @@ __all__ = ["check_devices"]
 _SHOWN_DEVICES = 6
 _CHANGING = re.compile(r"\d\d?:\d\d(:\d\d)?|\d{4}-\d\d-\d\d.*|1\d{9}(\d{3})?|-?\d+[.;,]\d+|[0-9a-f]{8}-[0-9a-f-]{27}")
 """Levels that look like a time, a position or the identifier of a message."""
+_FIRST_LEVEL = "{} is taken for the system, but may be the device"
+_NO_NAME = "no level of the topic looks like a name"
+_PRESETS_BY_SHAPE = ("tasmota", "shelly1", "zigbee2mqtt", "esphome", "thingsboard")
+"""The presets that take any payload, so that other senders can use their topics."""
 
 
 class _Topic(NamedTuple):
@@ -72,6 +84,7 @@ def check_devices(drafts: Sequence[Draft], all_topics: Sequence[str], now_us: in
     ]
     everything = [topic for _, topics in tables for topic in topics]
     repeated = find_repeated_things({topic.sample.topic: topic.readings for topic in everything})
+    asked = set()
     for findings, topics in tables:
         devices = [*dict.fromkeys(device for topic in topics for device in topic.devices)]
         names = f"the device{'s are' if len(devices) > 1 else ' is'} {list_some(devices, _SHOWN_DEVICES)}"
@@ -86,8 +99,12 @@ def check_devices(drafts: Sequence[Draft], all_topics: Sequence[str], now_us: in
                 continue
             reason = _explain_split(topic, others) or _explain_fields(topic, len(devices))
             if reason := reason or _explain_levels(topic, everything, repeated):
-                text = f"{names}, which is a guess: {reason}; is that right?"
-                findings.append(Finding("question", text, (*_list_answers(topic, all_topics),)))
+                is_minor = names in asked or reason == _FIRST_LEVEL.format(next(filter(None, topic.levels), ""))
+                answers = (*_list_answers(topic, all_topics),)
+                is_minor |= reason == _NO_NAME and not answers
+                text = f"{names}, which is a guess: {reason}" + ("" if is_minor else "; is that right?")
+                findings.append(Finding("assumed" if is_minor else "question", text, answers))
+                asked |= set() if is_minor else {names}
                 break
         else:
             if topics[0].used and not any(_is_proven(topics[0], number, repeated) for number in topics[0].used):
@@ -102,7 +119,22 @@ def _is_established(topic: _Topic, others: Sequence[_Topic], repeated: set[tuple
 
 
 def _check_preset(topics: Sequence[_Topic], names: str, all_topics: Sequence[str]) -> Iterator[Finding]:
-    """ESPHome sends plain values, so only its `status` and `debug` topics or a node's name can confirm it."""
+    """Ask where only the shape of the topics speaks for the preset's device."""
+    for topic in topics if topics[0].table["preset"] in _PRESETS_BY_SHAPE else ():
+        rivals = {
+            f"{{field:{field}}}": value
+            for field, (value, rank) in _list_labels(topic).items()
+            if rank in (0, 1) and "." not in field and topic.readings
+        }
+        if topic.table["preset"] in ("tasmota", "shelly1") and not any(map(has_serial, topic.devices)):
+            rivals |= {f"{{{number}}}": level for number, level in enumerate(topic.levels[:-1]) if has_serial(level)}
+        if rivals := {key: value for key, value in rivals.items() if to_device_name(value) not in topic.devices}:
+            text = f"{names}, which is a guess: {list_some(rivals.values())} may be the device too; is that right?"
+            yield Finding("question", text, tuple({"device": template} for template in rivals))
+            break
+    if any(topic.devices == ["me"] for topic in topics):
+        yield Finding("assumed", "all senders on v1/devices/me are one device, because only their logins differ")
+    # ESPHome sends plain values, so only its `status` and `debug` topics or a node's name can confirm it.
     if topics[0].table["preset"] == "esphome" and not any(
         rate_level(topic.levels, len(topic.levels) - 4) >= Likeness.NUMBERED
         or any("/".join([*topic.levels[:-3], last]) in all_topics for last in ("status", "debug"))
@@ -118,10 +150,10 @@ def _check_filter(topic: _Topic) -> Iterator[Finding]:
     fixed = [
         level
         for number, level in enumerate(levels)
-        if number > first
+        if (number > first or (number in topic.used and rate_level(levels, number) >= Likeness.NUMBERED))
         and level != "+"
         and not is_generic(level)
-        and (re.search(r"\d", level) or (rate_level(levels, number) and number < max(topic.used, default=0)))
+        and (re.search(r"\d", level) or (rate_level(levels, number) and number <= max(topic.used, default=0)))
     ]
     if fixed:
         is_changing = any(map(_CHANGING.fullmatch, fixed)) or sum(map(str.isdecimal, fixed)) > 1
@@ -201,25 +233,29 @@ def _explain_levels(topic: _Topic, everything: Sequence[_Topic], repeated: set[t
         and re.findall(r"\d+", other.levels[used[-1]]) == re.findall(r"\d+", last)
         and not other.readings & topic.readings
     }
-    if ends_with_quantity(last) or kinds - {last}:
+    has_quantities = any(map(ends_with_quantity, levels[used[-1] + 1 :]))
+    if (ends_with_quantity(last) and not has_quantities) or kinds - {last}:
         return f"{last} may name a quantity or a kind of message"
     if likeness and not is_proven and len(used) > 1:
         return f"nothing shows that {last} is a thing, and not a part of {levels[used[0]]} or a kind of message"
     first = next(number for number, level in enumerate(levels) if level)
     # A plain value needs one level as its name, and a first level is more often the system than the device.
     taken = [*used, *_list_levels(topic.table.get("reading", ""))[-1:]]
+    weak_reason = ""
     for number in (number for number in range(len(levels)) if number not in taken):
         rival = rate_level(levels, number)
         if likeness == Likeness.UNIQUE or (is_proven and not first < number < used[-1]):
             is_rival = rival >= likeness and (number > first or rival == Likeness.UNIQUE)
         else:
             is_rival = rival > Likeness.NONE
-        if is_rival:
+        if is_rival and number == first and rival == Likeness.WORD and likeness and used[-1] < len(levels) - 1:
+            weak_reason = _FIRST_LEVEL.format(levels[number])
+        elif is_rival:
             return f"{levels[number]} in the topic may be the device too"
     fields = [field for field in _list_labels(topic) if f"{{field:{field}}}" not in str(topic.table)]
     if fields and not is_proven:
         return f"the field {fields[0]} may be the device too"
-    return "" if likeness or "{field" in topic.table["device"] else "no level of the topic looks like a name"
+    return weak_reason if likeness or "{field" in topic.table["device"] else _NO_NAME
 
 
 def _list_answers(topic: _Topic, all_topics: Sequence[str]) -> Iterator[Keys]:
@@ -232,6 +268,10 @@ def _list_answers(topic: _Topic, all_topics: Sequence[str]) -> Iterator[Keys]:
     candidates = [number for number in candidates if number not in _list_levels(table.get("reading", ""))[-1:]]
     if used and used[0] and not candidates:
         candidates = [used[0] - 1]
+    if any(has_serial(levels[number]) for number in used):
+        # The name of the system is no alternative to a serial number.
+        first = next(number for number, level in enumerate(levels) if level)
+        candidates = [number for number in candidates if number != first or re.search(r"\d", levels[number])]
     choices = [[number] for number in candidates]
     choices[1:1] = [[number, *used] for number in candidates[:1] if used and number < used[0]]
     by_level = []

@@ -149,7 +149,7 @@ def _find_repeated_level(topic: str, layout: Layout, records: Sequence[Record]) 
 
 def _has_unnamed_value(layout: Layout, record_set: RecordSet) -> bool:
     records = record_set.records
-    if any(not isinstance(record.value, dict) for record in records):
+    if any(not isinstance(record.value, dict) or "0" in record.value for record in records):
         return True
     has_value = any(len(path) == 1 and is_value_field(path) for record in records for path, _ in record.own.values())
     return bool(layout.value) or has_value

@@ -60,6 +60,8 @@ _JOINED_IDENTIFIER = re.compile(
     r"|(?!.*(?:hum|val|liqu|flu|gr|ac|sol|rap|hybr|pa|turb|ox|chlor|lip|vo|ssi?)id$)(?!mid|lid|pid)[a-z]+id"
 )
 _PART = re.compile(r"channel|chan|ch|phase|port|index|idx|slave|unit|register|reg|slot|line|zone|string|tariff|no|nr")
+_SENDER = re.compile(r"device|dev|node|station|machine|asset|from|src|sender|origin")
+"""Names whose integer is the number of a thing."""
 _LABEL = re.compile(
     r"(.* )?(name|label|alias|tag|location|room|site|area|place|sensor|probe|source|src|axis|circuit|obis|path|topic)"
 )
@@ -84,7 +86,7 @@ _PAYLOAD_KEY = re.compile(r".*(data|payload|raw|hex|base64|b64|bytes|frame|pdu|b
 _HEX = re.compile(r"(?:0x)?(?:[0-9a-f]{2}[ ]?)+", re.IGNORECASE)
 _BASE64 = re.compile(r"(?:[A-Za-z0-9+/_-]{4})*(?:[A-Za-z0-9+/_-]{2}==|[A-Za-z0-9+/_-]{3}=)?")
 _UNIT = re.compile(
-    r"[°º]?[CFK]|[°º℃℉%‰].{0,3}|deg[CF]?|[mkMGµuhcd]?(?:V|A|W|Wh|VA|VAh|[vV][aA][rR]h?|Ah|Hz|Pa|bar|g|m|l|L|s|J|B|N|Nm|S"
+    r"[°º]?[CFK]|[°º℃℉%‰].{0,3}|deg[CF]?|\*?[mkMGµuhcd]?(?:V|A|W|Wh|VA|VAh|[vV][aA][rR]h?|Ah|Hz|Pa|bar|g|m|l|L|s|J|B|N|Nm|S"
     r"|m[23²³]|Ohm|Ω)(?:/\w{1,3})?|ppm|ppb|lx|lux|rpm|dB[mA]?|psi|mph|kph|kn|in|inHg|mmHg|min|h|t|[Vv]olts?|seconds"
 )
 
@@ -164,6 +166,7 @@ def is_identifier(path: LeafPath, value: Any) -> bool:
         _IDENTIFIER.fullmatch(_join_words(path, " "))
         or _JOINED_IDENTIFIER.fullmatch(name)
         or (is_number(value) and (_PART.fullmatch(name) or name == "fport"))
+        or (type(value) is int and _SENDER.fullmatch(name))
     )
 
 

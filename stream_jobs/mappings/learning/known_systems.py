@@ -67,8 +67,14 @@ def _is_telegraf(value: Any) -> bool:
     return _has_fields(metrics[0] if isinstance(metrics, list) and metrics else metrics, "fields", "tags", "timestamp")
 
 
-def _detect_by_topic(topic: str) -> Callable[[Sequence[str], Any], str]:
-    return lambda levels, _value: topic if topic_matches(topic, "/".join(levels)) else ""
+def _detect_by_topic(topic: str, *fields: str) -> Callable[[Sequence[str], Any], str]:
+    """Return a detector for a filter. If there are `fields`, the payload must have one of them."""
+
+    def detect(levels: Sequence[str], value: Any) -> str:
+        is_confirmed = not fields or any(_has_fields(value, field) for field in fields)
+        return topic if is_confirmed and topic_matches(topic, "/".join(levels)) else ""
+
+    return detect
 
 
 _DETECTORS: dict[str, Callable[[Sequence[str], Any], str]] = {
@@ -79,11 +85,11 @@ _DETECTORS: dict[str, Callable[[Sequence[str], Any], str]] = {
     "sparkplug": _detect_by_topic("spBv1.0/#"),
     "things-network": _detect_by_topic("v3/+/devices/#"),
     "chirpstack": _detect_by_topic("application/+/device/#"),
-    "ruuvi": _detect_by_topic("ruuvi/+/+"),
+    "ruuvi": _detect_by_topic("ruuvi/+/+", "gw_mac", "gwts"),
     "homie": _detect_by_topic("homie/#"),
-    "meshtastic": _detect_by_topic("msh/#"),
-    "rtl_433": _detect_by_topic("rtl_433/+/events"),
-    "owntracks": _detect_by_topic("owntracks/#"),
+    "meshtastic": _detect_by_topic("msh/#", "from", "sender"),
+    "rtl_433": _detect_by_topic("rtl_433/+/events", "model"),
+    "owntracks": _detect_by_topic("owntracks/#", "_type", "tst"),
     "zwave": lambda levels, _value: f"{levels[0]}/#" if any(level.startswith("endpoint_") for level in levels) else "",
     "zigbee2mqtt": _detect_zigbee2mqtt,
     "openmqttgateway": _detect_openmqttgateway,

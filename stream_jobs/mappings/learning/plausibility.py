@@ -23,13 +23,13 @@ from .field_kinds import (
     last_key,
 )
 from .samples import Finding, Keys, LeafPath, format_path, list_some
-from .time_fields import has_no_zone, is_other_moment, is_time, is_time_name, list_time_formats
+from .time_fields import has_no_zone, is_other_moment, is_time, list_time_formats, suggests_time
 from .tracing import Row, Trace
 
 __all__ = ["check_stored_values", "check_times", "format_time", "list_field_names"]
 
 _DAY_US = 86_400_000_000
-_PAST_MAX_US = 20 * 365 * _DAY_US
+_PAST_MAX_US = 15 * 365 * _DAY_US
 _FUTURE_MAX_US = 365 * _DAY_US
 _RECENT_US = 10 * 365 * _DAY_US
 """A number without a name that suggests a time is suspected of being one only if it is this recent."""
@@ -41,7 +41,9 @@ _ENVELOPE = re.compile(r"meta|head|time|date|clock|^ts$|context|envelope|propert
 _NOT_A_LIST = re.compile(r"\d+:[0-5]\d(:[0-5]\d(\.\d+)?)?( ?[AP]M)?|(\w\w:){5,7}\w\w")
 _NUMBER_IN_TEXT = re.compile(r"(?<![\w.:/-])[-+]?\d+(?:[.,]\d+)?(?![\d.:/-])|(?<=[A-Za-z]:)[-+]?\d+")
 _SEPARATED_NUMBER = re.compile(r"(?<![^\s:;,|/=])[-+]?\d+(?:\.\d+)?(?![^\s:;,|/])")
-_FREE_TEXT = re.compile(r"desc|model|firmware|version|title|comment|ssid|uptime|downtime", re.IGNORECASE)
+_HEX_NUMBER = re.compile(r"0x[0-9A-Fa-f]+")
+_JOINED_NUMBERS = re.compile(r"(?=.*\.)(?:[A-Za-z]+[-+]?\d+(?:\.\d+)?){2,}")
+_FREE_TEXT = re.compile(r"^tz|timezone|desc|model|firmware|version|title|comment|ssid|uptime|downtime", re.IGNORECASE)
 _SERIES_HINT = re.compile(r"interval|period|rate$|step|delta|offset|^fs$|^dt$", re.IGNORECASE)
 
 
@@ -73,7 +75,7 @@ def check_times(
     findings: dict[object, Finding] = {}
     times_us = [row.time_us for each in rows for row in each if row.time_us is not None]
     if far_us := [time_us for time_us in times_us if not -_PAST_MAX_US < time_us - now_us < _FUTURE_MAX_US]:
-        text = f"a row has the time {format_time(far_us[0])}; is the clock wrong, or does it count from another year?"
+        text = f"a row has the time {format_time(far_us[0])}; is the clock wrong, or does it count from another start?"
         findings["far"] = Finding("question", text, ({"time": "", "time_format": ""},))
     for trace in traces:
         rule = mapping.rule_for(trace.sample.topic)
@@ -124,8 +126,16 @@ def _check_unused_time(trace: Trace, path: LeafPath, value: object, now_us: int)
     if any(row.time_us is None for row in trace.rows):
         is_recent = -_RECENT_US < (parse_time_us(value, "UTC") or 0) - now_us < _FUTURE_MAX_US
         is_id = is_identifier(path, value) or is_sequence_number(path, value) or is_label(path, value)
-        if is_time(path, value) or (is_recent and not is_id) or (is_time_name(path) and not isinstance(value, bool)):
+        if is_time(path, value) or (is_recent and not is_id) or (suggests_time(path) and not isinstance(value, bool)):
             text = f"the rows get the time of receipt, but {field} is {quote_value(value)}"
+            if (
+                isinstance(path[-1], int)
+                and sum(leaf[0][:-1] == path[:-1] and is_time(*leaf[:2]) for leaf in trace.leaves) > 1
+            ):
+                text = (
+                    f"the rows get the time of receipt, because a mapping cannot pair the times in {field} with values"
+                )
+                return Finding("warning", f"{text}; have the sender publish an object for each time")
             answers = _list_time_answers(path, value)
             ending = "; is that their time?" if answers else ", which cannot be read as a time since 2000"
             return Finding("question", text + ending, answers, topic, field)
@@ -157,6 +167,13 @@ def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
                     units[row.device, row.name].add(unit)
                 if isinstance(row.value, str) and _hides_numbers(path, row.value):
                     texts[row.name].append(row.value)
+                if (
+                    is_number(value)
+                    and len(path) == 1
+                    and trace.sample.payload[:1] not in b"{["
+                    and str(path[0]).isdecimal()
+                ):
+                    positional.setdefault("the text", False)
                 if is_number(value) and (list_path := _find_positional_list(path, row.name)) is not None:
                     field = format_path(list_path, any_index=True) or "the payload"
                     if field not in positional:
@@ -177,10 +194,12 @@ def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
 
 
 def _hides_numbers(path: LeafPath, text: str) -> bool:
-    if is_encoded(path, text) or find_unit(text):
+    if is_encoded(path, text) or find_unit(text) or (_HEX_NUMBER.fullmatch(text) and not is_label(path, text)):
         return True
     if is_label(path, text) or is_time(path, text) or _FREE_TEXT.search(last_key(path)):
         return False
+    if _JOINED_NUMBERS.fullmatch(text):
+        return True
     if len(_SEPARATED_NUMBER.findall(text)) > 1 and not _NOT_A_LIST.fullmatch(text):
         return True
     numbers = _NUMBER_IN_TEXT.findall(text)

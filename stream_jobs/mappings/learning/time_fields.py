@@ -12,7 +12,15 @@ from stream_jobs.mappings.payload_times import parse_formatted_time_us, parse_ti
 from .field_kinds import last_key, split_words
 from .samples import Finding, Keys, LeafPath
 
-__all__ = ["choose_time", "has_no_zone", "is_other_moment", "is_time", "is_time_name", "list_time_formats"]
+__all__ = [
+    "choose_time",
+    "has_no_zone",
+    "is_other_moment",
+    "is_time",
+    "is_time_name",
+    "list_time_formats",
+    "suggests_time",
+]
 
 _TIME_NAMES = re.compile(
     r"(source|measurement|sample|device|event|reading|unix|epoch|utc)?(timestamp|datetime|time|ts|tst|epoch)"
@@ -23,7 +31,7 @@ _TIME_WORDS = frozenset(
 ) | {"created", "update", "updated", "received", "published", "reported", "stamp", "datum"}
 _OTHER_MOMENT = re.compile(
     r"boot|start(ed|up)|expir|sunrise|sunset|install|next|calib|sync|since|reset|^max|^min|peak|build|activat|until|due"
-    r"|billing|previous|^up$|^run|commission|manufact|^last(?!seen|update|report)"
+    r"|billing|previous|^up$|^run|commission|manufact|^last(?!seen|update|report|time|ts$|read|meas|sample|data)"
 )
 _CLOCK = r"\d{1,2}:\d\d(?P<seconds>:\d\d(?P<fraction>[.,]\d{1,6})?)?(?P<half> ?[AP]M)?"
 _DATE_AND_CLOCK = re.compile(
@@ -32,6 +40,8 @@ _DATE_AND_CLOCK = re.compile(
 )
 _LOOKS_LIKE_TIME = re.compile(r".{0,12}\b\d{1,4}[./-]\d{1,2}[./-]\d{1,4}.{1,3}\d\d[:.-]\d\d.*|/Date\(\d+.*")
 _ZONE = re.compile(r"(?:Z|UTC|GMT|:\d\d(?:[.,]\d+)? ?[+-]\d\d(?::?\d\d)?|T\d{6}[+-]\d+)\Z")
+_WORDY_FORMATS = ("%a %b %d %H:%M:%S %Y", "%b %d %Y %H:%M:%S", "%b %d, %Y %H:%M:%S", "%A, %B %d %Y %H:%M:%S")
+_SHORT_PARTS = {"mon": "month", "min": "minute", "minutes": "minute", "sec": "second", "seconds": "second"}
 _DATE_PARTS = ("year", "month", "day", "hour", "minute", "second")
 
 
@@ -42,6 +52,11 @@ def _join(path: LeafPath) -> str:
 def is_time_name(path: LeafPath) -> bool:
     """Return True if the name alone says that the field is the time of the message."""
     return _TIME_NAMES.fullmatch(_join(path)) is not None or _join(path) in ("date", "receivedat", "createdat")
+
+
+def suggests_time(path: LeafPath) -> bool:
+    """Return True if the name is that of a moment, and not of a duration such as `run_time`."""
+    return is_time_name(path) or _join(path).endswith("stamp") or _join(path) in ("datum", "when", "clock", "rtc")
 
 
 def _has_time_word(path: LeafPath) -> bool:
@@ -70,7 +85,7 @@ def list_time_formats(value: Any) -> list[str]:
         weekday = "%a" + match["weekday"][3:] if match["weekday"] else ""
         formats = [weekday + date + _format_clock(match) for date in _list_date_formats(match["date"], match["mark"])]
     else:
-        return []
+        formats = [*_WORDY_FORMATS] if re.match(r"[A-Z][a-z]{2}.* \d\d:\d\d", text) else []
     return [candidate for candidate in formats if parse_formatted_time_us(value, candidate, "UTC") is not None]
 
 
@@ -97,12 +112,13 @@ def _format_clock(match: re.Match[str]) -> str:
 def is_time(path: LeafPath, value: Any) -> bool:
     """Return True for a date in text, and for a number since 1970 whose name or position suggests a time."""
     if isinstance(value, str) and not value.replace(".", "", 1).isdecimal():
-        has_date = re.search(r"\d[./ -]\w+[./ -]\d|\d{8}T\d", value) is not None
+        has_date = re.search(r"\d[./ -]\w+[./ -]\d|\d{8}T\d|\d:\d\d \d{4}|\d{4} \d\d:\d", value) is not None
         is_version = value.count(".") == 2 and ":" not in value and not _has_time_word(path)
+        is_version &= re.fullmatch(r"\d\d\.\d\d\.20\d\d", value) is None
         return has_date and not is_version and bool(list_time_formats(value) or _LOOKS_LIKE_TIME.fullmatch(value))
     if isinstance(value, bool) or not isinstance(value, (str, int, float)) or len(str(value)) < 9:
         return False
-    return (_has_time_word(path) or path[-1:] == (0,)) and bool(list_time_formats(value))
+    return (_has_time_word(path) or path[-1:] in ((0,), ("0",))) and bool(list_time_formats(value))
 
 
 def has_no_zone(value: Any) -> bool:
@@ -154,7 +170,7 @@ def _add_clock(field: str, dates: list[Any], fields: Map[str, tuple[LeafPath, Se
 
 
 def _join_date_parts(fields: Map[str, tuple[LeafPath, Sequence[Any]]]) -> Keys:
-    by_name = {_join(path): field for field, (path, _) in fields.items()}
+    by_name = {_SHORT_PARTS.get(_join(path), _join(path)): field for field, (path, _) in fields.items()}
     parts = _DATE_PARTS if "second" in by_name else _DATE_PARTS[:-1]
     if not all(part in by_name for part in parts):
         return {}

@@ -22,6 +22,7 @@ __all__ = [
     "find_repeated_things",
     "format_levels",
     "guess_levels",
+    "has_serial",
     "is_generic",
     "list_varying_levels",
     "rate_level",
@@ -29,7 +30,7 @@ __all__ = [
 
 _GENERIC = re.compile(
     r"|\$.*|.*[=&].*|v\d|(binary_)?sensors?|analog|digital|state|status|values?|attributes?|attrs|telemetry|tele|stat"
-    r"|measurements?|readings?|data|json|raw|out|events?|evt|up|uplink|rx|messages?|msg|updated?|shadow|accepted|delta"
+    r"|measurements?|readings?|data|json|csv|txt|raw|out|events?|evt|up|uplink|rx|messages?|msg|updated?|shadow|accepted|delta"
     r"|documents|reports?|reported|metrics?|pub|publish|post|properties|property|info|live|realtime|fmt|dt|current_state"
     r"|from|to|in|tx|heartbeat|loop|all|ingest|create|twin|commands|modify|upload|stream"
     r"|devices?|things?|nodes?|gateways?|gw|machines?|meters?|assets?|id|type",
@@ -75,6 +76,10 @@ class LevelRoles(NamedTuple):
 def is_generic(level: str) -> bool:
     """Return True for a level such as `state` or `events`, which names neither a device nor a quantity."""
     return _GENERIC.fullmatch(level) is not None
+
+
+def has_serial(name: str) -> bool:
+    return _SERIAL.search(name) is not None
 
 
 def _is_quantity(level: str) -> bool:

@@ -32,6 +32,13 @@ def learn(*lines: str, is_hex: bool = False) -> MappingProposal:
         (['home/sensor/plug77/state {"w":1}'], "plug77: w = 1"),
         (["mill7/load/value 3", "mill7/load/unit kW"], "mill7: load.unit = kW"),
         (["site/meter1/voltage/l1 230"], "meter1: voltage.l1 = 230"),
+        (["r/n1/data t=21.5 h=40"], "n1: t = 21.5, h = 40"),
+        (["r/n1/load 1773475200:0.25:3"], "n1 at 2026-03-14T08:00:00Z: load.1 = 0.25, load.2 = 3"),
+        (["r/n1/data 14.03.2026,08:00:00,1.5"], "n1 at 2026-03-14T08:00:00Z: 2 = 1.5"),
+        (["ruuvi/hall/temperature 21.5"], "hall: temperature = 21.5"),
+        (['r/gw7 {"from":11,"t":1}', 'r/gw7 {"from":12,"t":2}'], "gw7-12: t = 2 (2 devices)"),
+        ([f'r/n1 {{"h":{h},"t":{t}}}' for h, t in ((40, 21.1), (41, 21.2), (40, 21.1))], "n1: h = 40, t = 21.1"),
+        (['r/n1 {"when":"Sat Mar 14 08:00:00 2026","t":1}'], "n1 at 2026-03-14T08:00:00Z: t = 1"),
         (["a/dev1/temp 1", "b/dev1/temp 2"], "b-dev1: temp = 2"),
         (['iot/d1/state {"rssi":-1}', 'iot/d1/events {"rssi":-2}'], "d1: events.rssi = -2"),
         (["home/kitchen/temperature 21.5 °C"], "kitchen: temperature = 21.5"),
@@ -73,7 +80,7 @@ def test_clear_samples_are_mapped_without_a_doubt(lines: list[str], preview: str
         (['r/n1 {"rssi":-50,"data":"AWcBEA=="}'], "the values encoded in data", []),
         (['r/n1 {"tags":[{"id":"a","v":0,"q":false}]}'], "marks a value as bad", []),
         (["r/n1/power 5 W", "r/n1/power 5 kW"], "stored as text, such as '5 W'", []),
-        (["r/n1/all 1773475200.5:0.25:3"], "split the text in SQL", []),
+        (['r/n1 {"all":"1773475200.5:0.25:3"}'], "split the text in SQL", []),
         (['r/n1 {"p":5,"water":{"ts":1773475200,"l":2}}'], "water.ts also dates p", ["remove time"]),
         (
             ['r/n1 {"ts":"2026-03-14T08:00:00","readTs":"2026-03-14T07:41:00","t":1}'],
@@ -92,7 +99,33 @@ def test_clear_samples_are_mapped_without_a_doubt(lines: list[str], preview: str
         (['r/hall {"device":"TH200","t":1}'], "device has only one value", ['device = "{1}"', 'device = "{0}"']),
         (["home/sensor/attic/state 5"], "only the shape", ['device = "{-2}"', 'device = "{-4}-{-2}"']),
         (['tram/09:41/t4711 {"t":1}'], "the filter fixes 09:41", []),
-        (["r/n1/all 21.5,40"], "stored as text, such as '21.5,40'", []),
+        (["r/n1/all T21.5H40"], "stored as text, such as 'T21.5H40'", []),
+        (["r/n1/all 21,5"], "stored as text, such as '21,5'", []),
+        (['r/n1 {"flags":"0x1F","t":1}'], "stored as text, such as '0x1F'", []),
+        *(
+            (lines, f"{field} is ", [f'device = "{{1}}-{{field:{field}}}"', f'prefix = "{{field:{field}}}"'])
+            for field, lines in {
+                "knoten": [f'r/n1 {{"knoten":{n},"t":{t}}}' for n, t in ((1, 21.5), (2, 5.5), (1, 21.6))],
+                "sensor": ['r/n1 {"sensor":1,"t":1}', 'r/n1 {"sensor":2,"t":2}'],
+                "code": ['r/n1/data {"code":101,"val":1}', 'r/n1/data {"code":102,"val":2}'],
+                "ip": ['r/n1 {"ip":"10.0.0.1","t":1}', 'r/n1 {"ip":"10.0.0.2","t":2}'],
+            }.items()
+        ),
+        (['r/n1 {"time":1234567890,"t":1}'], "count from another start", ["remove time"]),
+        (['r/n1 {"ts":"2026-03-14 08:00","tz":"Asia/Tokyo","t":1}'], "but tz is", ['timezone = "Asia/Tokyo"']),
+        (['r/n1 {"ts":"2026-03-14 08:00","tz":"+09:00","t":1}'], "but tz is", ['time = "{field:ts}{field:tz}"']),
+        (['r/n1 {"localtime":1773475200,"t":1}'], "suggests local time", []),
+        (['r/n1 {"1773475200":{"t":1}}'], "part of a name", ['items = "*", time = "{key}"']),
+        (['r/n1 {"ts":[1773475200,1773475201],"t":[1,2]}'], "cannot pair the times", []),
+        (['r/n1 {"Datum":46095.33,"t":1}'], "Datum is 46095.33", []),
+        (
+            ['r/n1 {"d":"20260314","c":"080000","t":1}'],
+            "looks like the date",
+            ['time = "{field:d} {field:c}", time_format = "%Y%m%d %H%M%S"'],
+        ),
+        (['r/n1 {"ts":1773475200,"age":60,"t":1}'], "age may shift the time", []),
+        (['r/n1 {"W":215,"W_SF":-1}'], "W_SF may scale", []),
+        (['tele/gw/SENSOR {"serial":"A77123","t":1}'], "A77123 may be the device", ['device = "{field:serial}"']),
         (['r/n1 {"t":1}', 'r/n1 {"t":'], "is a dead letter", []),
     ],
 )
@@ -112,6 +145,14 @@ def test_sibling_topics_share_a_device_or_the_split_is_reported() -> None:
     assert "QUESTION: the device is mower, which is a guess" in text
     ((question, *_),) = learn('r/n1/status {"serial":"K77-B","t":1}', 'r/n1/data {"u":2}').doubts
     assert "r/n1/data gives the device n1, which may be the same thing" in question
+
+
+def test_weak_guesses_are_stated_without_a_question() -> None:
+    proposal = learn('acme/cellar/data {"t":1}', '352093081234567/data {"t":1}')
+    assert "# assumed: the device is cellar, which is a guess: acme is taken for the system" in proposal.text
+    assert '#   alternative: device = "{0}", prefix = "{1}"' in proposal.text
+    assert "# assumed: the filter fixes 352093081234567," in proposal.text
+    assert not proposal.doubts
 
 
 def test_values_that_a_preset_drops_are_listed() -> None:
