@@ -42,6 +42,7 @@ from .plausibility import check_stored_values, check_times, list_field_names
 from .records import is_measured
 from .samples import Finding, Keys, LeafPath, Sample, format_path, list_some
 from .time_fields import is_time, is_time_name
+from .topic_levels import ends_with_quantity
 from .tracing import Row, Trace, Tracer, Use, decode_samples
 
 __all__ = ["check_mappings", "explain_unwanted"]
@@ -178,6 +179,7 @@ def _may_name_value(row: Row, path: LeafPath, value: Any) -> bool:
     """Return True if the row is a field such as `value`, and this field may say what it measures."""
     is_remark = re.search("stat|qual|^q|rssi|snr|batt|count|uptime|^old|^prev|raw|^lc$", last_key(path), re.IGNORECASE)
     is_code = type(value) is int or not (is_number(value) or is_measured(path, value))
+    is_code &= not ends_with_quantity(last_key(path))
     is_unnamed = is_value_field((row.name,)) and len(split_words(row.name)) == 1
     return is_unnamed and is_code and not (is_remark or is_value_field(path) or explain_unwanted(path, value))
 

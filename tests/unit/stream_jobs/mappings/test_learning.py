@@ -35,6 +35,7 @@ def learn(*lines: str, is_hex: bool = False) -> MappingProposal:
         (["r/n1/data t=21.5 h=40"], "n1: t = 21.5, h = 40"),
         (["r/n1/load 1773475200:0.25:3"], "n1 at 2026-03-14T08:00:00Z: load.1 = 0.25, load.2 = 3"),
         (["r/n1/data 14.03.2026,08:00:00,1.5"], "n1 at 2026-03-14T08:00:00Z: 2 = 1.5"),
+        ([f'r/n1/data {{"val":{n}.5,"humidity":{n}}}' for n in (1, 2)], "n1: val = 2.5, humidity = 2"),
         (["ruuvi/hall/temperature 21.5"], "hall: temperature = 21.5"),
         (['r/gw7 {"from":11,"t":1}', 'r/gw7 {"from":12,"t":2}'], "gw7-12: t = 2 (2 devices)"),
         ([f'r/n1 {{"h":{h},"t":{t}}}' for h, t in ((40, 21.1), (41, 21.2), (40, 21.1))], "n1: h = 40, t = 21.1"),
