@@ -161,7 +161,21 @@ def _check_filter(topic: _Topic) -> Iterator[Finding]:
             f"the filter fixes {list_some(fixed, len(fixed))}, so topics with other values there are not read; "
             "write + for a level that changes, and add the level to `device` if it names a thing"
         )
-        yield Finding("warning" if is_changing else "assumed", text)
+        answers = (*_list_open_ends(topic),) if is_changing else ()
+        yield Finding("question" if is_changing else "assumed", text, answers)
+
+
+def _list_open_ends(topic: _Topic) -> Iterator[Keys]:
+    """Yield mappings whose device is the first serial numbers in the topic, and that read any levels after those."""
+    levels = topic.table["topic"].split("/")
+    start = next((number for number, level in enumerate(topic.levels) if has_serial(level)), len(levels))
+    for end in range(start + 1, len(levels)):
+        if not has_serial(topic.levels[end - 1]):
+            return
+        yield {
+            "device": format_levels(range(start, end)),
+            "topic": "/".join([*levels[:start], *"+" * (end - start), "#"]),
+        }
 
 
 def _explain_split(topic: _Topic, others: Sequence[_Topic]) -> str:

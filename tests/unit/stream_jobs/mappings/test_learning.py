@@ -101,6 +101,7 @@ def test_clear_samples_are_mapped_without_a_doubt(lines: list[str], preview: str
         (["home/sensor/attic/state 5"], "only the shape", ['device = "{-2}"', 'device = "{-4}-{-2}"']),
         (['tram/09:41/t4711 {"t":1}'], "the filter fixes 09:41", []),
         (["r/n1/all T21.5H40"], "stored as text, such as 'T21.5H40'", []),
+        (['tram/4711/09:41/8802 {"t":1}'], "the filter fixes 4711, 09:41", ['device = "{1}", topic = "tram/+/#"']),
         (["r/n1/all 21,5"], "stored as text, such as '21,5'", []),
         (['r/n1 {"flags":"0x1F","t":1}'], "stored as text, such as '0x1F'", []),
         *(
