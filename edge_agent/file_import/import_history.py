@@ -51,7 +51,7 @@ def find_or_plan_import(store: ImportStore, request: ImportRequest) -> PlannedIm
     for fingerprint in reversed(fingerprints):
         for file_id, previous in store.files_with_extent(fingerprint.extent):
             is_same_device = _is_same_device(request, previous)
-            if fingerprint.digest != previous.digest or not (is_same_device or previous.path == path):
+            if fingerprint.digest != previous.digest or not (is_same_device or _is_same_file(path, previous.path)):
                 continue
             if not is_same_device or not _options_match(request.options, previous.options):
                 plan = plan or plan_file(request.path, request.options)
@@ -129,6 +129,11 @@ def _is_same_device(request: ImportRequest, previous: ImportRecord) -> bool:
     if request.named:
         return request.device == previous.device
     return previous.path == str(request.path.absolute()) or not Path(previous.path).exists()
+
+
+def _is_same_file(path: str, previous: str) -> bool:
+    """Return True if the paths are equal or the file has moved to another folder, as the console's uploads do."""
+    return path == previous or (Path(path).name == Path(previous).name and not Path(previous).exists())
 
 
 def _options_match(options: FileOptions, previous: FileOptions) -> bool:

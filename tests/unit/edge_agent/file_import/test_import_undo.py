@@ -105,6 +105,20 @@ def test_corrected_option_asks_and_replaces_the_whole_import(
     assert [entry.state for entry in world.list_imports()] == ["replaced", "imported"]
 
 
+def test_upload_that_comes_again_with_another_device_asks(world: ImportWorld) -> None:
+    # The console gives each upload a folder of its own, and deletes it after the import.
+    for folder in ("first", "second", "third"):
+        (world.directory / folder).mkdir()
+    first, second = (write(world, f"{folder}/a.csv", {1: 1, 2: 2}) for folder in ("first", "second"))
+    run(world, first, device="pmup")
+    first.unlink()
+    assert ask(world, second, device="pump")[1] == ["--replace", "--again"]
+    run(world, second, "replace", device="pump")
+    assert {device for device, *_ in world.rows()} == {"pump"}
+    # While both files exist, they are those of two devices.
+    assert run(world, write(world, "third/a.csv", {1: 1, 2: 2}), device="fan").readings == 2
+
+
 def test_other_columns_of_the_same_file_are_no_correction(world: ImportWorld) -> None:
     path = world.directory / "a.csv"
     path.write_text("time,a,b,c\n2026-03-14 08:00,1,2,3\n2026-03-14 08:01,4,5,6\n")
