@@ -3,7 +3,7 @@
 The rows to keep are read from the store when a deletion is carried out, and it first waits until the lake has all rows
 that were sent. So it can be repeated after a crash, or postponed while more files are imported.
 
-Limits: one transaction of the lake covers about TRANSACTION_ROWS rows.
+Limits: one transaction of the lake covers at most TRANSACTION_ROWS rows, unless a single range has more.
 """
 
 from __future__ import annotations
@@ -96,11 +96,13 @@ class LakeDeletions:
         group: list[_Deletion] = []
         rows = 0
         for deletion in deletions:
-            group.append(deletion)
-            rows += deletion.rows
-            if rows >= TRANSACTION_ROWS or deletion is deletions[-1]:
+            if group and rows + deletion.rows > TRANSACTION_ROWS:
                 self._delete(group)
                 group, rows = [], 0
+            group.append(deletion)
+            rows += deletion.rows
+        if group:
+            self._delete(group)
 
     def _delete(self, group: list[_Deletion]) -> None:
         crash_point("import.delete.before")

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import lake
+from edge_agent.file_import import lake_deletions
 from edge_agent.file_import.import_run import ImportCounts
 from edge_agent.file_import.import_store import ImportStore
 from edgewater.errors import StopError
@@ -173,6 +174,25 @@ def test_readings_that_were_deleted_by_period_or_erased_are_not_skipped(
     ):
         world.list_imports()
     assert run(world, write(world, "b.csv", {3: 3, 2: 2, 1: 1})).identical == identical
+
+
+def test_undo_keeps_each_transaction_within_its_limit(
+    world: MemoryImportWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = world.directory / "a.csv"
+    lines = (f"2026-03-14 08:0{at},{machine},{at}\n" for machine in "abcde" for at in (1, 2))
+    path.write_text("time,machine,level\n" + "".join(lines))
+    run(world, path, device_column="machine")
+    delete, remaining = world.delete, []
+
+    def delete_and_count(ranges: Any) -> None:
+        delete(ranges)
+        remaining.append(world.rows().total())
+
+    monkeypatch.setattr(world, "delete", delete_and_count)
+    monkeypatch.setattr(lake_deletions, "TRANSACTION_ROWS", 5)
+    world.undo(1)
+    assert remaining == [6, 2, 0]
 
 
 def test_store_of_a_newer_release_is_refused_and_unlocked(tmp_path: Path) -> None:
