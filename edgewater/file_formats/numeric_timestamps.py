@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+from collections import Counter
 from collections.abc import Sequence
 from decimal import Decimal
 
@@ -141,6 +142,14 @@ class NumericTimeDetector:
                 option="--time-unit days", field="time_unit", value="days", meaning="spreadsheet serial dates"
             )
             answers.insert(0 if is_named_as_date(column) else 1, days)
+        # A few rows may be from before the clock was set.
+        units = Counter(_unit_by_magnitude([cell]) for cell in cells[:200])
+        for usual, count in units.most_common(1):
+            if usual and usual != "ticks" and 2 * count > units.total():
+                meaning = f"most are {usual} since 1970"
+                answers.insert(
+                    0, Answer(option=f"--time-unit {usual}", field="time_unit", value=usual, meaning=meaning)
+                )
         return AmbiguousFileError(
             f"column {quote_value(column.name)} counts from a start ({', '.join(cells[:3])}, ...)",
             answers,

@@ -258,6 +258,10 @@ class _TimeColumnFinder:
             raise self._zone_ambiguity(name)
         if not any(_has_offset(cell) for column in columns for cell in column.examples):
             self._columns.notes.append("the file's times have no zone: they are taken as UTC (--timezone)")
+        elif cell := next((cell for cell in naive if classify_time(cell).what == "moment"), ""):
+            self._columns.notes.append(
+                f"some times have no zone, such as {quote_value(cell)}: they are taken as UTC (--timezone)"
+            )
         return "UTC"
 
     def _zone_ambiguity(self, name: str) -> AmbiguousFileError:

@@ -1,4 +1,4 @@
-"""Check the order of the rows for signs that a time of day does not mean what it says."""
+"""Check the order of the rows for signs that a date or a time of day does not mean what it says."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from edgewater.file_formats.timestamp_parser import parse_timezone
 from .evidence import Evidence
 from .row_sample import HOUR_US, Row
 
-__all__ = ["check_end_of_day", "check_twelve_hour_clock"]
+__all__ = ["check_end_of_day", "check_swapped_dates", "check_twelve_hour_clock"]
 
 _AS_WRITTEN = "take the times as they are written"
 
@@ -50,17 +50,10 @@ def check_twelve_hour_clock(evidence: Evidence) -> None:
     """Ask if the hours only run from 1 to 12, and step back from 12 to 1 within a day."""
     if evidence.plan.time.unit:
         return
-    zone = parse_timezone(evidence.plan.time.zone)
-
-    def hour(row: Row) -> int:
-        # Times within a day of the years 1 and 9999 would overflow in another zone.
-        us = min(max(row.us, -700_000 * DAY_US), 2_900_000 * DAY_US)
-        return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=us)).astimezone(zone).hour
-
     for rows in _series_oldest_first(evidence):
         for before, after in itertools.pairwise(rows):
-            if 10 * HOUR_US < before.us - after.us < 12 * HOUR_US and (hour(before), hour(after)) == (12, 1):
-                if all(1 <= hour(row) <= 12 for row in evidence.rows):
+            if 10 * HOUR_US < before.us - after.us < 12 * HOUR_US and _local_time(evidence, after).hour == 1:
+                if all(1 <= _local_time(evidence, row).hour <= 12 for row in evidence.rows):
                     subject = (
                         f"line {after.line} has {quote_value(evidence.time_text(after))} next to "
                         f"{quote_value(evidence.time_text(before))}, and no hour is above 12: the clock seems to "
@@ -68,3 +61,34 @@ def check_twelve_hour_clock(evidence: Evidence) -> None:
                     )
                     evidence.ask("times", subject, [], _AS_WRITTEN)
                 return
+
+
+def check_swapped_dates(evidence: Evidence) -> None:
+    """Ask if a jump back in time vanishes when the day and month of one row are swapped, as spreadsheets do."""
+    if evidence.plan.time.unit:
+        return
+    for rows in _series_oldest_first(evidence):
+        for before, after in itertools.pairwise(rows):
+            if before.us - after.us < 20 * DAY_US:
+                continue
+            first, second = _local_time(evidence, before), _local_time(evidence, after)
+            steps = (second - _swap_day_and_month(first), _swap_day_and_month(second) - first)
+            if any(timedelta(0) < step <= timedelta(days=1) for step in steps):
+                subject = (
+                    f"line {after.line} has {quote_value(evidence.time_text(after))} next to "
+                    f"{quote_value(evidence.time_text(before))}: day and month seem to be swapped in some rows, "
+                    "as a spreadsheet does; export the file again"
+                )
+                evidence.ask("times", subject, [], _AS_WRITTEN)
+                return
+
+
+def _swap_day_and_month(time: datetime) -> datetime:
+    return time.replace(month=time.day, day=time.month) if time.day <= 12 else time
+
+
+def _local_time(evidence: Evidence, row: Row) -> datetime:
+    # Times within a day of the years 1 and 9999 would overflow in another zone.
+    us = min(max(row.us, -700_000 * DAY_US), 2_900_000 * DAY_US)
+    utc = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=us)
+    return utc.astimezone(parse_timezone(evidence.plan.time.zone))

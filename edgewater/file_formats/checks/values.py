@@ -96,6 +96,7 @@ def _texts_in(evidence: Evidence, plan: ColumnPlan, column: ClassifiedColumn) ->
     for shape, count in (column.survey.shapes - untimed).items():
         cell = column.survey.examples[shape][0].strip()
         is_text = classify_cell(strip_affixes(cell, plan.affixes)) in {"word", "time"}
+        is_text &= plan.texts or evidence.number(plan, cell) is None  # INF is a number.
         if is_text and cell.lower() not in BOOLEAN_WORDS and cell not in {column.name, *plan.missing_words}:
             texts[cell] += count
     return texts

@@ -165,6 +165,7 @@ def test_doubtful_file_gives_questions_whose_answers_read_it_rightly(path, text,
 ONLY_ACCEPTED = {
     "no column tells them apart": ("same-time", column("time,x", times(12, 60) * 2)),
     "lack AM and PM": ("times", column("time,x", times(8, 60, "2024-03-13 09:00", "%Y-%m-%d %I:%M"))),
+    "seem to be swapped": ("times", column("time,x", ["03/12/2024", "13/03/2024", "14/03/2024", "15/03/2024"])),
     "a day too early": ("times", column("time,x", [*times(3, 60, "2024-03-13 21:00"), "2024-03-13 00:00:00"])),
     "'1.1 K', which is read as 1.1": ("extremes", table("time,x", zip(times(2), [900, "1.1 K"], strict=True))),
     "1 January 2055": ("times", column("time,x", times(15, 1440, "1955-01-01", "%d/%m/%y"))),

@@ -68,6 +68,7 @@ NOTED = {
     "without a sign for south or west": series("125.76W", "125.77W", header="time,longitude"),
     "rows with 'Bad' in column 'quality'": series("p,5,Good", "p,0,Bad", header="time,name,value,quality"),
     "rows with '0' in column 'quality'": series("p,5,192", "p,0,0", header="time,name,value,quality"),
+    "some times have no zone": "time,x\n2024-03-13T08:00:00+01:00,1\n2024-03-13T08:01:00,2\n",
     "repeat the measurements of another": TRACK,
 }
 
@@ -83,6 +84,7 @@ def test_doubt_without_a_better_answer_is_a_note(tmp_path, note):
     ("false_note", "text"),
     [
         ("stored as text", series(1, 2, 3, 4) + "Source,all rights reserved\n"),
+        ("stored as text", series(1.5, "INF", 2.5)),
         ("no time of day", "time,name,value\n1710316860,a,1\n1710316920,a,2\n1710316860,b,3\n1710316920,b,4\n"),
     ],
 )
@@ -98,6 +100,11 @@ def test_note_that_does_not_apply_is_not_given(tmp_path, false_note, text):
 def test_zone_that_no_single_offset_gives_is_left_to_the_user(tmp_path, text):
     _, question = plan_for(tmp_path, text)
     assert [answer.option for answer in question.answers] == ["--timezone ZONE", "--timezone UTC"]
+
+
+def test_unix_times_with_a_row_from_an_unset_clock_are_offered_as_such(tmp_path):
+    _, question = plan_for(tmp_path, "time,x\n0,1\n1710316860,2\n1710316920,3\n", "--time-unit s")
+    assert "1 January 1970 to 13 March 2024" in question.subject
 
 
 def test_misplaced_thousands_separator_is_not_silently_dropped(tmp_path):
