@@ -20,6 +20,7 @@ import msgspec
 
 from edgewater.errors import StopError, quote_value
 from edgewater.system.clock import SystemClock
+from edgewater.text.plurals import count_of
 
 from .ambiguity import Answer, Question, apply_answer
 from .answer_trials import try_answers
@@ -102,7 +103,7 @@ def _without_footer(profile: FileProfile, notes: list[str]) -> TableFormat:
     is_footer = below and all(re.search(r"[^\W\d_]{2}", bad.text) for bad in below)
     if not is_footer or profile.table.format != "csv" or len(below) > 20:
         return profile.table
-    notes.append(f"left out below the table: {quote_value(below[0].text)}")
+    notes.append(f"left out below the table: {count_of(len(below), 'line')}, from {quote_value(below[0].text)}")
     return msgspec.structs.replace(profile.table, footer_line=profile.last_line + 1)
 
 

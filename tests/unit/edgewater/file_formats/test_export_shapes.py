@@ -69,6 +69,7 @@ NOTED = {
     "rows with 'Bad' in column 'quality'": series("p,5,Good", "p,0,Bad", header="time,name,value,quality"),
     "rows with '0' in column 'quality'": series("p,5,192", "p,0,0", header="time,name,value,quality"),
     "some times have no zone": "time,x\n2024-03-13T08:00:00+01:00,1\n2024-03-13T08:01:00,2\n",
+    "below the table: 2 lines, from 'x: level'": series(*range(9)) + "\nx: level\nEnd of file\n",
     "repeat the measurements of another": TRACK,
 }
 
