@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from edge_agent.cli.file_options import FILE_OPTIONS, add_file_options, parse_file_options
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, find_import_target, open_importer
-from edgewater.errors import RejectError, SettingsError, StopError
+from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.protocol.names import check_device, sanitize_device_name
 from edgewater.system.clock import SystemClock
 from edgewater.text.escaping import escape_lines, escape_text
@@ -340,8 +340,9 @@ class _ImportCommand(_FileCommand):
             options = self.answers.resolve(path, result, options)
         file = result.record
         if file.finished:
+            unsent = "; an interrupted run left rows to send" if self._importer.had_backlog else ""
             print(
-                escape_text(f"{path}: {_describe_imported(file.rows)}{_describe_devices(file, None)}"),
+                escape_text(f"{path}: {_describe_imported(file.rows)}{_describe_devices(file, None)}{unsent}"),
                 flush=True,
             )
             return
@@ -359,8 +360,18 @@ class _ImportCommand(_FileCommand):
         self._rows += counts.rows
         self._readings += counts.readings - counts.identical
         print(escape_text(f"{path}: {_format_file_summary(file, counts)}"), flush=True)
-        for line in (*describe_assumptions(file.plan), *format_retention_warnings(counts.expired, self._retention_s)):
+        renamed = [pair for pair in self._importer.store.list_renamed_devices() if pair[1] in counts.devices]
+        warnings = format_retention_warnings(counts.expired, self._retention_s)
+        for line in (*describe_assumptions(file.plan), *_format_renamed_devices(renamed), *warnings):
             print(line, flush=True)
+
+
+def _format_renamed_devices(renamed: Sequence[tuple[str, str]]) -> list[str]:
+    if not renamed:
+        return []
+    (name, device), *others = renamed
+    more = f", and {count_of(len(others), 'other name is', 'other names are')} changed too" if others else ""
+    return [escape_text(f"  {quote_value(name)} is not a valid device name, so its device is {device}{more}")]
 
 
 def format_retention_warnings(expired: Mapping[str, int], retention_s: Mapping[str, int]) -> list[str]:

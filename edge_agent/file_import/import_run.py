@@ -86,6 +86,9 @@ class Importer:
         self._deletion_error: StopError | RetryError | None = None
         self.had_backlog = bool(self._backlog.pending_rows or self._rows.find("queued"))
         """Whether an earlier run left rows to send."""
+        if self.had_backlog:
+            # No file may be left to read, and without a display nobody would learn why sending waits.
+            self._dispatcher.progress = ProgressBar("resuming", 0, clock)
 
     @property
     def failed(self) -> bool:

@@ -320,6 +320,10 @@ class ImportStore:
             chunks.append((chunk_id, PendingChunk(*chunk)))
         return chunks
 
+    def list_renamed_devices(self) -> list[tuple[str, str]]:
+        """Return each name from a file that is not a valid device name, with the device that it became."""
+        return self._database.execute("SELECT name, device FROM devices WHERE name <> device ORDER BY name").fetchall()
+
     def resolve_device(self, name: str) -> str:
         """Return the valid device name for a name found in a file.
 

@@ -86,8 +86,8 @@ class ProgressBar:
     def _format_line(self, batches: int, problem: str) -> str:
         share = min(1.0, self.end / max(1, self.size))
         rate = self.rows / max(self.seconds, 0.001)
-        parts = [f"{share:4.0%}", count_of(self.rows, "row")]
-        if not problem:
+        parts = [f"{share:4.0%}", count_of(self.rows, "row")] if self.size or self.rows else []
+        if parts and not problem:
             parts.append(f"{rate:,.0f} rows/s")
             if self._start_position < self.end < self.size:
                 remaining_s = self.seconds * (self.size - self.end) / (self.end - self._start_position)
@@ -99,7 +99,7 @@ class ProgressBar:
         text = escape_text(", ".join(parts))
         if not self._draws_bar:
             return f"{self._name}: {text}"
-        if problem:
+        if problem or not self.size:
             # Space is limited, and the problem matters more than the bar.
             return text
         filled = round(share * _BAR_CHARACTERS)

@@ -23,7 +23,8 @@ from tests.kit.processes import Product, edgewater
 from tests.kit.running_stack import Running
 from tests.kit.wait import DEADLINE_S, until
 
-ROWS = 60_000
+ROWS = 180_000
+"""Their 300,000 readings reach the backlog in two steps, so that a kill can come between them."""
 START = datetime(2025, 3, 1, tzinfo=UTC)
 
 POINTS = ["import.accept.before:2", "import.accept.after", "agent.spool.after_commit:2", "agent.send.after:2"]
@@ -50,7 +51,7 @@ def write(path: Path, rows: range) -> Counter[Reading]:
         for number in rows:
             at, machine = START + timedelta(seconds=number // 5), f"press-{number % 5}"
             pressure = f"{number % 97},5" if number % 3 else ""
-            file.write(f"{at:%d.%m.%Y %H:%M:%S};{machine};{number},25;{pressure}\n")
+            file.write(f"{at:%d.%m.%Y %H:%M:%S};{machine.replace('-', ' ')};{number},25;{pressure}\n")
             expected[machine, at, "Füllstand", number + 0.25] += 1
             if number % 3:
                 expected[machine, at, "Druck", number % 97 + 0.5] += 1
@@ -74,7 +75,7 @@ def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up
     up.start()
     for point in POINTS:
         product.environment = {"EDGEWATER_CRASH_POINT": point}
-        assert product.start().wait() == -signal.SIGKILL, product.tail()
+        assert product.start().wait() == -signal.SIGKILL, f"{point}: {product.tail()}"
     product.environment = {}
     # While the bridge is paused, the import cannot finish before the signal reaches it.
     bridge_pid = read_status(up.directory / "run", "bridge")["pid"]
@@ -88,15 +89,17 @@ def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up
     finally:
         os.kill(bridge_pid, signal.SIGCONT)
     assert "run the same command to resume" in product.tail()
+    assert "an interrupted run left rows to send" in product.tail()
     assert product.start().wait(2 * DEADLINE_S) == 0, product.tail()
     assert in_lake(up, expected.total()) == expected
 
     expected += write(path, range(ROWS, ROWS + 1_000))
     assert product.start().wait() == 0, product.tail()
-    assert "the 60,000 rows before them were already imported" in product.tail()
+    assert "the 180,000 rows before them were already imported" in product.tail()
+    assert "'press 0' is not a valid device name, so its device is press-0, and 4 other names" in product.tail()
     assert in_lake(up, expected.total()) == expected
     assert product.start().wait() == 0, product.tail()
-    assert "all 61,000 rows are already imported" in product.tail()
+    assert "all 181,000 rows are already imported" in product.tail()
 
 
 def run_until_killed(up: Running, point: str, *words: str | Path) -> None:
