@@ -29,6 +29,7 @@ from .minio_server import missing_minio
 from .moto_server import missing_moto
 from .old_clients import missing_clients
 from .postgres import missing_postgres
+from .postgres_clients import missing_jdbc, missing_odbc, missing_psql
 from .released_wheels import missing_history
 from .spark import missing_spark
 from .sparkplug import missing_aiospb
@@ -139,6 +140,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "chromium": _chromium,
     "curl": _curl,
     "docker-compose": _docker_compose,
+    "jdbc": missing_jdbc,
     "jdk": _jdk,
     "kafka": _kafka,
     "kubernetes": missing_kubernetes,
@@ -147,10 +149,12 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "moto": missing_moto,
     "nginx": _nginx,
     "small-disk": _small_disk,
+    "odbc": missing_odbc,
     "old-clients": missing_clients,
     "own-network": _own_network,
     "podman": missing_podman,
     "postgresql": missing_postgres,
+    "psql": missing_psql,
     "openssl": _openssl,
     "released-wheels": missing_history,
     "root": _root,
