@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Self
 import pyarrow as pa
 
 from edgewater.system.clock import Clock
+from edgewater.system.time_zones import check_timezone
 from lake.commits import Commits, open_commits
 from lake.query.result import Result
 from lake.snapshot import Snapshot, Table
@@ -48,7 +49,7 @@ _CONFLICT_TIMEOUT_S = 30.0
 
 
 def open(  # noqa: A001 - read as `lake.open`, as in the standard library
-    path: str | os.PathLike[str], create: bool = False, *, clock: Clock | None = None
+    path: str | os.PathLike[str], create: bool = False, *, timezone: str | None = None, clock: Clock | None = None
 ) -> Lake:
     """Open a lake. The docstring of `lake.api` has a longer example.
 
@@ -56,9 +57,12 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         path: The lake's directory, the data directory of `edgewater up` (wherever its lake is), or
         `s3://bucket/prefix` for an object store (see docs/hosted.md).
         create: Create an empty lake if there is none.
+        timezone: The zone in which queries return times and begin calendar days, such as "Europe/Berlin". The default
+        is UTC.
         clock: A replacement for the system clock, for tests.
 
     Raises:
+        RejectError: There is no such time zone.
         StopError: There is no lake at `path`, or this version cannot read it.
         RetryError: The storage does not respond.
 
@@ -69,7 +73,8 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         ...     lake.query("SELECT count(*) AS n FROM readings").dicts()
         [{'n': 0}]
     """
-    return Lake(open_commits(path, create, clock=clock))
+    timezone = "UTC" if timezone is None else check_timezone(timezone)
+    return Lake(open_commits(path, create, clock=clock), timezone)
 
 
 class Lake:
@@ -78,7 +83,8 @@ class Lake:
     Threads may share one instance, and several processes on one machine may open the same lake at once.
     """
 
-    def __init__(self, commits: Commits) -> None:
+    def __init__(self, commits: Commits, timezone: str = "UTC") -> None:
+        self.timezone = timezone
         self.lake_id = commits.lake_id
         self.location = commits.location
         self._commits = commits
@@ -105,6 +111,7 @@ class Lake:
         *,
         timeout_s: float | None = None,
         memory_bytes: int | None = None,
+        timezone: str | None = None,
     ) -> Result:
         """Run one SELECT statement on the latest snapshot.
 
@@ -113,11 +120,12 @@ class Lake:
             parameters: A value for each `?` in `sql`.
             timeout_s: The time limit in seconds. By default there is none.
             memory_bytes: The memory limit. The default is 80 % of the machine's memory.
+            timezone: The zone in which times are returned and calendar days begin. The default is that of `open()`.
 
         Raises:
             RejectError: The SQL is invalid, does anything other than read the lake's tables, or exceeds a limit.
         """
-        return self.snapshot().query(sql, parameters, timeout_s=timeout_s, memory_bytes=memory_bytes)
+        return self.snapshot().query(sql, parameters, timeout_s=timeout_s, memory_bytes=memory_bytes, timezone=timezone)
 
     def table(self, name: str) -> Table:
         """Return the table `name` in the latest snapshot. Raise RejectError if it does not exist."""
@@ -135,7 +143,7 @@ class Lake:
             RejectError: The snapshot has expired or does not exist yet.
             RetryError: The transaction `at` is not published yet.
         """
-        return self._commits.snapshot(at)
+        return self._commits.snapshot(at).with_timezone(self.timezone)
 
     def transaction(self, *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
         """Return a transaction for a `with` block. Its changes become visible together when the block ends.

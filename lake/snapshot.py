@@ -9,6 +9,7 @@ handle lives. No file stays open between calls.
 
 from __future__ import annotations
 
+import copy
 import difflib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -22,6 +23,7 @@ import pyarrow as pa
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from edgewater.system.time_zones import check_timezone
 from lake.query.wide_view import WIDE, WideColumn, wide_columns
 from lake.stores import paths
 from lake.stores.storage import Storage
@@ -40,10 +42,12 @@ from lake.transaction_log.log_state import PositionState
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
+    from threading import Event
+
     from lake.derived.catalog import CatalogEntry
     from lake.derived.merging import MergedTable, Merger
     from lake.derived.progress import ProgressStore
-    from lake.query.engine import QueryLimits, Relation, ResultStream
+    from lake.query.engine import QueryLimits, QueryParameters, Relation, ResultStream
     from lake.query.result import Result
     from lake.query.saved_queries import SavedQuery
     from lake.uncommitted_rows import UncommittedBatch
@@ -105,6 +109,7 @@ class Snapshot:
     Attributes:
         transaction: The last transaction that the snapshot contains, or 0 if nothing is published yet.
         minutes_are_view: Whether `readings_1m` is a view over `readings`, whose files then count as its files.
+        timezone: The time zone of `query()`, `stream()` and `scan()`, unless they are given another.
     """
 
     def __init__(
@@ -122,6 +127,7 @@ class Snapshot:
         `held` are the workers' uncommitted rows (see `uncommitted_rows.py`).
         """
         self.transaction = transaction
+        self.timezone = "UTC"
         self._storage = storage
         self._tracking = tracking or ChangeTracking()
         self.minutes_are_view = is_view(self._tracking.positions, transaction)
@@ -145,6 +151,16 @@ class Snapshot:
         positions = {key: position for key, position in self._tracking.positions.items() if key != VIEW_POSITION}
         tracking = replace(self._tracking, positions=positions)
         return Snapshot(self._storage, self.transaction, self._tables, self._shared_cache, self._uncommitted, tracking)
+
+    def with_timezone(self, timezone: str | None) -> Snapshot:
+        """Return this snapshot with another default time zone, or unchanged for None. Raise RejectError if the zone is
+        unknown.
+        """
+        if timezone is None or timezone == self.timezone:
+            return self
+        snapshot = copy.copy(self)
+        snapshot.timezone = check_timezone(timezone)
+        return snapshot
 
     def get_source(self, table: str) -> str:
         """Return the table whose files are read for `table`."""
@@ -224,17 +240,21 @@ class Snapshot:
         device: str | None = None,
         start: datetime | str | None = None,
         end: datetime | str | None = None,
+        *,
+        timezone: str | None = None,
     ) -> pa.Table:
         """Read rows of `table` into a `pyarrow.Table`. See `Table.scan()` for the arguments and errors."""
-        return self.table(table).scan(columns, device, start, end).arrow()
+        return self.table(table).scan(columns, device, start, end, timezone=timezone).arrow()
 
     def query(
         self,
         sql: str,
-        parameters: Sequence[object] | None = None,
+        parameters: QueryParameters | None = None,
         *,
         timeout_s: float | None = None,
         memory_bytes: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
     ) -> Result:
         """Run one SELECT statement on the snapshot's tables.
 
@@ -246,34 +266,66 @@ class Snapshot:
             parameters: A value for each `?` in `sql`.
             timeout_s: The time limit in seconds. By default there is none.
             memory_bytes: The memory limit. The default is 80 % of the machine's memory.
+            timezone: The zone in which times are returned and calendar days begin, such as "Europe/Berlin". The default
+            is that of `edgewater.open()`, or else UTC.
+            cancel: An event that another thread can set to stop the query, which then raises RejectError.
 
         Raises:
             RejectError: The SQL is invalid, does anything other than read these tables, or exceeds a limit.
         """
-        from lake.query.engine import QueryLimits, run_query
+        from lake.query.engine import run_query
         from lake.query.name_resolution import prepare_query
 
-        return run_query(*prepare_query(self, sql, parameters, QueryLimits(timeout_s, memory_bytes)), keep=True)
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        return run_query(*prepare_query(self, sql, parameters, limits), keep=True)
 
     def stream(
         self,
         sql: str,
-        parameters: Sequence[object] | None = None,
+        parameters: QueryParameters | None = None,
         *,
         timeout_s: float | None = None,
         memory_bytes: int | None = None,
         batch_rows: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
     ) -> AbstractContextManager[ResultStream]:
         """Run a query whose result may not fit in memory.
 
         Return a context manager whose value iterates once over `pyarrow.RecordBatch` objects of at most `batch_rows`
         rows (by default a million). The other arguments and the errors are those of `query()`.
         """
-        from lake.query.engine import BATCH_ROWS, QueryLimits, stream_query
+        from lake.query.engine import BATCH_ROWS, stream_query
         from lake.query.name_resolution import prepare_query
 
-        prepared = prepare_query(self, sql, parameters, QueryLimits(timeout_s, memory_bytes))
+        prepared = prepare_query(self, sql, parameters, self._make_limits(timeout_s, memory_bytes, timezone, cancel))
         return stream_query(*prepared, batch_rows=batch_rows or BATCH_ROWS, keep=True)
+
+    def describe(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> pa.Schema:
+        """Return the schema of a query's result without running it. The arguments and errors are those of `query()`."""
+        from lake.query.engine import stream_query
+        from lake.query.name_resolution import resolve_names
+        from lake.query.syntax_tree import name_macro_inputs
+
+        relations, limits = resolve_names(self, sql), self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        with stream_query(relations, name_macro_inputs(sql), parameters, limits, keep=True, schema_only=True) as result:
+            return pa.Table.from_batches(result, result.schema).schema
+
+    def _make_limits(
+        self, timeout_s: float | None, memory_bytes: int | None, timezone: str | None, cancel: Event | None
+    ) -> QueryLimits:
+        from lake.query.limits import QueryLimits
+
+        return QueryLimits(timeout_s, memory_bytes, cancel=cancel, timezone=self.with_timezone(timezone).timezone)
 
     def query_with(
         self,
@@ -507,6 +559,8 @@ class Table:
         device: str | None = None,
         start: datetime | str | None = None,
         end: datetime | str | None = None,
+        *,
+        timezone: str | None = None,
     ) -> Result:
         """Read rows, skipping the files that cannot match. Partial rows of a mergeable table are merged.
 
@@ -516,12 +570,14 @@ class Table:
             start: Return only rows at or after this time, which is a datetime with a time zone or a string such as
             "2026-01-01T00:00Z". It is compared with `ts`, or else with the table's first timestamp column.
             end: Return only rows before this time.
+            timezone: The zone in which times are returned. The default is that of `edgewater.open()`, or else UTC.
 
         Raises:
             RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
         """
-        from lake.query.engine import build_select, run_query
+        from lake.query.engine import QueryLimits, build_select, run_query
 
+        timezone = self._snapshot.with_timezone(timezone).timezone
         schema = self._snapshot.columns(self.name)
         times = [column.name for column in schema if column.type == "timestamp"]
         conditions: list[tuple[str, str, object]] = []
@@ -542,8 +598,8 @@ class Table:
         keys = [condition for condition in conditions if names[condition[0]].fold in (None, "key")]
         sql, parameters = build_select(self.name, columns, conditions)
         if self._snapshot.find_merged_tables(self.name):
-            return self._snapshot.query(sql, parameters)
-        return run_query([self._snapshot.relation(self.name, keys)], sql, parameters)
+            return self._snapshot.query(sql, parameters, timezone=timezone)
+        return run_query([self._snapshot.relation(self.name, keys)], sql, parameters, QueryLimits(timezone=timezone))
 
 
 def parse_timestamp(value: datetime | str) -> datetime:

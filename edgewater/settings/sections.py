@@ -22,6 +22,7 @@ SECTIONS = {
     "worker": "stream_jobs.worker.settings:WorkerSettings",
     "mapping": "stream_jobs.mappings.settings:MappingSettings",
     "console": "edgewater_server.console.settings:ConsoleSettings",
+    "display": "edgewater.settings.display:DisplaySettings",
     "gateway": "edgewater_server.gateway.settings:GatewaySettings",
     "controller": "edgewater_server.controller.settings:ControllerSettings",
     "mosquitto": "edgewater_server.mqtt_broker.mosquitto_config:MosquittoSettings",

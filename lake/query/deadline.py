@@ -1,18 +1,21 @@
-"""Interrupt a query when its time limit passes or the user presses Ctrl-C.
+"""Interrupt a query when its time limit passes, another thread cancels it, or the user presses Ctrl-C.
 
-Limits: one extra thread runs during each query that has a time limit or runs in the main thread.
+Limits: one extra thread runs during each query that has a time limit, can be cancelled, or runs in the main thread.
 """
 
 from __future__ import annotations
 
 import signal
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Protocol, Self
 
 __all__ = ["Interruptible", "QueryDeadline", "defer_ctrl_c"]
+
+_POLL_INTERVAL_S = 0.02
 
 
 class Interruptible(Protocol):
@@ -46,27 +49,34 @@ def defer_ctrl_c() -> Iterator[None]:
 
 
 class QueryDeadline:
-    """Interrupts a connection repeatedly after the time limit or Ctrl-C.
+    """Interrupts a connection repeatedly after the time limit, after Ctrl-C, or once the event `cancel` is set.
 
     Once is not enough: an interrupt between two statements is lost, and so is a KeyboardInterrupt that Python raises in
     code that swallows it.
     """
 
-    def __init__(self, connection: Interruptible, timeout_s: float | None) -> None:
+    def __init__(
+        self, connection: Interruptible, timeout_s: float | None, cancel: threading.Event | None = None
+    ) -> None:
         self.timed_out = False
         self.interrupted_by_user = False
         """Whether the user pressed Ctrl-C."""
         self._connection = connection
         self._timeout_s = timeout_s
+        self._cancel = cancel
         self._woken = threading.Event()
         self._finished = threading.Event()
         self._thread: threading.Thread | None = None
         self._handles_sigint = _may_handle_sigint()
 
+    @property
+    def is_cancelled(self) -> bool:
+        return self._cancel is not None and self._cancel.is_set()
+
     def __enter__(self) -> Self:
         if self._handles_sigint:
             signal.signal(signal.SIGINT, self._on_sigint)
-        if self._handles_sigint or self._timeout_s is not None:
+        if self._handles_sigint or self._timeout_s is not None or self._cancel is not None:
             # A thread that is never run would keep this object and its connection until a garbage collection.
             self._thread = threading.Thread(target=self._watch, name="lake-query-deadline", daemon=True)
             self._thread.start()
@@ -88,6 +98,17 @@ class QueryDeadline:
         signal.default_int_handler(number, frame)
 
     def _watch(self) -> None:
-        self.timed_out = not self._woken.wait(self._timeout_s)
-        while not self._finished.wait(0.02):
+        self.timed_out = not self._wait()
+        while not self._finished.wait(_POLL_INTERVAL_S):
             self._connection.interrupt()
+
+    def _wait(self) -> bool:
+        """Wait until the query ends or has to be interrupted. Return False if the time limit is the reason."""
+        if self._cancel is None:
+            return self._woken.wait(self._timeout_s)
+        started_s = time.monotonic()
+        # A thread cannot wait for two events at once.
+        while not (self._woken.wait(_POLL_INTERVAL_S) or self._cancel.is_set()):
+            if self._timeout_s is not None and time.monotonic() - started_s >= self._timeout_s:
+                return False
+        return True

@@ -6,7 +6,7 @@ first query: no other file can be opened, nothing can be loaded or attached, Pyt
 and settings cannot change. So any SQL can only read these tables. `run_internal_query()` is for SQL that Edgewater
 wrote.
 
-Ctrl-C and the time limit stop a query immediately.
+Ctrl-C, the time limit and `QueryLimits.cancel` stop a query immediately.
 
 Limits: DuckDB gets `QueryLimits.memory_bytes` (by default 80 % of the machine's memory) and `SPILL_MAX` of temporary
 files, which are deleted after the query. `run_query()` holds a result of up to `QueryLimits.result_bytes` in memory,
@@ -16,7 +16,6 @@ and `stream_query()` holds one batch.
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -26,10 +25,10 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import MIB
-from edgewater.system.machine_memory import read_memory_bytes
 from lake.lazy_imports.lazy_module import LazyModule
 from lake.query.connection_cache import BorrowedDatabase, borrow_database, is_stateless_query, open_shared_cursor
 from lake.query.deadline import QueryDeadline
+from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits
 from lake.query.macros import MACROS, uses_macros
 from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
 from lake.query.result import Result
@@ -61,45 +60,6 @@ __all__ = [
 
 BATCH_ROWS = 1_000_000
 SPILL_MAX = "16GB"
-MEMORY_BYTES_MIN = 64_000_000
-
-
-@dataclass(frozen=True, slots=True)
-class QueryLimits:
-    """The resources that a query may use. None means no time limit, 80 % of the machine's memory, and one thread per
-    CPU. Error messages name `timeout_option` and `memory_option` as the way to raise a limit. Queries share
-    one time limit if `started_s` says when it began, on the monotonic clock.
-    """
-
-    timeout_s: float | None = None
-    memory_bytes: int | None = None
-    threads: int | None = None
-    timeout_option: str = "--timeout-s, timeout_s="
-    memory_option: str = ""
-    started_s: float | None = None
-
-    def __post_init__(self) -> None:
-        if self.timeout_s is not None and not self.timeout_s > 0:
-            raise RejectError(f"a query's time limit of {self.timeout_s} s is not above 0; give more, or none")
-        if self.memory_bytes is not None and self.memory_bytes < MEMORY_BYTES_MIN:
-            raise RejectError(
-                f"a query's memory of {self.memory_bytes} bytes is below {MEMORY_BYTES_MIN}, "
-                "with which no query runs; give more, or none"
-            )
-
-    @property
-    def remaining_s(self) -> float | None:
-        """The time that a query which starts now may take."""
-        if self.timeout_s is None or self.started_s is None:
-            return self.timeout_s
-        return max(0.0, self.started_s + self.timeout_s - time.monotonic())
-
-    @property
-    def result_bytes(self) -> int:
-        """The maximum size of a result in memory: as much again as `memory_bytes`, or else half of the machine's
-        memory.
-        """
-        return self.memory_bytes or read_memory_bytes() // 2
 
 
 _NO_LIMITS = QueryLimits()
@@ -150,11 +110,13 @@ def stream_query(
     batch_rows: int = BATCH_ROWS,
     keep: bool = False,
     is_checked: bool = False,
+    schema_only: bool = False,
 ) -> Iterator[ResultStream]:
     """Run the SELECT `sql` on `relations`, and provide its result in batches of `batch_rows` while the context is open.
 
     With `keep`, the DuckDB instance is cached for similar queries. `is_checked` says that Edgewater has verified that
     the SQL names no file. Its instance then may open any file of the lake's tables, and so serves every snapshot.
+    With `schema_only`, the query is not run, and the result has no rows.
 
     Raise RejectError with DuckDB's reason on failure.
     """
@@ -166,7 +128,7 @@ def stream_query(
     accepts = key.accepts if isinstance(key, _CheckedKey) else None
     with borrow_database(key, lambda: duckdb.connect(":memory:"), accepts) as instance:
         query = _Query(instance.connection, relations, sql, parameters, limits)
-        with QueryDeadline(instance.connection, limits.remaining_s) as query.deadline:
+        with QueryDeadline(instance.connection, limits.remaining_s, limits.cancel) as query.deadline:
             try:
                 with query.translate_errors():
                     _register_arrow_sources(instance.connection, relations)
@@ -176,7 +138,9 @@ def stream_query(
                         _create_views_and_lock_down(
                             instance.connection, relations, str(instance.spill), limits, windows=uses_macros([sql])
                         )
-                    reader = query.start(batch_rows)
+                    if limits.timezone != "UTC":
+                        instance.connection.execute(f"SET SESSION TimeZone = {quote_literal(limits.timezone)}")
+                    reader = query.start(batch_rows, schema_only=schema_only)
                 result = ResultStream(query, reader)
                 yield result
                 instance.is_reusable = result.is_exhausted
@@ -378,15 +342,20 @@ class _Query:
             self._parameters = dict(parameters) if isinstance(parameters, Mapping) else list(parameters)
         self._limits = limits
 
-    def start(self, batch_rows: int = BATCH_ROWS) -> pa.RecordBatchReader:
+    def start(self, batch_rows: int = BATCH_ROWS, *, schema_only: bool = False) -> pa.RecordBatchReader:
         """Start the query and return a reader of its result. Raise RejectError unless the SQL is exactly one SELECT."""
         statements = self._connection.extract_statements(self._sql)
         if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
             raise RejectError(
                 f"a query is one SELECT statement, this is {_describe_statements(statements)}: {quote_value(self._sql)}"
             )
-        relation: Any = self._connection.sql(self._sql, params=self._parameters)
-        return relation.to_arrow_reader(batch_rows)
+        sql = _remove_semicolons(self._sql) if schema_only else self._sql
+        relation: Any = self._connection.sql(sql, params=self._parameters)
+        if not schema_only:
+            return relation.to_arrow_reader(batch_rows)
+        # LIMIT 0 renames columns that have the same name.
+        fields = zip(relation.limit(0).to_arrow_table().schema, relation.columns, strict=True)
+        return pa.RecordBatchReader.from_batches(pa.schema(field.with_name(name) for field, name in fields), [])
 
     @contextmanager
     def translate_errors(self) -> Iterator[None]:
@@ -404,7 +373,7 @@ class _Query:
             raise
         if self.deadline.interrupted_by_user:
             raise KeyboardInterrupt
-        if self.deadline.timed_out:
+        if self.deadline.timed_out or self.deadline.is_cancelled:
             raise self._build_error("")
 
     def _add_error_position(self, error: Exception) -> str:
@@ -425,10 +394,18 @@ class _Query:
 
     def _build_error(self, reason: str) -> RejectError:
         # imported late, since most queries succeed
-        from lake.query.errors import QueryTooLargeError, explain_query_error, is_out_of_memory
+        from lake.query.errors import (
+            QueryCancelledError,
+            QueryTimeoutError,
+            QueryTooLargeError,
+            explain_query_error,
+            is_out_of_memory,
+        )
 
+        if self.deadline.is_cancelled:
+            return QueryCancelledError("the query was cancelled")
         if self.deadline.timed_out:
-            return RejectError(
+            return QueryTimeoutError(
                 f"the query took longer than {self._limits.timeout_s:g} s; filter by device and time, aggregate, "
                 f"or allow more ({self._limits.timeout_option})"
             )
@@ -438,6 +415,15 @@ class _Query:
         kind = QueryTooLargeError if is_out_of_memory(reason) else RejectError
         names = next((relation.names for relation in self._relations if relation.names is not None), tuple)
         return kind(explain_query_error(reason, self._sql, columns, names, self._limits.memory_option))
+
+
+def _remove_semicolons(statement: str) -> str:
+    """Replace the semicolons around one statement by spaces, so that it can be a subquery."""
+    text = bytearray(statement.encode())
+    for offset, _ in duckdb.tokenize(statement):
+        if text[offset] == ord(";"):
+            text[offset] = ord(" ")
+    return text.decode()
 
 
 def _describe_statements(statements: Sequence[duckdb.Statement]) -> str:
@@ -519,6 +505,7 @@ def _create_views_and_lock_down(
         for macro in MACROS:
             connection.execute(macro)
     connection.execute("SET enable_external_access = false")
+    connection.execute("SET allowed_configs = ['TimeZone']")  # Each connection has its reader's zone.
     connection.execute("SET lock_configuration = true")
     # Users' SQL runs only now, so it has no more rights than the query that reads it.
     _create_saved_views(connection, [relation for relation in relations if relation.job])

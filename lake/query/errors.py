@@ -16,7 +16,14 @@ from edgewater.errors import RejectError
 from edgewater.text.tables import escape_text
 from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["NAMES_MAX", "QueryTooLargeError", "explain_query_error", "is_out_of_memory"]
+__all__ = [
+    "NAMES_MAX",
+    "QueryCancelledError",
+    "QueryTimeoutError",
+    "QueryTooLargeError",
+    "explain_query_error",
+    "is_out_of_memory",
+]
 
 NAMES_MAX = 40
 
@@ -28,6 +35,14 @@ _UNKNOWN_FUNCTION = re.compile(
 )
 _MISSING_FILE = re.compile(r"No files found that match the pattern \"(.+?)\"")
 _ERROR_PREFIX = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Range|Not implemented) Error: ")
+
+
+class QueryCancelledError(RejectError):
+    """The caller cancelled a query."""
+
+
+class QueryTimeoutError(RejectError):
+    """A query took longer than it is allowed. Query less at once, or raise the limit."""
 
 
 class QueryTooLargeError(RejectError):

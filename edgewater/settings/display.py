@@ -1,0 +1,32 @@
+"""The settings of the section `[display]`, which the console and the alarm service share."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from edgewater.errors import RejectError, SettingsError
+from edgewater.system.time_zones import check_timezone
+
+from .loading import load_settings, setting
+
+__all__ = ["DisplaySettings", "load_timezone"]
+
+
+@dataclass(frozen=True, kw_only=True)
+class DisplaySettings:
+    """How times are shown to people. Stored times, jobs and rollups are always in UTC."""
+
+    timezone: str = setting(
+        "",
+        help="time zone of the console, and of alarm messages unless [alarm] has one, such as Europe/Berlin",
+    )
+
+
+def load_timezone(file: Path | None) -> str | None:
+    """Return the zone that `[display] timezone` names, if any. Raise SettingsError if it is unknown."""
+    name = load_settings(DisplaySettings, "display", file=file).timezone
+    try:
+        return check_timezone(name) if name else None
+    except RejectError as error:
+        raise SettingsError(f"[display] timezone: {error}") from None
