@@ -1,6 +1,7 @@
 """The console's routes: the static pages, and the JSON API behind them.
 
     GET  /                      the pages in static/
+    GET  /settings.js           the settings that the pages need before they draw anything
     GET  /api/overview          current problems and throughput
     GET  /api/live              the overview as a stream of server-sent events
     GET  /api/devices           the device list; ?q= &state= &rows=
@@ -75,16 +76,22 @@ _CHUNK_CHARACTERS = 1 << 16
 
 
 class ConsoleApp:
-    """Builds the ASGI `app` for one stack. Set the `ending` event at shutdown to close the event streams."""
+    """Builds the ASGI `app` for one stack. Set the `ending` event at shutdown to close the event streams.
 
-    def __init__(self, watch: StatusPoller) -> None:
+    With a `timezone`, the pages show times in it and queries run in it. Otherwise the pages use the browser's zone,
+    and queries UTC.
+    """
+
+    def __init__(self, watch: StatusPoller, timezone: str | None = None) -> None:
         self.ending = asyncio.Event()
+        self.timezone = timezone
         self._poller = watch
         self._devices = DeviceListCache(watch.directory)
         self._imports = ImportManager(watch.directory)
         self._lake: Lake | None = None
         self._lock = threading.Lock()
         routes = [
+            Route("/settings.js", self._get_page_settings),
             Route("/api/overview", self._get_overview),
             Route("/api/live", self._stream_overview),
             Route("/api/devices", self._get_devices),
@@ -136,6 +143,10 @@ class ConsoleApp:
                 defer_pandas_import()
                 self._lake = lake.open(location)
             return self._lake.snapshot()
+
+    async def _get_page_settings(self, _: Request) -> Response:
+        script = f"globalThis.consoleSettings = {json.dumps({'timezone': self.timezone})};\n"
+        return Response(script, media_type="text/javascript")
 
     # Starlette runs the handlers that are not coroutines in a thread pool.
 

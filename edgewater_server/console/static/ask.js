@@ -51,9 +51,7 @@ async function download(event) {
   const button = event.target;
   button.disabled = true;
   try {
-    const address = URL.createObjectURL(await (await get("csv", {}, requestOptions())).blob());
-    h("a", { href: address, download: "result.csv" }).click();
-    setTimeout(() => URL.revokeObjectURL(address), 60e3);
+    await saveAs("result.csv", "csv", {}, requestOptions());
     showToast("Saved as result.csv", `edgewater query ${shell(box.value)}${dirOption()} --output result.csv`);
   } catch (error) { fill("#answer", errorNotice(error)); }
   button.disabled = false;

@@ -50,6 +50,7 @@ function plot(where, { lines, unit = "", from, to, height = 220, onzoom, oncurso
   const axisStyle = { stroke: soft, font, grid: { stroke: line, width: 1 }, ticks: { show: false } };
   const chart = new uPlot({
     width: where.clientWidth, height, legend: { show: false }, series, bands, padding: [8, 12, axis ? 0 : 8, 0],
+    tzDate: (at) => uPlot.tzDate(new Date(at * 1000), zone),
     scales: { x: { min: from / 1000, max: to / 1000 } },
     axes: [{ ...axisStyle, values: TIMES, space: 80, size: axis ? 44 : 0, show: axis, grid: { ...axisStyle.grid, show: false } },
       { ...axisStyle, space: height < 150 ? 24 : 40, gap: 8, size: 64,

@@ -46,10 +46,16 @@ function span(ms) {
 }
 /** Format an age. Less than a minute is "now", so that the text does not change constantly. */
 const ago = (at) => (at == null ? "never" : now() - at < 60e3 ? "now" : span(now() - at) + " ago");
-const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
-const dayAndTime = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
-const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", year: "numeric" });
+/** The zone of all times on the pages: the console's setting (from settings.js), or the browser's if none is set or the browser does not know it. */
+const zone = (() => {
+  const configured = globalThis.consoleSettings?.timezone;
+  try { if (configured && new Intl.DateTimeFormat("en", { timeZone: configured })) return configured; } catch { /* unknown to this browser */ }
+  return Intl.DateTimeFormat().resolvedOptions().timeZone;
+})();
+const timeFormat = (options) => new Intl.DateTimeFormat("en-GB", { ...options, timeZone: zone });
+const clock = timeFormat({ hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const dayAndTime = timeFormat({ day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
+const day = timeFormat({ day: "numeric", month: "short", year: "numeric" });
 const when = (at) => h("time", { datetime: new Date(at).toISOString(), title: `${day.format(at)}, ${clock.format(at)} ${zone}` },
   now() - at < 12 * 3600e3 ? clock.format(at).slice(0, 5) : dayAndTime.format(at));
 
@@ -94,32 +100,74 @@ function spark(values) {
   return svg;
 }
 
-/** Fetch from the API and return the response. Throw an Error with the server's message if the request fails. */
-async function get(path, params = {}, options = {}) {
-  const response = await fetch("api/" + path + "?" + new URLSearchParams(params), options).catch(() => { throw new Error("The console is not responding. Check that `edgewater up` is running."); });
-  if (response.ok) return response;
+// --- requests, and their loading and failure states --------------------------------------------------
+const LOADING_AFTER_MS = 300, SLOW_AFTER_MS = 5e3, READ_TIMEOUT_MS = 90e3;
+const loadingNote = h("p.loading", { role: "status" }), failureNotes = h("div.failures", { role: "alert" });
+const pendingLoads = new Set(), shownFailures = new Map();
+let refreshesRunning = 0;
+
+/** Show "Loading" until `promise` settles, and return its result. Periodic refreshes are shown only when they are slow. */
+async function whileLoading(promise) {
+  const wait = { since: performance.now(), quietMs: refreshesRunning ? SLOW_AFTER_MS : LOADING_AFTER_MS };
+  const timers = [wait.quietMs, SLOW_AFTER_MS].map((ms) => setTimeout(drawLoading, ms + 10));
+  pendingLoads.add(wait);
+  try { return await promise; } finally {
+    timers.forEach(clearTimeout); pendingLoads.delete(wait);
+    setTimeout(drawLoading); // After the caller has had its turn, which may start the next request.
+  }
+}
+function drawLoading() {
+  const waits = [...pendingLoads], age = (wait) => performance.now() - wait.since;
+  const isShown = waits.some((wait) => age(wait) >= wait.quietMs || (loadingNote.textContent && wait.quietMs === LOADING_AFTER_MS));
+  const text = !isShown ? "" : waits.some((wait) => age(wait) >= SLOW_AFTER_MS) ? "Still loading. The server is slow to answer." : "Loading…";
+  if (loadingNote.textContent !== text) loadingNote.textContent = text;
+}
+/** Show a failure at the top of the page, until the next call with the same `what` and no error. */
+function reportFailure(what, error) {
+  if (shownFailures.get(what) === error?.message) return;
+  if (error) shownFailures.set(what, error.message); else shownFailures.delete(what);
+  fill(failureNotes, [...shownFailures].map(([title, message]) => h("div.notice.bad", {}, h("p", {}, h("strong", {}, title), " ", safeText(message)))));
+  if (shownFailures.size) $("#main").prepend(failureNotes); else failureNotes.remove();
+}
+addEventListener("unhandledrejection", ({ reason }) => reportFailure("This page is incomplete.", { message: String(reason?.message ?? reason) }));
+
+/** Send a request to the API, and return what `read` makes of the response. Throw an Error with the server's message if it fails. */
+async function sendRequest(path, params = {}, options = {}, read) {
+  // Only reads time out. A change or an upload may still succeed, and the server limits the time of queries.
+  const signal = options.method ? undefined : AbortSignal.timeout(READ_TIMEOUT_MS);
+  const unanswered = (message) => (error) => { throw error.name === "AbortError" && !signal?.aborted ? error : new Error(signal?.aborted ? `The console did not answer within ${READ_TIMEOUT_MS / 1000} seconds.` : message); };
+  const response = await fetch("api/" + path + "?" + new URLSearchParams(params), { signal, ...options }).catch(unanswered("The console is not responding. Check that `edgewater up` is running."));
+  if (response.ok) return read(response).catch(unanswered("The console's answer was cut off."));
   if (response.status === 401) location.assign("signin.html?" + new URLSearchParams({ to: location.pathname + location.search }));
   const { error } = await response.json().catch(() => ({}));
   throw Object.assign(new Error(error || `The console failed (${response.status}); see its log: edgewater logs`), { status: response.status });
 }
-const data = async (path, params, options) => (await get(path, params, options)).json();
+const data = (path, params, options) => whileLoading(sendRequest(path, params, options, (response) => response.json()));
+/** Save the answer to a request as the file `name`. */
+async function saveAs(name, path, params, options) {
+  const address = URL.createObjectURL(await whileLoading(sendRequest(path, params, options, (response) => response.blob())));
+  h("a", { href: address, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(address), 60e3);
+}
 const submit = (what, body) => data("do/" + what, {}, { method: "POST", body: JSON.stringify(body) });
 /** A promise of the signed-in user and role. */
 const me = data("me");
-const errorNotice = (error) => h("div.notice.bad", {}, h("pre", {}, error.message));
+/** Show an error in place of the content that failed to load, with a button if `retry` is given. */
+const errorNotice = (error, retry) => h("div.notice.bad", { role: "alert" }, h("pre", {}, error.message), retry && h("p", {}, h("button", { type: "button", onclick: () => retry() }, "Try again")));
 
 // Each page has one event stream. A hidden tab closes it, because browsers allow only six connections per server.
 const listeners = [];
 let overview = null, stream = null, lastEventAt = Date.now();
 /** Call `draw` with the stack's overview, now and every two seconds. */
 function live(draw) { listeners.push(draw); if (overview) draw(overview); }
-/** Repeat `work` while the page is live, waiting `pause()` milliseconds after each run. */
+/** Repeat `work` while the page is live, waiting `pause()` milliseconds after each run. If it throws, the page says that it is out of date. */
 function repeatWhileLive(pause, work) {
   let at = Date.now(), busy = false;
   live(async () => {
     if (busy || Date.now() - at < pause()) return;
-    busy = true;
-    try { await work(); } finally { busy = false; at = Date.now(); }
+    busy = true; refreshesRunning++;
+    const what = "This page could not be updated, and shows older data.";
+    try { await work(); reportFailure(what, null); } catch (error) { reportFailure(what, error); } finally { busy = false; refreshesRunning--; at = Date.now(); }
   });
 }
 function listen() {
@@ -137,7 +185,8 @@ function listen() {
 /** Show a warning while the event stream is down, so that stale data does not look healthy. */
 function showConnectionState() {
   const offline = !document.hidden && Date.now() - lastEventAt > 10e3, notice = $("#away");
-  if (offline && !notice) $("#main").prepend(h("div.notice.warn", { id: "away", role: "alert" }, h("p", {}, `No connection since ${clock.format(lastEventAt)}. This page shows the data from that time, and reconnects automatically.`)));
+  if (offline && !notice) $("#main").prepend(h("div.notice.warn", { id: "away", role: "alert" }, h("p", {}, overview ? `No connection since ${clock.format(lastEventAt)}. This page shows the data from that time, and reconnects automatically.`
+    : "The console has not sent its status, so this page is not live. It keeps trying.")));
   if (!offline) notice?.remove();
   const heading = $("#well"); // Only the overview page has this heading.
   if (offline && heading) { delete heading.dataset.key; fill(heading, "Status unknown"); }
@@ -168,7 +217,7 @@ const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms
   document.body.append(
     h("nav.below", { "aria-label": "Pages" }, PAGES.slice(0, 4).map(link),
       h("details", {}, h("summary", { "aria-current": PAGES.slice(4).some(([page]) => page === here) ? "page" : null }, "More"), h("div", {}, h("a", { href: "#find", "data-find": true }, "Find"), PAGES.slice(4).map(link), foot()))),
-    h("div.told", { role: "status" }));
+    h("div.told", { role: "status" }), loadingNote);
 
   // The search dialog finds pages and devices from any page.
   const input = h("input", { type: "search", placeholder: "Device, reading or page", "aria-label": "Find", role: "combobox", "aria-expanded": "true", "aria-controls": "found", autocomplete: "off" });
@@ -185,9 +234,10 @@ const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms
     const text = input.value.trim(), pages = PAGES.filter(([, name]) => name.toLowerCase().includes(text.toLowerCase())).map(([page, name]) => [name, "page", at(page)]);
     hits = pages; draw();
     if (!text) return;
-    const { devices } = await data("devices", { q: text, rows: 8 }).catch(() => ({ devices: [] }));
+    const { devices = [], error } = await data("devices", { q: text, rows: 8 }).catch((failure) => ({ error: failure }));
     if (input.value.trim() !== text) return; // The user has typed more in the meantime.
     hits = [...pages, ...devices.map((item) => [item.device, item.trouble || "device", deviceUrl(item.device)])]; draw();
+    if (error) results.lastChild[hits.length ? "after" : "replaceWith"](h("li.bad", {}, "Devices could not be searched. ", safeText(error.message)));
   };
   const open = () => { if (!find.open) find.showModal(); search(); };
   input.addEventListener("input", () => { selected = 0; search(); });
