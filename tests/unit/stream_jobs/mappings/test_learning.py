@@ -225,3 +225,16 @@ def test_learn_repeats_doubts_on_the_terminal_and_check_shows_what_is_left_out(
     assert "check these before you run the mappings:\n  r: WARNING: the values encoded in" in capsys.readouterr().err
     assert main(["mapping", "check", "--config", str(config), "--topic", "r/n", "--payload", payload, "--hex"]) == 0
     assert "left out: data (encoded as hexadecimal, base64 or bytes)\n" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("line", "remark"),
+    [
+        ('owntracks/ann/phone {"_type":"location","tst":1773475200,"lat":1.5}', "without the user ann"),
+        ('N/b827/battery/512/Soc {"value":81.5}', "without the installation b827"),
+    ],
+)
+def test_preset_names_the_level_that_it_leaves_out_of_the_device(line: str, remark: str) -> None:
+    proposal = learn(line)
+    assert remark in proposal.text
+    assert not proposal.doubts
