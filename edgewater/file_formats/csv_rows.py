@@ -22,7 +22,7 @@ from .compression import DAMAGED_FILE_ERRORS, FileType, open_text
 from .csv_fast_path import columns_of
 from .plan import CHUNK_ROWS
 
-__all__ = ["Chunk", "Dialect", "csv_chunks", "find_column_gaps", "text_chunks"]
+__all__ = ["Chunk", "Dialect", "csv_chunks", "find_column_gaps", "strip_byte_order_marks", "text_chunks"]
 
 LINE_CHARACTERS_MAX = limits.MIB
 RECORD_LINES_MAX = 100
@@ -94,9 +94,14 @@ def _read_line_groups(text: TextIO) -> Iterator[str]:
             continue
         rest = data[cut:]
         if cut:
-            yield data[:cut]
+            yield strip_byte_order_marks(data[:cut])
     if rest:
-        yield rest
+        yield strip_byte_order_marks(rest)
+
+
+def strip_byte_order_marks(lines: str) -> str:
+    """Remove the mark from the start of each line. A logger that reopens its file for each row writes it there."""
+    return re.sub(r"(?<![^\r\n])\ufeff+", "", lines) if "\ufeff" in lines else lines
 
 
 def _skip_lines(groups: Iterator[str], count: int) -> Iterator[str]:

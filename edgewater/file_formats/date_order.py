@@ -20,6 +20,8 @@ from .timestamp_parser import TimestampParser
 __all__ = ["detect_date_order"]
 
 _PATTERN = re.compile("[-/.]".join([r"(d+|m+|y+|t+|j+|a+|g+)"] * 3))
+_WORD_PATTERN = re.compile(r"(?<![a-z])(dd?|mm?|yy|yyyy)[_ ]?(dd?|mm?)[_ ]?(dd?|yy|yyyy)(?![a-z])")
+"""Matches M_D_YYYY and DDMMYYYY. It is stricter, because underscores and spaces also separate ordinary words."""
 
 
 def detect_date_order(
@@ -109,7 +111,7 @@ def _detect_short_date_order(file_columns: FileColumns, column: ClassifiedColumn
 
 def _declared_order(text: str) -> str:
     """Return the order in a pattern such as dd/MM/yyyy or TT.MM.JJJJ that is part of `text`, or ""."""
-    match = _PATTERN.search(text.lower())
+    match = _PATTERN.search(text.lower()) or _WORD_PATTERN.search(text.lower())
     if match is None:
         return ""
     letters = "".join(group[0] for group in match.groups())

@@ -21,7 +21,7 @@ from .column_profile import FileProfile
 from .columns import AmbiguousFileError
 from .compression import FileType, detect_file_type, open_text, report_damage
 from .csv_dialect import HEAD_ROWS, TableLayout, detect_dialect, detect_layout
-from .csv_rows import Dialect, text_chunks
+from .csv_rows import Dialect, strip_byte_order_marks, text_chunks
 from .encodings import detect_encoding
 from .own_exports import detect_parquet_export, detect_text_export
 from .parquet_rows import parquet_chunks
@@ -97,7 +97,7 @@ def _choose_encoding(path: Path, content: FileType, options: FileOptions, notes:
 def _detect_text_table(path: Path, content: FileType, encoding: str, options: FileOptions) -> TableFormat:
     skipped, header = _header_position(options)
     with open_text(path, content, encoding) as text, report_damage(path):
-        lines = _read_first_lines(text, skipped)
+        lines = list(map(strip_byte_order_marks, _read_first_lines(text, skipped)))
     filled = [line.lstrip("\ufeff \t") for line in lines if line.strip("\ufeff \t\r\n")]
     start = next((line for line in filled if not line.startswith(("#", "//"))), "")
     if (export := detect_text_export(path, content, encoding, lines, options)) is not None:

@@ -32,6 +32,16 @@ from .timestamp_parser import LOCAL_UNITS, TimestampParser, parse_timezone
 __all__ = ["plan_timestamps"]
 
 _ZONE_IN_NAME = re.compile(r"(?<![A-Za-z])(?:UTC|GMT)(?:\s*([+-]\s?\d{1,2}(?::?\d{2})?))?(?![A-Za-z])", re.IGNORECASE)
+_TIME_WORDS = re.compile(
+    r"iso\W?8601|rfc\W?3339|h\w*:min\w*|"
+    r"(?<![a-z])(?:date|time|stamp|start|begin(?:ning)?|end(?:ing)?|hour|day|[ymdhsft])+(?![a-z])"
+)
+"""Matches words and patterns such as yyyy-mm-dd, which say nothing about the zone."""
+_ZONE_MODIFIER = re.compile(
+    r"\d|\+|plus|minus|offset|local|standard|summer|daylight|\b(?:min(?:ute)?s?|[a-z]{1,2}[sd]t|cet)\b"
+)
+_MINUTES = re.compile(r"(?:UTC|GMT)\s*([+-]?\d{1,3})\s*min", re.IGNORECASE)
+_OTHER_ZONE = Answer(option="--timezone ZONE", field="timezone", meaning="the zone, such as Europe/Paris or +04:00")
 
 
 def plan_timestamps(columns: FileColumns) -> TimePlan:
@@ -252,7 +262,9 @@ class _TimeColumnFinder:
         for column in columns:
             match = _ZONE_IN_NAME.search(column.name)
             if match is not None:
-                return _format_offset(parse_utc_offset((match[1] or "+0").replace(" ", "")))
+                if any(map(_has_offset, column.examples)) and _ZONE_MODIFIER.search(_text_after(match)):
+                    continue  # The cells settle what the name leaves open.
+                return self._zone_from_name(match)
         naive = [cell for column in columns for cell in column.examples if not _has_offset(cell)]
         for name in sorted(set(map(unresolved_zone, naive)) - {""}):
             raise self._zone_ambiguity(name)
@@ -264,12 +276,38 @@ class _TimeColumnFinder:
             )
         return "UTC"
 
+    def _zone_from_name(self, match: re.Match[str]) -> str:
+        """Return the zone in a column's name. Ask if the text after it may change its meaning."""
+        name, rest = match.string, _text_after(match)
+        try:
+            zone = _format_offset(parse_utc_offset((match[1] or "+0").replace(" ", "")))
+        except ValueError:
+            zone = ""
+        if zone and not _ZONE_MODIFIER.search(rest):
+            if re.search(r"[^\W_]", rest):
+                self._columns.notes.append(
+                    f"column {quote_value(name)} is taken to be in {zone}; --timezone changes that"
+                )
+            return zone
+        minutes = _MINUTES.search(name)
+        zones = [_format_offset(int(minutes[1]) * 60_000_000)] if minutes and abs(int(minutes[1])) <= 14 * 60 else []
+        answers = [
+            Answer(option=f"--timezone{'=' if zone[0] == '-' else ' '}{zone}", field="timezone", value=zone, meaning="")
+            for zone in dict.fromkeys([*zones, "UTC"])
+        ]
+        answers.insert(len(answers) - 1, _OTHER_ZONE)
+        raise AmbiguousFileError(f"which zone does the name of column {quote_value(name)} mean?", answers, self._survey)
+
     def _zone_ambiguity(self, name: str) -> AmbiguousFileError:
         zones = AMBIGUOUS_ZONES.get(name.lower(), (name,) if "/" in name else ())
         answers = [Answer(option=f"--timezone {zone}", field="timezone", value=zone, meaning="") for zone in zones]
-        other = Answer(option="--timezone ZONE", field="timezone", meaning="the zone, such as Europe/Paris or +04:00")
         reason = "which can mean several zones" if len(zones) > 1 else "without an offset from UTC"
-        return AmbiguousFileError(f"its times are in {name}, {reason}", answers or [other], self._survey)
+        return AmbiguousFileError(f"its times are in {name}, {reason}", answers or [_OTHER_ZONE], self._survey)
+
+
+def _text_after(zone: re.Match[str]) -> str:
+    """Return the rest of a column's name after its zone, in lowercase and without the usual words for a time."""
+    return _TIME_WORDS.sub(" ", zone.string[zone.end() :].lower())
 
 
 def _has_offset(cell: str) -> bool:

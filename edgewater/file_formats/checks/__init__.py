@@ -18,7 +18,7 @@ from .cells import (
     check_thousands,
     check_times_in_lists,
 )
-from .clocks import check_end_of_day, check_swapped_dates, check_twelve_hour_clock
+from .clocks import check_end_of_day, check_fractions_of_seconds, check_swapped_dates, check_twelve_hour_clock
 from .collisions import check_collisions, check_mixed_series, check_repeated_hour
 from .conservation import check_columns_left_out, check_content_outside_rows, check_unreadable_rows
 from .evidence import Evidence
@@ -48,6 +48,7 @@ _CHECKS = (
     check_mixed_series,
     check_end_of_day,
     check_swapped_dates,
+    check_fractions_of_seconds,
     check_columns_left_out,
     check_numbers_as_texts,
     check_thousands,

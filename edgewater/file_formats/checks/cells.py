@@ -128,6 +128,8 @@ def check_dropped_signs(evidence: Evidence) -> None:
             if _COORDINATE.search(name_words(plan.name)) and cell[-1] in "SW":
                 evidence.notes.append(f"{finding}, without a sign for south or west")
                 break
+            if unit == "%" and has_bare and cell == next(other for other in cells if parts[other][1] == "%"):
+                evidence.notes.append(f"{finding}, and numbers without %, which are read as they are")
             if (unit == "K" and has_bare) or (thousands and re.search(f"{thousands}(?!999(?!9))9", shape)):
                 others = [other.name for other in evidence.plan.columns if other is not plan]
                 answers = [option_answer("columns", others, "leave out this column")] if others else []

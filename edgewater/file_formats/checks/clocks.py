@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 
@@ -13,9 +14,11 @@ from edgewater.file_formats.timestamp_parser import parse_timezone
 from .evidence import Evidence
 from .row_sample import HOUR_US, Row
 
-__all__ = ["check_end_of_day", "check_swapped_dates", "check_twelve_hour_clock"]
+__all__ = ["check_end_of_day", "check_fractions_of_seconds", "check_swapped_dates", "check_twelve_hour_clock"]
 
 _AS_WRITTEN = "take the times as they are written"
+_BELOW_MICROSECONDS = re.compile(r"\d[.,:]\d{6}0*[1-9]")
+_SHORT_FRACTION = re.compile(r"(?<![\d:/.-])\d\d?:\d\d:\d\d:(?!0+\b)(\d\d?)(?!\d)")
 
 
 def _series_oldest_first(evidence: Evidence) -> list[list[Row]]:
@@ -92,3 +95,20 @@ def _local_time(evidence: Evidence, row: Row) -> datetime:
     us = min(max(row.us, -700_000 * DAY_US), 2_900_000 * DAY_US)
     utc = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=us)
     return utc.astimezone(parse_timezone(evidence.plan.time.zone))
+
+
+def check_fractions_of_seconds(evidence: Evidence) -> None:
+    """Note digits that are finer than a microsecond, and a fraction such as the 5 of 08:00:00:5."""
+    unit = evidence.plan.time.unit
+    texts = [evidence.time_text(row) for row in evidence.first_rows]
+    if unit == "ns":
+        cut = (text for text in texts if text.isdecimal() and not text.endswith("000"))
+    else:
+        cut = (text for text in texts if not unit and _BELOW_MICROSECONDS.search(text))
+    if text := next(cut, ""):
+        evidence.notes.append(f"times such as {quote_value(text)} are cut to whole microseconds")
+    if match := next(filter(None, map(_SHORT_FRACTION.search, texts)), None):
+        evidence.notes.append(
+            f"the end of {quote_value(match[0])} is taken as {int(match[1].ljust(3, '0'))} ms; "
+            f"if it means {int(match[1])} ms, write it with three digits"
+        )

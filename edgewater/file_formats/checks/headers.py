@@ -112,6 +112,10 @@ def check_times_as_names(evidence: Evidence) -> None:
     periods += [names for names in numbered.values() if len(names) > 2 and classify_cell(names[0]) == "time"]
     if len(months := [column.name for column in columns if column.name[:3].lower() in _MONTHS]) >= 12:
         periods.append(months)
+    # The export of a day that is not over has empty columns for its later hours.
+    intervals = numbered_intervals(evidence.plan.header)
+    if any(column.index in intervals for column in columns):
+        periods.append([evidence.plan.header[index] for index in intervals])
     if periods and are_at_midnight(evidence):
         names = periods[0]
         subject = (
@@ -119,7 +123,7 @@ def check_times_as_names(evidence: Evidence) -> None:
             "if they are, save the file with a row for each, and its time and value in two columns"
         )
         answers = []
-        if count := len(numbered_intervals(evidence.plan.header)):
+        if count := len(intervals):
             minutes = 60 // (count // 24)
             subject = subject.partition(";")[0]
             answers = [

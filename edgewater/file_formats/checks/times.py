@@ -77,6 +77,7 @@ _ZONE = re.compile(
     r"(?<![A-Za-z])(?:(?:Africa|America|Asia|Atlantic|Australia|Europe|Pacific|US|Etc)/[A-Z][\w/+-]+"
     rf"|(?:UTC|GMT) ?[+-] ?\d\d?(?::?\d\d)?|(?:{'|'.join(_REGION_BY_ABBREVIATION)})(?![A-Za-z]))"
 )
+_CLOCK_WITH_ZONE = re.compile(r"\d:\d\d(?:\.\d+)? ?((?:UTC|GMT)[+-](?!00?:?00|0\b)\d\d?(?::?\d\d)?)")
 
 
 def are_at_midnight(evidence: Evidence) -> bool:
@@ -235,6 +236,8 @@ def check_stated_zone(evidence: Evidence) -> None:
         cells = sorted({cell.strip() for cell in column.survey.distinct} - {""})
         if _ZONE_NAME.search(name_words(column.name)) or all(map(_ZONE.fullmatch, cells)):
             places[f"column {quote_value(column.name)}"] = f"time zone {' '.join(cells)}"
+        elif beside_clocks := [match[1] for match in map(_CLOCK_WITH_ZONE.search, column.examples) if match]:
+            places[f"column {quote_value(column.name)}"] = " ".join(beside_clocks)
     places |= {f"the line {quote_value(line)}": line for line in evidence.census.above if line not in _header(evidence)}
     stated = {place: names for place, text in places.items() if (names := _ZONE.findall(text))}
     offsets = {} if stated else _stated_offsets(evidence)

@@ -33,6 +33,7 @@ REPORTED = {
     "'x': nothing but marks for missing values": ["-9999.0"] * 3,
     "thousands separators, so '1,204.5' is 1204.5": ["980.5", "1,204.5", "990.5"],
     "such as '120,118,121,119' are taken as lists": ["120,118,121,119", "120,118,121,119"],
+    "'50%', which is read as 50, and numbers without %": ["50%", "0.6", "70%"],
     "'0417' becomes 417": ["0417"] * 3,
 }
 

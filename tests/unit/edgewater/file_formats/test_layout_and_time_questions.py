@@ -48,6 +48,22 @@ CASES = {
         "# UTC offset: 5.5\ntime,x\n" + PLAIN, ["--timezone +05:30"], "2024-03-13 02:40:00",
     ),
     "standard time": ("time (MST),x\n" + PLAIN, ["--timezone=-07:00"], "2024-03-13 15:10:00"),
+    "offset in minutes": ("Time (GMT 120 mins),x\n" + PLAIN, ["--timezone +02:00"], "2024-03-13 06:10:00"),
+    "negative minutes": ("Time (GMT-300 min),x\n" + PLAIN, ["--timezone=-05:00"], "2024-03-13 13:10:00"),
+    "offset and a pattern": ("Time (UTC+2 yyyy-mm-dd hh:mm:ss),x\n" + PLAIN, [], "2024-03-13 06:10:00"),
+    "offset in the cells": ("Time (GMT 60 mins),x\n" + rows("2024-03-13T09:{m}:00+01:00,{x}"), [], EIGHT),
+    "offset in another column": (
+        "fix,time,x\n" + rows("Wed Mar 13 08:{m}:01 GMT+08:00 2024,2024-03-13 08:{m}:00,{x}"),
+        ["--timezone +08:00"], "2024-03-13 00:10:00",
+    ),
+    "month first in the name": ("M_D_YYYY,time,x\n" + rows("3/4/2024,08:{m},{x}"), [], "2024-03-04 08:10:00"),
+    "day first in the name": ("date_ddmmyyyy,time,x\n" + rows("3/4/2024,08:{m},{x}"), [], "2024-04-03 08:10:00"),
+    "byte-order mark on each line": ('\ufeff"time","x"\n' + rows('\ufeff"2024-03-13 08:{m}:00",{x}'), [], EIGHT),
+    "later hours are empty": (
+        "date," + ",".join(f"{hour:02}" for hour in range(24)) + "\n"
+        + "".join(f"2024-03-{day},1.5,7.25,3.5,2.75{',' * 20}\n" for day in range(13, 17)),
+        ["--interval 60"], "2024-03-13 00:00:00",
+    ),
 }  # fmt: skip
 
 
@@ -83,3 +99,28 @@ def test_refusal_does_not_advise_the_option_that_was_given(tmp_path):
     path.write_text("a,b\n1,2\n")
     with pytest.raises(StopError, match=r"name the time with --time$"):
         plan_file(path, FileOptions(header_line="1"))
+
+
+@pytest.mark.parametrize("zone", ["GMT 2", "UTC+5.5", "UTC\u22125", "GMT+2h", "GMT+99", "GMT/BST", "UTC plus one"])
+def test_zone_in_a_name_that_is_not_understood_is_asked_about(tmp_path, zone):
+    path = tmp_path / "file"
+    path.write_text(f"Time ({zone}),x\n{PLAIN}")
+    assert [answer.option for answer in plan_file(path).answers] == ["--timezone ZONE", "--timezone UTC"]
+
+
+@pytest.mark.parametrize(
+    ("name", "time", "note"),
+    [
+        ("Time (GMT London)", "2024-03-13 08:{m}:00", "is taken to be in UTC"),
+        ("UTC", "2024-03-13 08:{m}:00.123456789", "cut to whole microseconds"),
+        ("time", "17103174{m}123456789", "cut to whole microseconds"),
+        ("UTC", "2024-03-13 08:{m}:00:5", "'08:10:00:5' is taken as 500 ms"),
+        ("UTC timestamp", "2024-03-13 08:{m}:00.123456000", ""),
+        ("UTC (ISO 8601)", "2024-03-13 08:{m}:00:005", ""),
+    ],
+)
+def test_time_gets_a_note_only_if_part_of_it_is_guessed_or_cut(tmp_path, name, time, note):
+    path = tmp_path / "file"
+    path.write_text(f"{name},x\n" + rows(time + ",{x}"))
+    notes = "\n".join(plan_file(path).notes)
+    assert note in notes if note else not notes
