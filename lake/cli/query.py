@@ -89,6 +89,11 @@ def add_query_options(parser: argparse.ArgumentParser) -> None:
         help="transaction N (the first snapshot that holds it), a time as 2026-01-01T00:00Z or '10 minutes ago' (the "
         "last snapshot by then); default: now",
     )
+    parser.add_argument(
+        "--timezone",
+        metavar="NAME",
+        help="show times, and begin calendar days, in this zone, such as Europe/Berlin; default: UTC",
+    )
     parser.add_argument("--spreadsheet", action="store_true", help="escape CSV strings that look like formulas")
     parser.add_argument("--timeout-s", type=float, metavar="N", help="time out after N seconds; default: never")
     parser.add_argument(
@@ -104,7 +109,10 @@ def _run_query(arguments: argparse.Namespace) -> None:
         import_module("lake.query.engine")
     memory_bytes = None if arguments.memory is None else _parse_memory_size(arguments.memory)
     with snapshot.stream(
-        _decode_sql_argument(arguments.sql), timeout_s=arguments.timeout_s, memory_bytes=memory_bytes
+        _decode_sql_argument(arguments.sql),
+        timeout_s=arguments.timeout_s,
+        memory_bytes=memory_bytes,
+        timezone=arguments.timezone,
     ) as result:
         writer = _ResultWriter(result, snapshot, spreadsheet=arguments.spreadsheet)
         if target is not None:

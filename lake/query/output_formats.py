@@ -1,6 +1,7 @@
 """Convert Arrow batches to CSV, JSON lines, Parquet or terminal cells, one batch at a time.
 
 A value that Python cannot represent, such as a timestamp outside the years 1 to 9999, is written as text.
+Timestamps are in their column's zone, and end with its offset, or with Z for UTC.
 
 Guarantees: the output before an error consists of complete rows.
 
@@ -14,13 +15,14 @@ import json
 import math
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from typing import Any, BinaryIO, TextIO
 
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
+from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.text.tables import escape_text
 
 __all__ = [
@@ -52,7 +54,7 @@ def is_number(type: pa.DataType) -> bool:
 def write_csv(
     schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO, *, spreadsheet: bool = False
 ) -> None:
-    """Write CSV with a header line. Text is quoted, nulls are empty, timestamps are ISO 8601 in UTC, and bytes are hex.
+    """Write CSV with a header line. Text is quoted, nulls are empty, timestamps are ISO 8601, and bytes are hex.
 
     With `spreadsheet`, text that starts with one of `FORMULA_CHARACTERS` is prefixed with `'`, so that a spreadsheet
     does not run it as a formula. Numbers are never prefixed, even in text columns. Otherwise values are not altered.
@@ -203,6 +205,8 @@ def _stringify_columns(table: pa.Table, *, for_csv: bool) -> pa.Table:
 
 def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
     kind = column.type
+    if kind.tz not in (None, "UTC"):
+        return _format_local_timestamps(column)
     zone = "Z" if kind.tz else ""
     if len(column) <= _FEW_ROWS and kind.unit == "us":
         numbers = [number for chunk in column.chunks for number in chunk.view(pa.int64()).to_pylist()]
@@ -216,6 +220,23 @@ def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
             return pa.chunked_array([texts], pa.string())
     naive = column.cast(pa.timestamp(kind.unit)) if kind.tz else column
     return pc.binary_join_element_wise(naive.cast(pa.string()), zone, "")
+
+
+def _format_local_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Format times with their zone's offset. Those outside the years 1 to 9999 have none, and stay in UTC."""
+    unit = column.type.unit
+    times_us = column.cast(pa.timestamp("us"), safe=False).cast(pa.int64())
+    has_offset = pc.and_(pc.greater_equal(times_us, TIME_US_MIN), pc.less_equal(times_us, TIME_US_MAX))
+    times = pc.if_else(has_offset, column, None)
+    local = pc.local_timestamp(times)
+    offsets = pc.subtract(local, times.cast(pa.timestamp(unit))).cast(pa.duration("s"))
+    distinct = pc.unique(offsets).drop_null()
+    names = [_EPOCH.replace(tzinfo=timezone(offset)).isoformat()[19:] for offset in distinct.to_pylist()]
+    suffixes = pa.array(names, pa.string()).take(pc.index_in(offsets, distinct))
+    texts = pc.binary_join_element_wise(local.cast(pa.string()), suffixes, "")
+    if texts.null_count == column.null_count:
+        return texts
+    return pc.coalesce(texts, _format_timestamps(column.cast(pa.timestamp(unit, "UTC"))))
 
 
 def _needs_json_in_csv(type: pa.DataType) -> bool:

@@ -203,6 +203,8 @@ def _format_axis_labels(x_values: Any) -> tuple[str, str]:
     if not pa.types.is_timestamp(x_values.type):
         first, last = x_values[0].as_py(), x_values[-1].as_py()
         return _format_number(first), _format_number(last)
+    if x_values.type.tz not in (None, "UTC"):
+        x_values = pc.local_timestamp(x_values)
     naive = x_values.cast(pa.timestamp("us"))
     left, right = (str(value.cast(pa.string()).as_py()) for value in (naive[0], naive[-1]))
     if naive[-1].value - naive[0].value >= _FRACTIONS_BELOW_US:
