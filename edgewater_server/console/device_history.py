@@ -25,7 +25,16 @@ from lake.query.raw_rows import raw_rows_source
 from lake.snapshot import Snapshot
 from lake.tables.schema import HOURS, STORED_HOURS
 
-__all__ = ["POINTS_MAX", "READINGS_MAX", "choose_step", "query_last_values", "query_series"]
+__all__ = [
+    "POINTS_MAX",
+    "READINGS_MAX",
+    "choose_step",
+    "finite_or_none",
+    "query_last_values",
+    "query_lines",
+    "query_series",
+    "round_range",
+]
 
 POINTS_MAX = 800
 READINGS_MAX = 30
@@ -54,6 +63,13 @@ def choose_step(seconds: float, points: int) -> int:
     return next((step for step in _STEPS if step >= minimum), math.ceil(minimum / _DAY_S) * _DAY_S)
 
 
+def round_range(start_s: float, end_s: float) -> tuple[int, int]:
+    """Widen a time range to whole minutes. Raise RejectError if it is invalid."""
+    if not 0 <= start_s < end_s <= datetime(9999, 1, 1, tzinfo=UTC).timestamp():
+        raise RejectError("the time range must start before it ends, and lie between the years 1970 and 9999")
+    return math.floor(start_s / _MINUTE_S) * _MINUTE_S, math.ceil(end_s / _MINUTE_S) * _MINUTE_S
+
+
 def query_series(
     snapshot: Snapshot, device: str, start_s: float, end_s: float, points: int, names: Sequence[str] = ()
 ) -> dict[str, Any]:
@@ -62,26 +78,10 @@ def query_series(
     Each reading has the lists `at` (the starts of its non-empty buckets), `count`, `sum`, `min` and `max`. Raise
     RejectError if the time range is invalid.
     """
-    if not 0 <= start_s < end_s <= datetime(9999, 1, 1, tzinfo=UTC).timestamp():
-        raise RejectError("the time range must start before it ends, and lie between the years 1970 and 9999")
-    start, end = math.floor(start_s / _MINUTE_S) * _MINUTE_S, math.ceil(end_s / _MINUTE_S) * _MINUTE_S
+    start, end = round_range(start_s, end_s)
     step = choose_step(end - start, max(1, min(points, POINTS_MAX)))
-    if step < _HOUR_S:
-        steps = _query_buckets(snapshot, _MINUTES, (device, start, end), max(step, _MINUTE_S), names)
-    else:
-        steps = _query_long_buckets(snapshot, (device, start, end), step, names)
-    if step < _MINUTE_S:
-        fine = _query_buckets(snapshot, _ROWS, (device, start, end), step, names)
-        if pc.sum(fine["count"]) == pc.sum(steps["count"]):
-            steps = fine
-        else:
-            step = _MINUTE_S  # The raw rows do not match the minute table: some were deleted, or predate it.
-    by_name: dict[str, dict[str, Any]] = {}
-    for row in steps.to_pylist():
-        reading = by_name.setdefault(row["name"] or "", {"at": [], "count": [], "sum": [], "min": [], "max": []})
-        for key, values in reading.items():
-            values.append(row[key] if key in ("at", "count") else _finite_or_none(row[key]))
-    readings = [{"name": name, **by_name[name]} for name in sorted(by_name)]
+    step, lines = query_lines(snapshot, [device], names, start, end, step)
+    readings = [{"name": name, **lines[device, name]} for _, name in sorted(lines)]
     return {
         "from": start,
         "to": end,
@@ -91,19 +91,50 @@ def query_series(
     }
 
 
+def query_lines(
+    snapshot: Snapshot, devices: Sequence[str], names: Sequence[str], start: int, end: int, step: int
+) -> tuple[int, dict[tuple[str, str], dict[str, list[Any]]]]:
+    """Return the step that was used, and the lists of `query_series()` by device and reading name.
+
+    `start` and `end` are whole minutes. The step is a minute if a shorter one was requested but is not available.
+    """
+    if step < _HOUR_S:
+        steps = _query_buckets(snapshot, _MINUTES, (devices, start, end), max(step, _MINUTE_S), names)
+    else:
+        steps = _query_long_buckets(snapshot, (devices, start, end), step, names)
+    if step < _MINUTE_S:
+        fine = _query_buckets(snapshot, _ROWS, (devices, start, end), step, names)
+        if pc.sum(fine["count"]) == pc.sum(steps["count"]):
+            steps = fine
+        else:
+            step = _MINUTE_S  # The raw rows do not match the minute table: some were deleted, or predate it.
+    lines: dict[tuple[str, str], dict[str, list[Any]]] = {}
+    for row in steps.to_pylist():
+        line = lines.setdefault(
+            (row["device"], row["name"] or ""), {"at": [], "count": [], "sum": [], "min": [], "max": []}
+        )
+        for key, values in line.items():
+            values.append(row[key] if key in ("at", "count") else finite_or_none(row[key]))
+    return step, lines
+
+
 def _query_buckets(
-    snapshot: Snapshot, table: str, device_range: tuple[str, int, int], step: int, names: Sequence[str]
+    snapshot: Snapshot, table: str, device_range: tuple[Sequence[str], int, int], step: int, names: Sequence[str]
 ) -> pa.Table:
-    device, start, end = device_range[0], *(datetime.fromtimestamp(at, UTC) for at in device_range[1:])
+    devices, start, end = device_range[0], *(datetime.fromtimestamp(at, UTC) for at in device_range[1:])
     time, row_filter = _AGGREGATE_SQL[table][0], _AGGREGATE_SQL[table][-1]
+    device_filter = f"device IN ({', '.join('?' * len(devices))})"
     name_filter = f"AND name IN ({', '.join('?' * len(names))})" if names else ""
     select = f"SELECT {_build_bucket_columns(table, step)}"
-    rest = f"WHERE device = ? AND {time} >= ? AND {time} < ? AND {row_filter} {name_filter} GROUP BY ALL ORDER BY ALL"
-    parameters = [device, start, end, *names]
+    rest = (
+        f"WHERE {device_filter} AND {time} >= ? AND {time} < ? AND {row_filter} {name_filter} GROUP BY ALL ORDER BY ALL"
+    )
+    parameters = [*devices, start, end, *names]
     if table == HOURS:
         hours = select_hours(snapshot)  # A user's table may have taken the name of the view.
         return snapshot.query_with([], f"{select} FROM ({hours}) {rest}", HOURS_INPUTS, _LIMITS, parameters).arrow()
-    relation = snapshot.relation(table, [("device", "=", device), (time, ">=", start), (time, "<", end)])
+    between_devices = [("device", ">=", min(devices)), ("device", "<", max(devices) + "\0")]
+    relation = snapshot.relation(table, [*between_devices, (time, ">=", start), (time, "<", end)])
     return run_internal_query(
         relation, f"{select} FROM {raw_rows_source(relation)} {rest}", parameters, _LIMITS
     ).arrow()
@@ -112,24 +143,24 @@ def _query_buckets(
 def _build_bucket_columns(table: str, step: int) -> str:
     time, count, total, low, high, _ = _AGGREGATE_SQL[table]
     at = f"(floor(epoch({time}) / {step}) * {step})::BIGINT"
-    return f"name, {at} AS at, {count} AS count, {total} AS sum, {low} AS min, {high} AS max"
+    return f"device, name, {at} AS at, {count} AS count, {total} AS sum, {low} AS min, {high} AS max"
 
 
 def _query_long_buckets(
-    snapshot: Snapshot, device_range: tuple[str, int, int], step: int, names: Sequence[str]
+    snapshot: Snapshot, device_range: tuple[Sequence[str], int, int], step: int, names: Sequence[str]
 ) -> pa.Table:
     """Return buckets of an hour or more. They are merged from full hours, and from minutes at the range's edges."""
-    device, start, end = device_range
+    devices, start, end = device_range
     # Hours may have been given a shorter life than their minutes.
     kept_from = max(start, snapshot.progress.read_retention(STORED_HOURS).cutoff / 1e6)
     first = min(math.ceil(kept_from / _HOUR_S) * _HOUR_S, end)
     last = max(math.floor(end / _HOUR_S) * _HOUR_S, first)
     ranges = ((_MINUTES, start, first), (HOURS, first, last), (_MINUTES, last, end))
     rows = pa.concat_tables(
-        _query_buckets(snapshot, table, (device, low, high), step, names) for table, low, high in ranges if low < high
+        _query_buckets(snapshot, table, (devices, low, high), step, names) for table, low, high in ranges if low < high
     )
     aggregates = [("count", "sum"), ("sum", "sum"), ("min", "min"), ("max", "max")]
-    merged = rows.group_by(["name", "at"], use_threads=False).aggregate(aggregates)
+    merged = rows.group_by(["device", "name", "at"], use_threads=False).aggregate(aggregates)
     return merged.rename_columns(rows.column_names).sort_by("at")
 
 
@@ -148,12 +179,12 @@ def query_last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
         )
         last = {row["name"] or "": row for row in newest.to_pylist()}
         values += [
-            {"name": name, "value": _finite_or_none(last[name]["value"]), "at": _finite_or_none(last[name]["ts"])}
+            {"name": name, "value": finite_or_none(last[name]["value"]), "at": finite_or_none(last[name]["ts"])}
             for name in sorted(last)
         ]
     return values
 
 
-def _finite_or_none(value: Any) -> Any:
+def finite_or_none(value: Any) -> Any:
     """Replace NaN and infinities with None, because JSON cannot represent them."""
     return None if isinstance(value, float) and not math.isfinite(value) else value

@@ -25,7 +25,7 @@ from .query_chart import QueryChart
 if TYPE_CHECKING:
     from lake.query.engine import ResultStream
 
-__all__ = ["preview_query", "query_to_csv", "stream_query"]
+__all__ = ["preview_query", "preview_result", "query_to_csv", "stream_query"]
 
 CONCURRENT_QUERIES_MAX = 2
 TIMEOUT_S = 30.0
@@ -58,26 +58,30 @@ def stream_query(snapshot: Snapshot, sql: str) -> Iterator[ResultStream]:
 def preview_query(snapshot: Snapshot, sql: str) -> dict[str, Any]:
     """Run a query and return its first rows as strings, its row count, and its chart."""
     started_s = time.monotonic()
+    with stream_query(snapshot, sql) as result:
+        preview = preview_result(result)
+    return {**preview, "seconds": time.monotonic() - started_s, "transaction": snapshot.transaction}
+
+
+def preview_result(result: ResultStream) -> dict[str, Any]:
+    """Read a result, and return its first rows as strings, its row count, and its chart."""
     first_batches: list[pa.RecordBatch] = []
     rows = 0
-    with stream_query(snapshot, sql) as result:
-        chart = QueryChart(result.schema)
-        for batch in result:
-            if rows < ROWS_SHOWN:
-                first_batches.append(batch.slice(0, ROWS_SHOWN - rows))
-            chart.add(batch)
-            rows += batch.num_rows
-            if rows > ROWS_COUNTED_MAX:
-                break
-        first_rows = pa.Table.from_batches(first_batches, result.schema)
+    chart = QueryChart(result.schema)
+    for batch in result:
+        if rows < ROWS_SHOWN:
+            first_batches.append(batch.slice(0, ROWS_SHOWN - rows))
+        chart.add(batch)
+        rows += batch.num_rows
+        if rows > ROWS_COUNTED_MAX:
+            break
+    first_rows = pa.Table.from_batches(first_batches, result.schema)
     return {
         "columns": [{"name": field.name, "number": is_number(field.type)} for field in first_rows.schema],
         "rows": [[_truncate(cell) for cell in row] for row in format_cells(first_rows)],
         "chart": chart.to_dict(),
         "count": min(rows, ROWS_COUNTED_MAX),
         "more": rows > ROWS_COUNTED_MAX,
-        "seconds": time.monotonic() - started_s,
-        "transaction": snapshot.transaction,
     }
 
 
