@@ -47,7 +47,6 @@ _PARAMETER = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _ARRAY_ITEM = re.compile(r'\s*+(?:"((?:[^"\\]|\\.)*+)"\s*+|([^",{}\\]++))(?:,(?!\Z)|\Z)', re.DOTALL)
-_BYTE_ESCAPE = re.compile(rb"\\(\\|[0-7]{3})?")
 _BOOLEANS = dict.fromkeys(("t", "true", "y", "yes", "on", "1"), True)
 _BOOLEANS |= dict.fromkeys(("f", "false", "n", "no", "off", "0"), False)
 _NUMBER_FORMATS = {"bool": "!?", "int2": "!h", "int4": "!i", "int8": "!q", "oid": "!I", "float4": "!f", "float8": "!d"}
@@ -150,19 +149,15 @@ def _parse_value(text: str, name: str, timezone: str) -> object:
         case "numeric":
             return _fit_numeric(Decimal(text))
         case "bytea":
-            return bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE_ESCAPE.sub(_unescape, text.encode())
+            if not text.startswith("\\x"):
+                raise ValueError(text)
+            return bytes.fromhex(text[2:])
         case "uuid":
             return UUID(text)
         case "date" | "time" | "timestamp" | "timestamptz":
             return _parse_time(text, name, timezone)
         case _:
             return text
-
-
-def _unescape(match: re.Match[bytes]) -> bytes:
-    if match[1] is None:
-        raise ValueError("a backslash is followed by neither a backslash nor three octal digits")
-    return b"\\" if match[1] == b"\\" else bytes([int(match[1], 8)])
 
 
 def _parse_time(text: str, name: str, timezone: str) -> object:

@@ -55,8 +55,8 @@ def test_parameter_number_out_of_range_is_refused(number: str) -> None:
 
 @pytest.mark.parametrize("binary", [False, True])
 def test_values_that_psycopg_encodes_are_decoded_exactly(binary: bool) -> None:
-    # An interval in the text format is left for DuckDB to parse.
-    for value in [value for value in VALUES if binary or not isinstance(value, timedelta)]:
+    # As text, an interval is left for DuckDB to parse, and psycopg needs a connection to encode bytes.
+    for value in [value for value in VALUES if binary or not isinstance(value, timedelta | bytes)]:
         dumper = Transformer().get_dumper(value, PyFormat.BINARY if binary else PyFormat.TEXT)
         [oid] = infer_parameter_types("= ANY($1)" if isinstance(value, list) else "$1", [dumper.oid])
         decoded = decode_parameter(bytes(dumper.dump(value)), oid, binary, "UTC")
@@ -71,6 +71,7 @@ def test_values_that_psycopg_encodes_are_decoded_exactly(binary: bool) -> None:
         (b"infinity", "timestamptz", False, "infinity"),
         (struct.pack("!q", -(2**63)), "timestamptz", True, "-infinity"),
         (struct.pack("!qii", 90_000_000_000, 0, 12), "interval", True, "12 months 0 days 90000000000 microseconds"),
+        (b"\\x00ff", "bytea", False, b"\0\xff"),
         (b"1e50", "numeric", False, 1e50),
         (b"{}", "text[]", False, []),
     ],
