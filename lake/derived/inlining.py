@@ -14,8 +14,9 @@ from typing import Any
 
 from edgewater.errors import LimitError, RejectError
 from lake.derived.sources import get_input_name
+from lake.query.macros import WINDOW_MACROS
 from lake.query.saved_queries import parse_query
-from lake.query.syntax_tree import WINDOW_MACROS, Node, find_macro_argument, parse_template, walk_syntax_tree
+from lake.query.syntax_tree import Node, find_macro_argument, parse_template, walk_syntax_tree
 
 __all__ = ["TABLES_MAX", "inline_query", "list_scans"]
 
@@ -116,7 +117,7 @@ class _Inliner:
 
 
 def _with_subquery_input(call: Node) -> Node:
-    """Return a call of a table function in which the input of `hop` or `session` is a subquery instead of a name."""
+    """Return a call of a table function in which the input of a window macro is a subquery instead of a name."""
     name = call["function"]["function_name"]
     if name in _PURE_TABLE_FUNCTIONS:
         return call

@@ -1,4 +1,4 @@
-"""The planner's rules for operators whose result depends on other rows: window functions, DISTINCT ON and sessions."""
+"""The planner's rules for operators whose result depends on other rows: window functions, DISTINCT ON and macros."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from dataclasses import dataclass, replace
 
 from lake.derived.lineage import Column, Lineage, Scope, Trace
 from lake.derived.plan import Neighbors, Reach, Shift
-from lake.derived.time_expressions import get_arguments, read_count, read_interval
+from lake.derived.time_expressions import get_arguments, read_count, read_interval, shift_of_bucket
+from lake.query.series_macros import SERIES_COLUMNS
 from lake.query.syntax_tree import Node, find_macro_argument, format_query, parse_template
 
-__all__ = ["Partitioning", "apply_partitionings", "plan_session", "plan_window", "select_neighbors"]
+__all__ = ["Partitioning", "apply_partitionings", "plan_series", "plan_session", "plan_window", "select_neighbors"]
 
 NEIGHBORS_MAX = 10_000
 """A frame with more rows counts as unbounded."""
@@ -156,3 +157,28 @@ def plan_session(call: Node, source: Node, rows: Scope) -> Scope:
         result.add_lineage(time, lineage)
     result.columns.append(Column("window_start", lineage))
     return result
+
+
+def plan_series(call: Node, rows: Scope) -> Scope:
+    """Return the columns of `resample()`, `time_weighted_avg()` or `counter_increase()` over the columns `rows`."""
+    every, max_gap, zone = (
+        (find_macro_argument(call, name) or {}).get("expression") for name in ("every", "max_gap", "timezone")
+    )
+    time, device = rows.find(["ts"]), rows.find(["device"])
+    zones = [] if zone is None else [zone]
+    # Only a literal zone gets the margin for clock changes.
+    window = shift_of_bucket(read_interval(every), zones) if all("literal" in item for item in zones) else None
+    gap = read_interval(max_gap)
+    lineage = Lineage()
+    if time is not None and window is not None and gap is not None and gap.shortest >= 0:
+        shift = Shift(window.low - gap.longest, window.high + gap.longest, window.window)
+        lineage = rows.columns[time].lineage.extend((shift,))
+    name = call["function"]["function_name"]
+    return Scope(
+        [
+            Column("device", Lineage(frozenset() if device is None else rows.columns[device].lineage.device_scans)),
+            Column("name"),
+            Column(SERIES_COLUMNS[name][0], lineage),
+            *map(Column, SERIES_COLUMNS[name][1:]),
+        ]
+    )

@@ -1,7 +1,7 @@
 """Build the plan of a query, by following the lineage of its columns from the sources to the result.
 
 A construct that the planner does not know bounds nothing, so it can only lead to a full refresh, never to a wrong
-result. The rules for joins are in `joins.py`, and those for window functions and sessions in `neighbor_rules.py`.
+result. The rules for joins are in `joins.py`, and those for window functions and macros in `neighbor_rules.py`.
 """
 
 from __future__ import annotations
@@ -14,13 +14,15 @@ from lake.derived.hours_definition import HOURS_SQL, is_hours_name_taken, select
 from lake.derived.inlining import inline_query, list_scans
 from lake.derived.joins import apply_filter, plan_join
 from lake.derived.lineage import Column, Lineage, Scope, Trace
-from lake.derived.neighbor_rules import Partitioning, apply_partitionings, plan_session, plan_window
+from lake.derived.neighbor_rules import Partitioning, apply_partitionings, plan_series, plan_session, plan_window
 from lake.derived.plan import Plan, Scan, Shift, sum_shifts
 from lake.derived.sources import Source, describe_source
 from lake.derived.time_expressions import read_interval
 from lake.devices.registry_tables import DEVICE_READINGS, DEVICE_READINGS_SQL
 from lake.query.latest_view import LATEST, LATEST_SQL, has_latest_view
-from lake.query.syntax_tree import WINDOW_MACROS, Node, find_macro_argument, format_query, parse_template
+from lake.query.macros import WINDOW_MACROS
+from lake.query.series_macros import SERIES_COLUMNS
+from lake.query.syntax_tree import Node, find_macro_argument, format_query, parse_template
 from lake.tables.schema import HOURS
 
 if TYPE_CHECKING:
@@ -189,6 +191,8 @@ class _Planner:
             return Scope(is_open=True)
         subquery = argument["expression"]["subquery"]
         rows = self.plan_query(subquery["node"])
+        if call["function"]["function_name"] in SERIES_COLUMNS:
+            return plan_series(call, rows)
         if rows.find(["window_start"]) is not None:
             return Scope(is_open=True)
         if call["function"]["function_name"] == "session":

@@ -11,7 +11,15 @@ from lake.derived.plan import DAY_US, HOUR_US, Shift
 from lake.query.engine import evaluate_interval
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
-__all__ = ["Interval", "get_arguments", "read_count", "read_interval", "unwrap_time", "without_locations"]
+__all__ = [
+    "Interval",
+    "get_arguments",
+    "read_count",
+    "read_interval",
+    "shift_of_bucket",
+    "unwrap_time",
+    "without_locations",
+]
 
 _ZONE_MARGIN_US = 16 * HOUR_US
 """No time zone has ever been further from UTC."""
@@ -92,9 +100,11 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
         return None
     name, (first, second, *rest) = node["function_name"], get_arguments(node)
     if name == "time_bucket":
-        return _unwrap_bucket(read_interval(first), second, rest)
+        shift = shift_of_bucket(read_interval(first), rest)
+        return shift and (second, shift)
     if name in ("date_trunc", "datetrunc") and (unit := _UNITS.get(_read_text(first).lower().removesuffix("s"))):
-        return _unwrap_bucket(read_interval(parse_template(f"SELECT '{unit}'")["select_list"][0]), second, [])
+        shift = shift_of_bucket(read_interval(parse_template(f"SELECT '{unit}'")["select_list"][0]), [])
+        return shift and (second, shift)
     if name == "timezone" and _read_text(first):
         return second, Shift(-_ZONE_MARGIN_US, _ZONE_MARGIN_US)
     if name == "-" and (interval := read_interval(second)):
@@ -106,8 +116,8 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
     return None
 
 
-def _unwrap_bucket(length: Interval | None, time: Node, rest: list[Node]) -> tuple[Node, Shift] | None:
-    """`rest` has the optional zone, offset or origin."""
+def shift_of_bucket(length: Interval | None, rest: list[Node]) -> Shift | None:
+    """Return where a bucket's times lie, relative to its start. `rest` has the optional zone, offset or origin."""
     if length is None or length.shortest <= 0:
         return None
     if any(item.get("class") in ("COLUMN_REF", "SUBQUERY") for item in walk_syntax_tree(rest)):
@@ -119,7 +129,7 @@ def _unwrap_bucket(length: Interval | None, time: Node, rest: list[Node]) -> tup
         margin = _CLOCK_CHANGE_MARGIN_US
     elif rest and (offset := read_interval(rest[0])):
         margin = offset.longest - offset.shortest
-    return time, Shift(-margin, length.longest - 1 + margin, length.longest)
+    return Shift(-margin, length.longest - 1 + margin, length.longest)
 
 
 def _read_text(node: Node) -> str:

@@ -9,8 +9,9 @@ from typing import Any, NamedTuple
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 from lake.query.latest_view import LATEST
+from lake.query.macros import WINDOW_MACROS
 from lake.query.saved_queries import find_referenced_tables, find_required_queries, parse_query
-from lake.query.syntax_tree import walk_syntax_tree
+from lake.query.syntax_tree import find_macro_argument, walk_syntax_tree
 from lake.snapshot import WIDE, Snapshot
 from lake.tables.schema import BUILTIN_TABLES, HOURS
 
@@ -140,8 +141,9 @@ def _compared_readings(select: _Node, tables: list[str]) -> Iterator[tuple[Kind,
 
 def _source_table(node: _Node) -> str:
     """Return the table that an item of a FROM clause reads, or "" for any other node."""
-    if node.get("type") == "TABLE_FUNCTION" and node["function"]["function_name"] in ("hop", "session"):
-        return "".join(node["function"]["arguments"][0]["expression"].get("column_names", [])[-1:]).lower()
+    if node.get("type") == "TABLE_FUNCTION" and node["function"]["function_name"] in WINDOW_MACROS:
+        rows = (find_macro_argument(node, "rows") or {}).get("expression", {})
+        return "".join(rows.get("column_names", [])[-1:]).lower()
     return str(node["table_name"]).lower() if node.get("type") == "BASE_TABLE" else ""
 
 

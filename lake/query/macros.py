@@ -1,11 +1,22 @@
-"""SQL macros that Edgewater adds to DuckDB: `hop`, `session`, `approx_percentile` and `mean_of`."""
+"""SQL macros that Edgewater adds to DuckDB. Those that make regular series are in `series_macros.py`."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
 
-__all__ = ["MACROS", "uses_macros"]
+from lake.query.series_macros import SERIES_MACROS
+
+__all__ = ["MACROS", "WINDOW_MACROS", "uses_macros"]
+
+WINDOW_MACROS = {
+    "hop": ("rows", "every", "length"),
+    "session": ("rows", "gap", "key", "split"),
+    "resample": ("rows", "every", "fill", "max_gap", "timezone"),
+    "time_weighted_avg": ("rows", "every", "fill", "max_gap", "timezone"),
+    "counter_increase": ("rows", "every", "max_gap", "timezone"),
+}
+"""The parameters of the table macros whose first argument is a table or a subquery."""
 
 MACROS = (
     """CREATE MACRO hop(rows, every, length) AS TABLE
@@ -23,8 +34,9 @@ MACROS = (
     """CREATE MACRO mean_of(reading, length, ago := '0s', minutes := 'readings_1m_partials') AS TABLE
     SELECT device, sum(sum) / sum(count) AS mean FROM query_table(minutes) WHERE name = reading
         AND minute >= now() - ago::INTERVAL - length::INTERVAL AND minute < now() - ago::INTERVAL GROUP BY device""",
+    *SERIES_MACROS,
 )
-_MACRO_CALL = re.compile(r'\b(hop|session|approx_percentile|mean_of)"?\s*\(', re.IGNORECASE)
+_MACRO_CALL = re.compile(rf'\b({"|".join(WINDOW_MACROS)}|approx_percentile|mean_of)"?\s*\(', re.IGNORECASE)
 
 
 def uses_macros(texts: Sequence[str]) -> bool:

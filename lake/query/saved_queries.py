@@ -4,10 +4,7 @@ A saved query has no rows of its own. It is evaluated on every read, on the same
 covers every row that has arrived, including late rows and rows older than the job. The SQL is stored in the table
 `job_tables`. A query may read the views that its job defines before it.
 
-Besides DuckDB's SQL, queries can use the macros `hop` and `session`, which add a column `window_start`:
-
-    FROM hop(readings, every := INTERVAL '1 day', length := INTERVAL '7 days')     a row for each window that it is in
-    FROM session(readings, gap := INTERVAL '5 min', key := device)                 runs without a longer gap
+Besides DuckDB's SQL, queries can use the macros of `macros.py`.
 
 Guarantees: a saved query runs under the same restrictions as every other query.
 
@@ -26,7 +23,8 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
-from lake.query.syntax_tree import walk_syntax_tree
+from lake.query.macros import WINDOW_MACROS
+from lake.query.syntax_tree import find_macro_argument, walk_syntax_tree
 from lake.tables.schema import JOB_TABLES
 
 __all__ = [
@@ -154,8 +152,8 @@ def _list_table_names(item: Any, ctes: frozenset[str]) -> Iterator[str]:
     path = []
     if item.get("type") == "BASE_TABLE":
         path = item["qualified_name"]["path"]
-    elif item.get("type") == "TABLE_FUNCTION" and item["function"]["function_name"] in ("hop", "session"):
-        path = item["function"]["arguments"][0]["expression"].get("column_names", [])
+    elif item.get("type") == "TABLE_FUNCTION" and item["function"]["function_name"] in WINDOW_MACROS:
+        path = (find_macro_argument(item, "rows") or {}).get("expression", {}).get("column_names", [])
     if len(path) > 1 or (path and path[0].lower() not in ctes):
         yield path[-1].lower()
     yield from _list_table_names([value for key, value in item.items() if key != "cte_map"], ctes)

@@ -9,9 +9,9 @@ from functools import cache
 from typing import Any
 
 from lake.query.engine import format_sql_from_json, parse_sql_to_json
+from lake.query.macros import WINDOW_MACROS
 
 __all__ = [
-    "WINDOW_MACROS",
     "Node",
     "find_macro_argument",
     "format_query",
@@ -23,9 +23,7 @@ __all__ = [
 
 Node = dict[str, Any]
 
-WINDOW_MACROS = {"hop": ("rows", "every", "length"), "session": ("rows", "gap", "key", "split")}
-"""The parameters of the table macros that add `window_start`."""
-_MAY_HAVE_INLINE_INPUT = re.compile(r"\b(hop|session)\s*\(\s*\(|\brows\s*(:=|=>)\s*\(", re.IGNORECASE)
+_MAY_HAVE_INLINE_INPUT = re.compile(rf"\b({'|'.join(WINDOW_MACROS)})\s*\(\s*\(|\brows\s*(:=|=>)\s*\(", re.IGNORECASE)
 
 
 def walk_syntax_tree(tree: object) -> Iterator[Node]:
@@ -56,7 +54,7 @@ def list_parameters(sql: str) -> set[str]:
 
 
 def find_macro_argument(table_function: Node, parameter: str) -> Node | None:
-    """Return the argument that a call of `hop` or `session` has for `parameter`. Its `expression` is the value."""
+    """Return the argument that a call of a window macro has for `parameter`. Its `expression` is the value."""
     function = table_function["function"]
     position = WINDOW_MACROS[function["function_name"]].index(parameter)
     arguments: list[Node] = function["arguments"]
@@ -65,7 +63,7 @@ def find_macro_argument(table_function: Node, parameter: str) -> Node | None:
 
 
 def format_query(node: Node) -> str:
-    """Return the SQL of a query node. A subquery given to `hop` or `session` becomes a CTE, since they take a name."""
+    """Return the SQL of a query node. A subquery given to a window macro becomes a CTE, since macros take a name."""
     node = json.loads(json.dumps(node))
     for call in [item for item in walk_syntax_tree(node) if _has_inline_input(item)][::-1]:
         _move_input_to_cte(call)
@@ -73,7 +71,7 @@ def format_query(node: Node) -> str:
 
 
 def name_macro_inputs(sql: str) -> str:
-    """Return `sql` in a form that DuckDB can run even if it gives a subquery to `hop` or `session`."""
+    """Return `sql` in a form that DuckDB can run even if it gives a subquery to a window macro."""
     if not _MAY_HAVE_INLINE_INPUT.search(sql):
         return sql
     statements = json.loads(parse_sql_to_json(sql)).get("statements", ())

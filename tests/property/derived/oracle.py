@@ -1,5 +1,7 @@
 """What the tables of jobs should contain. It shares no code with the planner, the engine or the lake's queries.
 
+The exception is `SERIES_MACROS`, whose results test_series_macros.py compares with pandas.
+
 The oracle keeps every row that was accepted and not deleted, and never expires one. It runs each query unchanged over
 all of them. The only thing that it takes from the product is when a table's horizon moves: it then keeps its own answer
 for the results before the horizon, and withholds later changes to the input before `keep_from`.
@@ -16,6 +18,8 @@ from typing import Any
 
 import duckdb
 import pyarrow as pa
+
+from lake.query.series_macros import SERIES_MACROS
 
 from .operations import Definition
 from .steps import STEPS, Row, run_step
@@ -235,7 +239,7 @@ class Oracle:
 def _connect() -> duckdb.DuckDBPyConnection:
     """Return a plain DuckDB. It holds nothing but the macros and the rows of the latest query."""
     connection = duckdb.connect(config={"threads": 1})
-    connection.execute(_SETUP)
+    connection.execute(";".join([_SETUP, *SERIES_MACROS]))
     return connection
 
 

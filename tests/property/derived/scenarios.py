@@ -24,13 +24,15 @@ _LASTING_ROWS = tuple(op.Reading(300 * _YEAR_US, name, 1.0) for name in ("heat",
 """The view `wide` has a column only while there is a row of that name, so no operation removes these."""
 
 
-def generate_scenario(seed: int) -> list[op.Operation]:
-    return _Generator(seed).generate()
+def generate_scenario(seed: int, first: Template | None = None) -> list[op.Operation]:
+    """Return a scenario whose first table is made from `first`. By default, consecutive seeds try all templates."""
+    return _Generator(seed, first or [*TEMPLATES.values()][seed % len(TEMPLATES)]).generate()
 
 
 class _Generator:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, first: Template) -> None:
         self._seed = seed
+        self._first = first
         self._random = random.Random(seed)
         self._unit_s = self._random.choices((600, 7200), (3, 1))[0]
         self._now_units = 0
@@ -58,8 +60,7 @@ class _Generator:
 
     def _create_jobs(self) -> list[op.Operation]:
         choose = self._random.choice
-        # Consecutive seeds go through all templates.
-        self._jobs["first"] = [("t1", [*TEMPLATES.values()][self._seed % len(TEMPLATES)], "")]
+        self._jobs["first"] = [("t1", self._first, "")]
         extra = self._random.choices(("nothing", "chain", "final", "step", "step of a table"), (8, 4, 3, 4, 1))[0]
         if extra in ("chain", "step of a table"):
             self._jobs["first"].append(("t2", choose(FIRST_LINKS) if extra == "chain" else FIRST_LINKS[1], ""))

@@ -260,6 +260,24 @@ NEXT_LINKS = (
 )
 
 
+# These sums are not exact. The small term keeps them from the points where rounding changes.
+_ROUNDED = "round({} + pi() / 1e7, 4) AS total"
+_WINDOWS = "SELECT device, name, window_start AS start, covered_s,"
+SERIES_TEMPLATES = {
+    "resample": Template(
+        f"SELECT device, name, ts, {_ROUNDED.format('value')} FROM resample(readings, {{unit}}, 'linear', {{b}})"
+    ),
+    "time_weighted_avg": Template(
+        f"{_WINDOWS} {_ROUNDED.format('mean')} "
+        "FROM time_weighted_avg(<<FROM readings WHERE value > {limit}>>, {a}, max_gap := {b})"
+    ),
+    "counter_increase": Template(
+        f"{_WINDOWS} resets, {_ROUNDED.format('increase')} FROM counter_increase(readings, {{a}}, max_gap := {{b}})"
+    ),
+}
+"""They are apart from TEMPLATES, because the seeds of the sabotages depend on the number of those."""
+
+
 def fill_template(
     template: Template, name: str, unit_s: int, windows: random.Random, limit: int, source: str = ""
 ) -> tuple[Definition, ...]:

@@ -9,7 +9,7 @@ import pytest
 from tests.property.derived.model import run_scenario
 from tests.property.derived.sabotages import SABOTAGES
 from tests.property.derived.scenarios import generate_scenario
-from tests.property.derived.templates import TEMPLATES
+from tests.property.derived.templates import SERIES_TEMPLATES, TEMPLATES
 from tests.simulation.lake_transaction.sabotages import edited
 
 CI_SEEDS = 24
@@ -35,6 +35,13 @@ def test_tables_of_every_template_equal_a_recomputation_and_few_are_excused(seed
     events = outcomes.pop("frozen"), outcomes.pop("killed")
     assert min(events) >= 10
     assert outcomes["equal"] >= 0.6 * outcomes.total(), outcomes
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SERIES_TEMPLATES)
+def test_tables_of_series_macros_equal_a_recomputation(seed: int, name: str) -> None:
+    scenarios = [generate_scenario(seed + number, SERIES_TEMPLATES[name]) for number in range(4)]
+    assert sum(map(run_scenario, scenarios), Counter())["equal"] > 0
 
 
 @pytest.mark.long

@@ -50,6 +50,8 @@ def plan(query):
         ("SELECT ts FROM readings UNION ALL SELECT ts FROM doors", "ts", None),
         ("WITH readings AS (FROM main.readings LIMIT 1) FROM main.readings", "ts", "device"),
         ("SELECT window_start FROM hop((FROM temps), INTERVAL 1 HOUR, INTERVAL 2 HOURS)", "window_start", None),
+        ("FROM resample(temps, '1 min', max_gap := '1 hour')", "ts", "device"),
+        ("FROM counter_increase(temps, '1 day', '1 hour', 'Europe/Berlin')", "window_start", "device"),
         ("PIVOT (SELECT ts, name, value FROM readings) ON name IN ('a') USING max(value) GROUP BY ts", "ts", None),
     ],
 )
@@ -63,6 +65,7 @@ def test_query_is_incremental_by_these_columns(query, time, device):
     [
         "SELECT device, max(ts) AS ts FROM readings GROUP BY ALL",
         "FROM readings LIMIT 5",
+        "FROM time_weighted_avg(readings, '1 hour')",
         "WITH readings AS (FROM main.readings LIMIT 1) FROM readings",
         f"SELECT ts, sum(value) OVER ({BY_DEVICE}) FROM readings",
         f"SELECT ts, lag(value IGNORE NULLS) OVER ({BY_DEVICE}) FROM readings",
@@ -105,6 +108,8 @@ SESSION = "SELECT window_start FROM session(readings, gap := INTERVAL 1 HOUR, ke
         ("SELECT time_bucket(INTERVAL 22 DAYS, ts) AS start FROM readings", ""),
         ("SELECT time_bucket(INTERVAL 23 DAYS, ts) AS start FROM readings", "three quarters"),
         ("SELECT count(*) FROM readings", "depend on all rows"),
+        ("FROM counter_increase(readings, '1 day')", "depend on all rows"),
+        ("FROM counter_increase(readings, '1 day', max_gap := '2 days')", ""),
         (SESSION.format(""), "split :="),
         (SESSION.format(", split := INTERVAL 1 DAY"), ""),
         (f"SELECT ts, lag(value) OVER ({BY_DEVICE}) FROM temps", ""),
