@@ -28,7 +28,7 @@ def assign_column_roles(
         return plan_export(profile, options, notes)
     columns = FileColumns(profile, options, notes)
     device = columns.index(options.device_column, "device-column") if options.device_column else None
-    time = plan_timestamps(columns)
+    time = plan_timestamps(columns, guesses_zone=numbers_only)
     readings = ValueColumnPlanner(columns, numbers_only=numbers_only)
     used_indexes = {*time.indexes, *([] if device is None else [device])}
     names: tuple[int, ...] = ()

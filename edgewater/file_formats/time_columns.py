@@ -44,14 +44,18 @@ _MINUTES = re.compile(r"(?:UTC|GMT)\s*([+-]?\d{1,3})\s*min", re.IGNORECASE)
 _OTHER_ZONE = Answer(option="--timezone ZONE", field="timezone", meaning="the zone, such as Europe/Paris or +04:00")
 
 
-def plan_timestamps(columns: FileColumns) -> TimePlan:
-    """Return the location and format of the timestamps. Raise AmbiguousFileError if several choices fit."""
-    return _TimeColumnFinder(columns).plan()
+def plan_timestamps(columns: FileColumns, *, guesses_zone: bool = False) -> TimePlan:
+    """Return the location and format of the timestamps. Raise AmbiguousFileError if several choices fit.
+
+    With `guesses_zone`, a doubtful zone in a column's name gets a note instead of a question.
+    """
+    return _TimeColumnFinder(columns, guesses_zone).plan()
 
 
 class _TimeColumnFinder:
-    def __init__(self, columns: FileColumns) -> None:
+    def __init__(self, columns: FileColumns, guesses_zone: bool) -> None:
         self._columns = columns
+        self._guesses_zone = guesses_zone
         self._options = columns.options
         self._survey = columns.survey
         self._numbers = NumericTimeDetector(columns)
@@ -283,14 +287,16 @@ class _TimeColumnFinder:
             zone = _format_offset(parse_utc_offset((match[1] or "+0").replace(" ", "")))
         except ValueError:
             zone = ""
-        if zone and not _ZONE_MODIFIER.search(rest):
+        minutes = _MINUTES.search(name)
+        zones = [_format_offset(int(minutes[1]) * 60_000_000)] if minutes and abs(int(minutes[1])) <= 14 * 60 else []
+        if self._guesses_zone and zones:
+            zone = zones[0]
+        if zone and (self._guesses_zone or not _ZONE_MODIFIER.search(rest)):
             if re.search(r"[^\W_]", rest):
                 self._columns.notes.append(
                     f"column {quote_value(name)} is taken to be in {zone}; --timezone changes that"
                 )
             return zone
-        minutes = _MINUTES.search(name)
-        zones = [_format_offset(int(minutes[1]) * 60_000_000)] if minutes and abs(int(minutes[1])) <= 14 * 60 else []
         answers = [
             Answer(option=f"--timezone{'=' if zone[0] == '-' else ' '}{zone}", field="timezone", value=zone, meaning="")
             for zone in dict.fromkeys([*zones, "UTC"])

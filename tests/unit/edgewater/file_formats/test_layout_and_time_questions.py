@@ -124,3 +124,9 @@ def test_time_gets_a_note_only_if_part_of_it_is_guessed_or_cut(tmp_path, name, t
     path.write_text(f"{name},x\n" + rows(time + ",{x}"))
     notes = "\n".join(plan_file(path).notes)
     assert note in notes if note else not notes
+
+
+@pytest.mark.parametrize(("name", "zone"), [("Time (GMT 120 mins)", "+02:00"), ("UTC_1", "UTC")])
+def test_replay_notes_a_doubtful_zone_instead_of_asking(tmp_path, name, zone):
+    (path := tmp_path / "a.csv").write_text(f"{name},x\n" + PLAIN)
+    assert f"column '{name}' is taken to be in {zone}" in " ".join(plan_file(path, numbers_only=True).notes)
