@@ -108,6 +108,8 @@ class _Catalog:
             # Tables are in lower case, but a step gets only the stream that is spelled exactly as it says.
             spellings = [stream for stream in self._streams if stream.lower() == name.lower()]
             return name in spellings if spellings else name.lower() in names
+        if reference.kind is Kind.STREAM_TABLE:
+            return name in names or name in self._get_names(Kind.TABLE)
         return name in names
 
     def is_conclusive(self, warning: UnmatchedName) -> bool:

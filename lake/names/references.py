@@ -34,7 +34,7 @@ class Kind(Enum):
     """A table that stores rows and has a time column, as retention requires."""
     STREAM = auto()
     STREAM_TABLE = auto()
-    """A stream that is read from its table, as steps with a key do."""
+    """A stream that is read from its table, as steps with a key do. Any other table or view will do too."""
     READING = auto()
     TEXT_READING = auto()
     WIDE_COLUMN = auto()

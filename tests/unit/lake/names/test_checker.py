@@ -110,6 +110,7 @@ def test_names_that_exist_give_no_warning(filled_lake: Commits) -> None:
         Kind.EXPIRING_TABLE: "readings readings_1m dead_letters doors totals",
         Kind.TABLE: "sites wide devices device_readings readings_1m_partials skipped",
         Kind.STREAM: "doors Doors readings",
+        Kind.STREAM_TABLE: "doors wide totals",
         Kind.READING: "temperature state",
         Kind.TEXT_READING: "mode",
         Kind.WIDE_COLUMN: "Temperature mode state_text",
