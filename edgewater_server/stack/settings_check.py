@@ -43,6 +43,8 @@ def check_bucket(lake: str) -> None:
         checked = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
         if problem := checked.stdout.strip():
             raise StopError(problem)
+        if checked.returncode:
+            raise StopError(f"the check of the lake {lake} ended with status {checked.returncode}; see its error above")
 
 
 def check_file(file: Path) -> None:

@@ -22,6 +22,7 @@ from edgewater.system.status_file import StatusFile, read_status
 from edgewater_server.ca.database import DATABASE
 from edgewater_server.cli.up import add_up_command
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
+from edgewater_server.stack.settings_check import check_bucket
 from edgewater_server.stack.stack import Stack, StackAddresses, StackConfig, is_loopback
 from edgewater_server.stack.up import UpCommand, UpOptions, check_functions_loaded, name_job_workers
 from edgewater_server.status.service_alerts import ServiceAlert, ServiceAlertWatch, parse_alerts
@@ -314,3 +315,9 @@ def test_damaged_ca_database_is_reported_once_and_does_not_end_up(
         up._poll_address()
         up._poll_address()
     assert out.getvalue().count("warning: the broker's certificate cannot be updated") == 1
+
+
+def test_bucket_check_that_crashes_stops_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.executable", "false")
+    with pytest.raises(StopError, match="ended with status 1"):
+        check_bucket("s3://plant/lake")
