@@ -1,0 +1,92 @@
+"""List everything that a query can name in FROM, with its columns: stored tables, built-in views and views of jobs.
+
+Limits: DuckDB has to bind a view to find its columns, which takes about 50 ms. They are therefore remembered until a
+table's columns, a job's definition or the names of the readings change.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from edgewater.errors import RejectError
+from lake.query.errors import QueryCancelledError, QueryTimeoutError
+from lake.query.latest_view import LATEST
+from lake.query.limits import QueryLimits
+from lake.query.wide_view import WIDE
+from lake.tables.schema import BUILTIN_TABLES, HOURS, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, arrow_schema
+from lake.tables.sql_quoting import quote_identifier
+
+if TYPE_CHECKING:
+    from lake.snapshot import Snapshot
+
+__all__ = ["ListedTable", "list_tables"]
+
+_BUILTIN_VIEWS = (WIDE, LATEST, HOURS, "devices", "device_readings")
+_NO_LIMITS = QueryLimits()
+
+
+@dataclass(frozen=True, slots=True)
+class ListedTable:
+    """A table or a view. If a view cannot be read, `error` has the reason and `schema` is empty."""
+
+    name: str
+    schema: pa.Schema
+    is_view: bool
+    error: str = ""
+
+    @property
+    def is_internal(self) -> bool:
+        """Whether Edgewater keeps its own state in the table."""
+        return self.name.startswith("edgewater_") or self.name in (JOB_CATALOG, JOB_MEMORY, JOB_TABLES)
+
+
+@dataclass(slots=True)
+class _SchemaCache:
+    """The schemas of views, and the definitions that they were derived from."""
+
+    latest: tuple[object, dict[str, pa.Schema]] = field(default_factory=lambda: (None, {}))
+
+    def get_schemas(self, definitions: object) -> dict[str, pa.Schema]:
+        entry = self.latest  # Another thread may replace it.
+        if entry[0] != definitions:
+            entry = self.latest = definitions, {}
+        return entry[1]
+
+
+_cache = _SchemaCache()
+
+
+def list_tables(snapshot: Snapshot, limits: QueryLimits = _NO_LIMITS) -> list[ListedTable]:
+    """Return the snapshot's tables and views, sorted by name. `limits` apply to the binding of each view."""
+    stored = {name: snapshot.columns(name) for name in {*snapshot.tables, *BUILTIN_TABLES}}
+    schemas = _cache.get_schemas((stored, snapshot.saved_queries, snapshot.catalog, snapshot.wide_columns()))
+    # Queries read a job's stored table through a view, even before its first rows are written.
+    merged = {entry.name for entry in snapshot.catalog if entry.kind == "stored"}
+    tables = []
+    for name in sorted({*stored, *merged, *snapshot.saved_queries, *_BUILTIN_VIEWS}):
+        if name in stored and name not in merged:
+            tables.append(ListedTable(name, arrow_schema(stored[name]), is_view=False))
+            continue
+        is_view = name not in stored and name not in merged
+        try:
+            if name not in schemas:
+                schemas[name] = _describe(snapshot, name, limits)
+            tables.append(ListedTable(name, schemas[name], is_view))
+        except (QueryCancelledError, QueryTimeoutError):
+            raise
+        except RejectError as error:
+            tables.append(ListedTable(name, pa.schema([]), is_view, str(error)))
+    return tables
+
+
+def _describe(snapshot: Snapshot, name: str, limits: QueryLimits) -> pa.Schema:
+    return snapshot.describe(
+        f"FROM {quote_identifier(name)}",
+        timeout_s=limits.timeout_s,
+        memory_bytes=limits.memory_bytes,
+        timezone="UTC",
+        cancel=limits.cancel,
+    )

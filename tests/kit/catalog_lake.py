@@ -1,0 +1,63 @@
+"""A small lake with every kind of table and every stored type, for tests of how tables and columns are listed."""
+
+from __future__ import annotations
+
+import datetime as dt
+
+import pyarrow as pa
+
+import lake
+from stream_jobs.engine.registration import register_job
+from tests.kit.lake_rows import readings
+from tests.kit.registered_jobs import build_job
+
+__all__ = ["ORDER_COLUMNS", "TABLES", "VIEWS", "fill_catalog_lake"]
+
+_ORDERS = pa.table(
+    {
+        "id": pa.array([1], pa.int64()),
+        "line": pa.array([2], pa.int32()),
+        "shift": pa.array([3], pa.int16()),
+        "weight": pa.array([1.5], pa.float64()),
+        "ratio": pa.array([0.5], pa.float32()),
+        "paid": [True],
+        "note": ["pg_class"],
+        "scan": [b"\0"],
+        "due": [dt.date(2026, 1, 2)],
+        "placed": pa.array([0], pa.timestamp("us", "UTC")),
+    }
+)
+ORDER_COLUMNS = {
+    "id": "bigint",
+    "line": "integer",
+    "shift": "smallint",
+    "weight": "double precision",
+    "ratio": "real",
+    "paid": "boolean",
+    "note": "text",
+    "scan": "bytea",
+    "due": "date",
+    "placed": "timestamp with time zone",
+}
+"""PostgreSQL's type of each column of the table `pg_orders`, whose name only looks like one of the catalog."""
+TABLES = [
+    "clock_corrections",
+    "dead_letters",
+    "job_catalog",
+    "job_tables",
+    "pg_orders",
+    "pgxorders",
+    "readings",
+    "readings_1m",
+    "readings_text",
+    "skipped",
+]
+VIEWS = ["device_readings", "devices", "latest", "readings_1h", "totals", "wide"]
+
+
+def fill_catalog_lake(here: lake.Lake) -> None:
+    """Write TABLES and define VIEWS. `pgxorders` matches the pattern `pg_orders` unless the underscore is escaped."""
+    tables = {"readings": readings(4, names=("temperature", "Flow Rate")), "pg_orders": _ORDERS}
+    here._commits.write(tables | {"pgxorders": _ORDERS.select(["id"])}, [])
+    totals = "SELECT device, sum(seq) AS total, avg(value)::DECIMAL(9, 2) AS mean FROM readings GROUP BY device"
+    register_job(here._commits, build_job(kind="view", totals=totals))

@@ -1,0 +1,78 @@
+"""Tests of the list of tables and views."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+import lake
+from lake.query.errors import QueryCancelledError
+from lake.query.limits import QueryLimits
+from lake.query.table_listing import list_tables
+from stream_jobs.engine.registration import register_job
+from tests.kit.catalog_lake import TABLES, VIEWS, fill_catalog_lake
+from tests.kit.lake_rows import readings
+from tests.kit.registered_jobs import HOURLY, build_job, refresh
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def here(tmp_path: Path) -> Iterator[lake.Lake]:
+    with lake.open(tmp_path, create=True) as opened:
+        yield opened
+
+
+def list_columns(here: lake.Lake) -> dict[str, list[str]]:
+    return {table.name: table.schema.names for table in list_tables(here.snapshot())}
+
+
+def test_every_listed_table_has_the_schema_of_its_query(here: lake.Lake) -> None:
+    fill_catalog_lake(here)
+    tables = list_tables(here.snapshot())
+    assert [table.name for table in tables if table.is_view] == VIEWS
+    assert [table.name for table in tables if not table.is_view] == TABLES
+    assert [table.name for table in tables if table.is_internal] == ["job_catalog", "job_tables"]
+    register_job(here._commits, build_job("other", hourly=HOURLY))
+    assert list_columns(here)["hourly"] == ["device", "start", "total"]
+    refresh(here._commits)
+    for table in list_tables(here.snapshot()):
+        assert table.schema == here.query(f"FROM {table.name}").arrow().schema, table.name
+
+
+def test_views_follow_new_readings_and_changed_definitions(here: lake.Lake) -> None:
+    assert list_columns(here)["wide"] == ["device", "ts"]
+    register_job(here._commits, build_job(kind="view", mine="SELECT * EXCLUDE (ts) FROM wide"))
+    assert list_columns(here)["mine"] == ["device"]
+    here._commits.write({"readings": readings(1, names=["level"])}, [])
+    assert list_columns(here)["mine"] == ["device", "level"]
+    register_job(here._commits, build_job(kind="view", mine="SELECT ts FROM wide"))
+    assert list_columns(here)["mine"] == ["ts"]
+
+
+def test_table_hides_the_built_in_view_of_its_name(here: lake.Lake) -> None:
+    here._commits.write({"wide": pa.table({"width": [1]})}, [])
+    assert [(t.schema.names, t.is_view) for t in list_tables(here.snapshot()) if t.name == "wide"] == [
+        (["width"], False)
+    ]
+
+
+def test_unreadable_view_is_listed_with_its_reason(here: lake.Lake) -> None:
+    here._commits.write(
+        {"job_tables": pa.table({"name": ["old"], "query": ["FROM gone"], "job": ["a"], "reads": [""]})}, []
+    )
+    (table,) = [table for table in list_tables(here.snapshot()) if table.error]
+    assert (table.name, table.schema.names) == ("old", [])
+    assert "gone" in table.error
+
+
+def test_cancelled_listing_raises_instead_of_listing_views_as_unreadable(here: lake.Lake) -> None:
+    here._commits.write({"not_listed_before": pa.table({"id": [1]})}, [])
+    cancel = threading.Event()
+    cancel.set()
+    with pytest.raises(QueryCancelledError):
+        list_tables(here.snapshot(), QueryLimits(cancel=cancel))
