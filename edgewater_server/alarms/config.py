@@ -13,6 +13,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import SettingsError, quote_value
+from edgewater.settings.display import load_timezone
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
@@ -64,6 +65,9 @@ class AlarmConfig:
         if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
         self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
+        display_zone = load_timezone(file)
+        # Schedules decide who is woken when, so they do not follow a setting for display.
+        self.message_zone = self.zone or (ZoneInfo(display_zone) if display_zone else None)
         receivers = ReceiverParser(top, file.parent, self._parse_schedule)
         self.receivers = receivers.parse_receivers()
         self.address_errors = receivers.address_errors

@@ -227,7 +227,7 @@ class AlarmTracker:
             return  # It may be in the table already, and is too old to be matched.
         rule = occurrence.alarm
         details = self._device_details(occurrence.device)
-        text, subject = occurrence.format_texts(details, self._rules.zone)
+        text, subject = occurrence.format_texts(details, self._rules.message_zone)
         condition_since, condition_until = _get_period(occurrence)
         should_notify = condition_until is None or (condition_until >= self._first_run_at and age <= _NOTIFY_AGE_MAX)
         entry = AlarmRecord(
@@ -265,7 +265,7 @@ class AlarmTracker:
 
     def _announce_over(self, entry: AlarmRecord, until: datetime, reason: str | None) -> None:
         entry.until, entry.reason = max(until, entry.since), reason
-        period = " to ".join(format_alarm_time(at, self._rules.zone) for at in (entry.since, entry.until))
+        period = " to ".join(format_alarm_time(at, self._rules.message_zone) for at in (entry.since, entry.until))
         self._announce_end(entry, "ended", f"Over: {entry.subject}, {period}" + (f" ({reason})" if reason else ""))
 
     def _announce_end(self, entry: AlarmRecord, state: str, text: str) -> None:

@@ -136,7 +136,7 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
         {
             "since": occurrence.since,
             "until": occurrence.until,
-            "text": occurrence.format_texts(device_details(occurrence.device), rules.zone)[0],
+            "text": occurrence.format_texts(device_details(occurrence.device), rules.message_zone)[0],
             "to": ", ".join(occurrence.alarm.to),
         }
         for occurrence in occurrences[:_BACKTEST_ROWS_MAX]
