@@ -316,6 +316,7 @@ class Snapshot:
         from lake.query.name_resolution import resolve_names
         from lake.query.syntax_tree import name_macro_inputs
 
+        # The relations are those for UTC, which have the same columns and are never computed in advance.
         relations, limits = resolve_names(self, sql), self._make_limits(timeout_s, memory_bytes, timezone, cancel)
         with stream_query(relations, name_macro_inputs(sql), parameters, limits, keep=True, schema_only=True) as result:
             return pa.Table.from_batches(result, result.schema).schema

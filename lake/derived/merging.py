@@ -27,6 +27,7 @@ from lake.query.engine import Relation
 from lake.tables.row_regions import region_condition
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_device_column, find_time_axis
+from lake.transaction_log.records import Column
 from lake.transaction_log.regions import EVERYTHING, Region, clip_region, merge_spans
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class MergedTable:
 
     Attributes:
         select: The view's SELECT. It reads the stored rows under `stored_name`.
+        recomputed: The beginning of `select` that evaluates the job's definition, if any. It has `columns`.
         carried: In-memory relations that the SELECT reads.
         reads: The tables that the SELECT reads.
         changed: The results that may differ from the stored rows.
@@ -53,13 +55,23 @@ class MergedTable:
     carried: tuple[Relation, ...] = ()
     reads: tuple[str, ...] = ()
     changed: Region = ()
+    recomputed: str = ""
+    columns: tuple[Column, ...] = ()
 
-    def build_relations(self, stored: Relation | None) -> list[Relation]:
-        name = self.entry.name
-        view = Relation(
-            name, () if stored is None else stored.columns, None, select=self.select, job=self.entry.job_name
-        )
-        return [*self.carried, *([] if stored is None else [replace(stored, name=_name_stored_rows(name))]), view]
+    def build_relations(self, stored: Relation | None, *, materialize: bool = False) -> list[Relation]:
+        """Return the view, after the relations that it reads.
+
+        With `materialize`, the recomputed rows are a table, so that they do not depend on the reader's time zone.
+        """
+        name, job, select = self.entry.name, self.entry.job_name, self.select
+        inputs = [*self.carried, *([] if stored is None else [replace(stored, name=_name_stored_rows(name))])]
+        if materialize and self.recomputed:
+            rows = Relation(
+                f"{name} recomputed", self.columns, None, select=self.recomputed, job=job, is_materialized=True
+            )
+            inputs.append(rows)
+            select = f"FROM {quote_identifier(rows.name)}{select.removeprefix(self.recomputed)}"
+        return [*inputs, Relation(name, () if stored is None else stored.columns, None, select=select, job=job)]
 
 
 def plan_stored_table(snapshot: Snapshot, entry: CatalogEntry, progress: Progress | None) -> Plan:
@@ -140,13 +152,15 @@ class Merger:
             return self._show_stored(entry, progress)
         stored = {column.name: column for column in snapshot.stored_columns(entry.name)}
         columns = [stored[name] for name in progress.columns] if is_current and exists else slicer.find_columns()
-        select = cast_results(slicer.select(changed), columns)
+        select = recomputed = cast_results(slicer.select(changed), columns)
         if exists and changed != EVERYTHING:
             names = ", ".join(quote_identifier(column.name) for column in columns if column.name in stored)
             is_changed = region_condition(changed, plan.time, plan.device if plan.device in stored else None)
             select += f" UNION ALL BY NAME SELECT {names} FROM {quote_identifier(_name_stored_rows(entry.name))}"  # noqa: S608
             select += f" WHERE ({is_changed}) IS NOT TRUE"
-        return MergedTable(entry, select, tuple(slicer.carried.values()), tuple(plan.reads), changed)
+        return MergedTable(
+            entry, select, tuple(slicer.carried.values()), tuple(plan.reads), changed, recomputed, tuple(columns)
+        )
 
     def find_changed(self, table: str, slicer: Slicer, progress: Progress) -> Region:
         """Return the results that can differ from the stored rows of `table`, whose definition has not changed."""

@@ -29,6 +29,7 @@ from lake.lazy_imports.lazy_module import LazyModule
 from lake.query.connection_cache import BorrowedDatabase, borrow_database, is_stateless_query, open_shared_cursor
 from lake.query.deadline import QueryDeadline
 from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits
+from lake.query.local_buckets import CREATE_LOCAL_BUCKETS, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.macros import MACROS, uses_macros
 from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
 from lake.query.result import Result
@@ -123,7 +124,7 @@ def stream_query(
     key: object = None
     if is_checked:
         key = _CheckedKey(_list_table_roots(relations), limits.memory_bytes, limits.threads)
-    elif keep and is_stateless_query(sql):
+    elif keep and is_stateless_query(sql) and not any(relation.is_materialized for relation in relations):
         key = _build_cache_key(relations, limits, sql)
     accepts = key.accepts if isinstance(key, _CheckedKey) else None
     with borrow_database(key, lambda: duckdb.connect(":memory:"), accepts) as instance:
@@ -138,8 +139,7 @@ def stream_query(
                         _create_views_and_lock_down(
                             instance.connection, relations, str(instance.spill), limits, windows=uses_macros([sql])
                         )
-                    if limits.timezone != "UTC":
-                        instance.connection.execute(f"SET SESSION TimeZone = {quote_literal(limits.timezone)}")
+                    _set_timezone(instance, sql, limits.timezone)
                     reader = query.start(batch_rows, schema_only=schema_only)
                 result = ResultStream(query, reader)
                 yield result
@@ -147,6 +147,16 @@ def stream_query(
             finally:
                 # Do not wait for work on rows that the caller no longer wants.
                 instance.connection.interrupt()
+
+
+def _set_timezone(instance: BorrowedDatabase, sql: str, timezone: str) -> None:
+    """Give this query's connection the reader's zone. The instance, and so its next connection, stays in UTC."""
+    if timezone != "UTC":
+        instance.connection.execute(f"SET SESSION TimeZone = {quote_literal(timezone)}")
+    if needs_local_buckets(sql, timezone):
+        if instance.is_new:
+            instance.connection.execute(CREATE_LOCAL_BUCKETS)
+        instance.connection.execute(USE_LOCAL_BUCKETS)
 
 
 def _list_table_roots(relations: Sequence[Relation]) -> tuple[str, ...]:
@@ -183,7 +193,13 @@ def _build_cache_key(relations: Sequence[Relation], limits: QueryLimits, sql: st
         )
         for relation in relations
     ]
-    return normalized, limits.memory_bytes, limits.threads, uses_macros([sql])
+    return (
+        normalized,
+        limits.memory_bytes,
+        limits.threads,
+        uses_macros([sql]),
+        needs_local_buckets(sql, limits.timezone),
+    )
 
 
 def run_query(
@@ -505,7 +521,7 @@ def _create_views_and_lock_down(
         for macro in MACROS:
             connection.execute(macro)
     connection.execute("SET enable_external_access = false")
-    connection.execute("SET allowed_configs = ['TimeZone']")  # Each connection has its reader's zone.
+    connection.execute("SET allowed_configs = ['TimeZone', 'search_path']")  # See _set_timezone().
     connection.execute("SET lock_configuration = true")
     # Users' SQL runs only now, so it has no more rights than the query that reads it.
     _create_saved_views(connection, [relation for relation in relations if relation.job])
@@ -520,7 +536,10 @@ def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequen
                 raise RejectError(
                     f"table {relation.name} of job {relation.job} is {_describe_statements(statements)}, no SELECT"
                 )
-            connection.execute(f"CREATE VIEW {quote_identifier(relation.name)} AS {query}")
+            kind = "TABLE" if relation.is_materialized else "VIEW"
+            connection.execute(f"CREATE {kind} {quote_identifier(relation.name)} AS {query}")
+        except (duckdb.InterruptException, duckdb.OutOfMemoryException):
+            raise  # These are the limits of the query.
         except duckdb.Error as error:
             raise RejectError(f"table {relation.name} of job {relation.job} cannot be read: {error}") from None
 

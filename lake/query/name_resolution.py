@@ -31,7 +31,7 @@ def prepare_query(
     snapshot: Snapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
 ) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
     """Return the arguments with which the engine runs a user's query."""
-    relations, sql = resolve_names(snapshot, sql), name_macro_inputs(sql)
+    relations, sql = resolve_names(snapshot, sql, limits.timezone), name_macro_inputs(sql)
     reads_view = any(item.name == WIDE and item.select and not item.job for item in relations)
     if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):
         from lake.query.wide_range import restrict_wide
@@ -41,8 +41,8 @@ def prepare_query(
     return relations, sql, parameters, limits
 
 
-def resolve_names(snapshot: Snapshot, sql: str) -> list[Relation]:
-    """Return the tables and views that `sql` may read, each after those that it reads."""
+def resolve_names(snapshot: Snapshot, sql: str, timezone: str = "UTC") -> list[Relation]:
+    """Return the tables and views that `sql` may read in `timezone`, each after those that it reads."""
     saved = find_required_queries(sql, snapshot.saved_queries)
     text = "\n".join([sql, *(query.query for query in saved)]).lower().replace("mean_of", "mean_of readings_1m")
     hours = _build_hours_relations(snapshot) if _HOURS_NAME.search(text) else []
@@ -71,9 +71,15 @@ def resolve_names(snapshot: Snapshot, sql: str) -> list[Relation]:
     if re.search(rf"\b{LATEST}\b", text) and has_latest_view(snapshot):
         views += build_latest_relations(snapshot)
     for merged_table in merged:
-        views += merged_table.build_relations(relations.pop(merged_table.entry.name, None))
+        views += merged_table.build_relations(
+            relations.pop(merged_table.entry.name, None), materialize=timezone != "UTC"
+        )
     views += [Relation(query.name, (), None, select=name_macro_inputs(query.query), job=query.job) for query in saved]
-    return [*relations.values(), *views]
+    if timezone == "UTC":
+        return [*relations.values(), *views]
+    from lake.query.utc_views import keep_views_in_utc
+
+    return keep_views_in_utc([*relations.values(), *views], [query.name for query in saved], sql, timezone)
 
 
 def _build_hours_relations(snapshot: Snapshot) -> list[Relation]:

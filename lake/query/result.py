@@ -21,6 +21,7 @@ from lake.query.output_formats import format_cells, is_number, write_csv, write_
 __all__ = ["Result"]
 
 _ROWS_PRINTED = 40
+_DAY_US = 86_400_000_000
 
 
 class Result:
@@ -71,8 +72,9 @@ class Result:
         table = self._table
         for index, field in enumerate(table.schema):
             if pa.types.is_timestamp(field.type) and field.type.unit == "us":
-                number = pc.min_element_wise(table[index].cast(pa.int64()), TIME_US_MAX, skip_nulls=False)
-                number = pc.max_element_wise(number, TIME_US_MIN, skip_nulls=False)
+                margin_us = 0 if field.type.tz in (None, "UTC") else _DAY_US  # The local time has to fit as well.
+                number = pc.min_element_wise(table[index].cast(pa.int64()), TIME_US_MAX - margin_us, skip_nulls=False)
+                number = pc.max_element_wise(number, TIME_US_MIN + margin_us, skip_nulls=False)
                 table = table.set_column(index, field, number.cast(field.type))
         return list(table.to_pylist())
 
@@ -91,7 +93,7 @@ class Result:
     def write_csv(self, output: TextIO) -> None:
         """Write CSV with a header line to `output`.
 
-        Nulls are empty, timestamps are ISO 8601 in UTC, and bytes are hex.
+        Nulls are empty, timestamps are ISO 8601 in the query's time zone, and bytes are hex.
         """
         write_csv(self.schema, self._table.to_batches(), output)
 

@@ -54,8 +54,11 @@ _KEY_SLOTS = {device: find_slot(device) for device in "abcz"} | {
 _UNCHANGING = (op.Assign, op.Wait)
 
 
-def run_scenario(operations: Sequence[op.Operation]) -> Counter[str]:
-    """Return how often each outcome of a comparison occurred. Raise AssertionError if a table is wrong."""
+def run_scenario(operations: Sequence[op.Operation], timezone: str = "UTC") -> Counter[str]:
+    """Return how often each outcome of a comparison occurred. Raise AssertionError if a table is wrong.
+
+    The tables are read in `timezone`, which must not change their rows.
+    """
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(dir=_MEMORY if _MEMORY.is_dir() else None))
         stack.enter_context(patch("lake.commits.NEAR", None))  # A thread would make the seed unrepeatable.
@@ -65,7 +68,7 @@ def run_scenario(operations: Sequence[op.Operation]) -> Counter[str]:
         stack.enter_context(patch("lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN", 8))
         # An operation during a refresh moves the clock, and a refresh that seems slow would pause its table.
         stack.enter_context(patch("lake.derived.stored_tables._PACE", 0))
-        model = Model(World(Path(folder)))
+        model = Model(World(Path(folder)), timezone)
         stack.enter_context(closing(model.world.worker))
         for number, operation in enumerate(operations):
             try:
@@ -79,8 +82,9 @@ def run_scenario(operations: Sequence[op.Operation]) -> Counter[str]:
 
 
 class Model:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, timezone: str) -> None:
         self.world = world
+        self._timezone = timezone
         self.oracle = Oracle(world.clock.time_us)
         self.outcomes: Counter[str] = Counter()
         self._has_had_retention = False
@@ -425,8 +429,10 @@ class Model:
         if name not in snapshot.tables and self.oracle.tables[name].definition.kind == "keyed":
             return []  # A step's table gets its columns from the first result.
         sql = f"FROM {name}"
-        # Both ways merge on read. The second one is quicker, because it needs no new DuckDB instance.
-        return (snapshot.query(sql) if is_idle else snapshot.query_with([], sql, [name], QueryLimits())).dicts()
+        if is_idle or self._timezone != "UTC":
+            return snapshot.query(sql, timezone=self._timezone).dicts()
+        # This also merges on read. It is quicker, because it needs no new DuckDB instance.
+        return snapshot.query_with([], sql, [name], QueryLimits()).dicts()
 
     def _read_delta(self, name: str) -> list[Row]:
         files = DeltaTable(self.world.folder / paths.table_folder(name)).file_uris()

@@ -45,6 +45,17 @@ def test_tables_of_series_macros_equal_a_recomputation(seed: int, name: str) -> 
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_tables_of_every_template_equal_a_recomputation_for_a_reader_in_kolkata(seed: int) -> None:
+    for number in range(seed, seed + len(TEMPLATES)):
+        try:
+            run_scenario(generate_scenario(number), "Asia/Kolkata")
+        except Exception as error:
+            error.add_note(f"the scenario's seed is {number}")
+            raise
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("name", SABOTAGES)
 def test_a_sabotage_makes_a_table_differ(name: str) -> None:
     operations = generate_scenario(SABOTAGES[name].seed)
