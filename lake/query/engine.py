@@ -548,3 +548,5 @@ def _create_views(connection: duckdb.DuckDBPyConnection, relations: Sequence[Rel
     for relation in relations:
         for name, select in build_view_definitions(relation).items():
             connection.execute(f"CREATE {kind} {quote_identifier(name)} AS {select}")
+        for macro in relation.macros:
+            connection.execute(macro)

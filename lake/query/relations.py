@@ -48,6 +48,7 @@ class Relation:
         job: The job that wrote `select`, or empty if Edgewater did.
         names: Returns the names of the readings, to explain the error when a user mistakes one for a column.
         reading_columns: For `readings_1m` as a view, the columns of `readings`. `files` and `rows` are then readings.
+        macros: Edgewater's own CREATE MACRO statements, which run after the view is created.
         is_materialized: Whether a job's `select` is computed into a table, in UTC, before the query starts.
     """
 
@@ -62,6 +63,7 @@ class Relation:
     job: str = ""
     names: Callable[[], Collection[str]] | None = field(default=None, compare=False)
     reading_columns: tuple[Column, ...] = ()
+    macros: tuple[str, ...] = ()
     is_materialized: bool = False
 
 

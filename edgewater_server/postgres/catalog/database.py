@@ -1,0 +1,97 @@
+"""Run a catalog query in a DuckDB instance that has the catalog's views and none of the lake's files.
+
+Guarantees: the lake's engine runs the query, so it has the same guard, lock-down, limits and errors as any other. The
+catalog describes the snapshot that it is given: its rows are built for each query, and only the instance is reused.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from threading import Event
+
+import pyarrow as pa
+
+from edgewater.errors import quote_value
+from edgewater_server.postgres.errors import PostgresError
+from lake.query.engine import BATCH_ROWS, QueryParameters, ResultStream, stream_query
+from lake.query.limits import QueryLimits
+from lake.query.relations import Relation
+from lake.query.table_listing import list_tables
+from lake.snapshot import Snapshot
+
+from .contents import build_base_relations
+from .functions import MACROS
+from .rewriting import rewrite_query
+from .routing import parse_select
+from .tables import VIEWS
+
+__all__ = ["CatalogDatabase"]
+
+_VIEWS = [Relation(name, (), None, select=select) for name, select in VIEWS.items()]
+_VIEWS[-1] = replace(_VIEWS[-1], macros=MACROS)
+_NAMES_THAT_NEED_TABLES = ("pg_class", "pg_attribute", "pg_tables", "pg_views", "information_schema", "regclass")
+
+
+@dataclass(frozen=True, slots=True)
+class CatalogDatabase:
+    """The catalog of `snapshot`, as `user` sees it in a session with `settings`, which have lower-case names.
+
+    Its methods take the same arguments as those of `Snapshot`.
+    """
+
+    snapshot: Snapshot
+    user: str
+    settings: Mapping[str, str]
+
+    def stream(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        batch_rows: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> AbstractContextManager[ResultStream]:
+        """Run a catalog query, and provide its result as batches."""
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        relations, sql = self._prepare(sql, limits)
+        return stream_query(relations, sql, parameters, limits, batch_rows=batch_rows or BATCH_ROWS, keep=True)
+
+    def describe(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> pa.Schema:
+        """Return the schema of a catalog query's result without running it."""
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        with stream_query(*self._prepare(sql, limits), parameters, limits, keep=True, schema_only=True) as result:
+            return pa.Table.from_batches(result, result.schema).schema
+
+    def _make_limits(
+        self, timeout_s: float | None, memory_bytes: int | None, timezone: str | None, cancel: Event | None
+    ) -> QueryLimits:
+        timezone = self.snapshot.with_timezone(timezone).timezone
+        return QueryLimits(timeout_s, memory_bytes, started_s=time.monotonic(), cancel=cancel, timezone=timezone)
+
+    def _prepare(self, sql: str, limits: QueryLimits) -> tuple[list[Relation], str]:
+        query = parse_select(sql)
+        if query is None:
+            raise PostgresError("42601", f"a catalog query is one SELECT statement, this is not: {quote_value(sql)}")
+        try:
+            sql = rewrite_query(query, sql, self.user, self.settings)
+        except RecursionError:
+            raise PostgresError("54001", "the query is nested too deeply; simplify it") from None
+        # Most drivers ask for the version or the types when they connect, which should not wait for the lake.
+        needs_tables = any(name in sql for name in _NAMES_THAT_NEED_TABLES)
+        tables = list_tables(self.snapshot, limits) if needs_tables else []
+        return [*build_base_relations(tables, self.settings), *_VIEWS], sql

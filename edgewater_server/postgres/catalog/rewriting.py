@@ -1,0 +1,178 @@
+"""Translate a catalog query from PostgreSQL's dialect to DuckDB's. Queries of the lake's data are never translated."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from edgewater.errors import quote_value
+from edgewater_server.postgres.errors import PostgresError
+from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+
+from .functions import OBJECT_TYPES, USER_KEYWORDS
+from .routing import find_catalog_name, find_tables, is_user_keyword
+
+__all__ = ["rewrite_query"]
+
+_RENAMED_FUNCTIONS = {
+    "~": "regexp_matches",
+    "format": "format_like_postgres",
+    "json_build_object": "json_object",
+    "array_length": "array_upper",
+}
+_LIKE_FUNCTIONS = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
+_RENAMED_TYPES = {"name": "text", "oid": "int8", "xid": "int8"}
+_FUNCTION_COLUMNS = ("typinput", "typoutput", "typreceive", "typsend")
+"""Columns of the type `regproc`, which is both a number and a name in PostgreSQL. Here it is a name, and 0 is `-`."""
+_SCALAR_FUNCTIONS_IN_FROM = ("string_to_array", "current_schema", "current_schemas", "current_database", "version")
+
+
+def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str]) -> str:
+    """Return DuckDB's SQL for `query`, which is the syntax tree of `sql` and is changed in place.
+
+    Raise PostgresError if the query also reads a table of the lake.
+    """
+    for table in find_tables(query):
+        _rewrite_table(table)
+    nodes = list(walk_syntax_tree(query))
+    for node in nodes:
+        _name_columns(node, sql)
+    for node in reversed(nodes):  # Children come before their parent, which may then copy them.
+        if is_user_keyword(node, sql) or _get_function_name(node) in USER_KEYWORDS:
+            _replace(node, _make_string(user))
+        elif _get_function_name(node) == "current_setting":
+            # Table functions refuse subqueries as arguments, so the settings have to be constants.
+            names, values = (
+                _make_call("list_value", *map(_make_string, part)) for part in (settings, settings.values())
+            )
+            _replace(node, _make_call("find_setting", names, values, *_get_arguments(node)))
+        elif node.get("type") == "TABLE_FUNCTION":
+            _rewrite_table_function(node)
+        elif node.get("class") in _REWRITES:
+            _REWRITES[node["class"]](node)
+    return format_query(query)
+
+
+def _rewrite_table(table: Node) -> None:
+    name = find_catalog_name(table)
+    if name is None:
+        raise PostgresError(
+            "0A000",
+            f"{quote_value(table['table_name'])} is not a table of the catalog; a query can read either the catalog "
+            "or the lake, so use one query for each",
+        )
+    table["alias"] = table["alias"] or table["table_name"]
+    table.update(catalog_name="", schema_name="", table_name=name, qualified_name={"path": [name]})
+
+
+def _name_columns(node: Node, sql: str) -> None:
+    """Give a SELECT's columns the names that PostgreSQL would, since clients look them up by name."""
+    for item in node.get("select_list", ()):
+        if item["alias"] and f'"{item["alias"]}"' not in sql:
+            item["alias"] = item["alias"].lower()
+        elif not item["alias"] and item["class"] != "STAR":
+            item["alias"] = _derive_name(item)
+
+
+def _derive_name(expression: Node) -> str:
+    while expression["class"] == "CAST":
+        expression = expression["child"]
+    if expression["class"] == "COLUMN_REF":
+        return str(expression["column_names"][-1].lower())
+    if expression["class"] == "FUNCTION" and not expression["is_operator"]:
+        return _get_function_name(expression).replace("count_star", "count")
+    return "?column?"
+
+
+def _rewrite_table_function(node: Node) -> None:
+    """Replace `FROM f(x) AS a` by `FROM (SELECT f(x) AS a) AS a` if `f` returns one value."""
+    if (name := _get_function_name(node["function"])) in _SCALAR_FUNCTIONS_IN_FROM:
+        subquery = parse_template("FROM (SELECT 1)")["from_table"]
+        node["alias"] = node["alias"] or name
+        subquery["subquery"]["node"]["select_list"] = [node["function"] | {"alias": node["alias"]}]
+        _replace(node, subquery | {"column_name_alias": node["column_name_alias"]})
+
+
+def _rewrite_function(node: Node) -> None:
+    name, arguments = _get_function_name(node), _get_arguments(node)
+    if name in _LIKE_FUNCTIONS:  # A backslash escapes `_` in PostgreSQL, and drivers rely on that.
+        _replace(node, _make_call(_LIKE_FUNCTIONS[name], *arguments, _make_string("\\")))
+    elif name == "!~":
+        _replace(node, _make_call("regexp_differs", *arguments))
+    elif name == "format" and arguments:
+        _replace(node, _make_call(_RENAMED_FUNCTIONS[name], arguments[0], _make_call("list_value", *arguments[1:])))
+    elif name == "unnest" and len(arguments) == 1 and _is_array_literal(arguments[0]):  # as in `= ANY('{a,b}')`
+        _replace(node, _make_call(name, _make_call("parse_array", *arguments)))
+    elif name in _RENAMED_FUNCTIONS:
+        _replace(node, _make_call(_RENAMED_FUNCTIONS[name], *arguments))
+    else:
+        name = "//" if name == "/" else name  # The quotient of integers is an integer.
+        node.update(catalog="", schema="", function_name=name, qualified_name={"path": [name]})
+
+
+def _rewrite_cast(node: Node) -> None:
+    name, child = node["type_expr"].get("type_name", "").lower(), node["child"]
+    if name in OBJECT_TYPES and name != "regproc":
+        _replace(node, _make_call(f"to_{name}", child))
+    elif name in ("text", "varchar") and _get_function_name(child) in ("to_regclass", "to_regtype", "to_regnamespace"):
+        _replace(node, _make_call(_get_function_name(child).replace("to_", "name_of_"), child))
+    elif name == "list" and _is_array_literal(child):
+        node["child"] = _make_call("parse_array", child)
+    elif name == "regproc":
+        _replace(node, _make_call("replace", child, _make_string("pg_catalog."), _make_string("")))
+
+
+def _rewrite_type(node: Node) -> None:
+    name = node["type_name"].lower()
+    name = _RENAMED_TYPES.get(name, name)
+    node.update(catalog="", schema="", type_name=name, qualified_name={"path": [name]})
+
+
+def _rewrite_comparison(node: Node) -> None:
+    column = node["left"].get("column_names", [""])[-1].lower()
+    if column in _FUNCTION_COLUMNS and node["right"].get("literal") == {"kind": "INTEGER", "text": "0"}:
+        node["right"] = _make_string("-")
+
+
+def _rewrite_column(node: Node) -> None:
+    if len(node["column_names"]) > 2 and node["column_names"][0].lower() in ("pg_catalog", "information_schema"):
+        del node["column_names"][0]
+
+
+_REWRITES = {
+    "FUNCTION": _rewrite_function,
+    "CAST": _rewrite_cast,
+    "TYPE": _rewrite_type,
+    "COMPARISON": _rewrite_comparison,
+    "COLUMN_REF": _rewrite_column,
+    "COLLATE": lambda node: _replace(node, node["child"]),
+}
+
+
+def _is_array_literal(node: Node) -> bool:
+    return node["class"] == "CONSTANT" and node["literal"].get("text", "").startswith("{")
+
+
+def _get_function_name(node: Node) -> str:
+    return str(node["function_name"].lower()) if node.get("class") == "FUNCTION" else ""
+
+
+def _get_arguments(function: Node) -> list[Node]:
+    return [argument["expression"] for argument in function["arguments"]]
+
+
+def _make_string(text: str) -> Node:
+    node: Node = parse_template("SELECT ''")["select_list"][0]
+    node["literal"]["text"] = text
+    return node
+
+
+def _make_call(name: str, *arguments: Node) -> Node:
+    node: Node = parse_template("SELECT f(1)")["select_list"][0]
+    node["arguments"] = [node["arguments"][0] | {"expression": argument} for argument in arguments]
+    return node | {"function_name": name, "qualified_name": {"path": [name]}}
+
+
+def _replace(node: Node, replacement: Node) -> None:
+    replacement = replacement | {"alias": node["alias"]}
+    node.clear()
+    node.update(replacement)
