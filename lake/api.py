@@ -33,9 +33,11 @@ from typing import TYPE_CHECKING, Self
 
 import pyarrow as pa
 
+from edgewater.errors import StopError
 from edgewater.system.clock import Clock
 from edgewater.system.time_zones import check_timezone
 from lake.commits import Commits, open_commits
+from lake.location import is_console_url
 from lake.query.result import Result
 from lake.snapshot import Snapshot, Table
 from lake.transaction_log.coordinator import AbortedError
@@ -49,22 +51,33 @@ _CONFLICT_TIMEOUT_S = 30.0
 
 
 def open(  # noqa: A001 - read as `lake.open`, as in the standard library
-    path: str | os.PathLike[str], create: bool = False, *, timezone: str | None = None, clock: Clock | None = None
+    path: str | os.PathLike[str],
+    create: bool = False,
+    *,
+    timezone: str | None = None,
+    user: str | None = None,
+    password: str | None = None,
+    ca: str | os.PathLike[str] | None = None,
+    clock: Clock | None = None,
 ) -> Lake:
     """Open a lake. The docstring of `lake.api` has a longer example.
 
     Args:
-        path: The lake's directory, the data directory of `edgewater up` (wherever its lake is), or
-        `s3://bucket/prefix` for an object store (see docs/hosted.md).
+        path: The lake's directory, the data directory of `edgewater up` (wherever its lake is),
+        `s3://bucket/prefix` for an object store (see docs/hosted.md), or a console's `https://` address, which gives a
+        read-only lake (see docs/remote.md).
         create: Create an empty lake if there is none.
         timezone: The zone in which queries return times and begin calendar days, such as "Europe/Berlin". The default
         is UTC.
+        user: A console user. The default is the variable EDGEWATER_USER.
+        password: That user's password. The default is EDGEWATER_PASSWORD.
+        ca: A file with the CA of the console's certificate. The default is EDGEWATER_CA, or else this machine's CAs.
         clock: A replacement for the system clock, for tests.
 
     Raises:
         RejectError: There is no such time zone.
-        StopError: There is no lake at `path`, or this version cannot read it.
-        RetryError: The storage does not respond.
+        StopError: There is no lake at `path`, this version cannot read it, or signing in failed.
+        RetryError: The storage or the console does not respond.
 
     Example:
         >>> import tempfile
@@ -74,6 +87,15 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         [{'n': 0}]
     """
     timezone = "UTC" if timezone is None else check_timezone(timezone)
+    if isinstance(path, str) and is_console_url(path):
+        from lake.remote.address import parse_address
+        from lake.remote.api import RemoteLake
+
+        if create:
+            raise StopError("a lake cannot be created through a console; leave out create=True")
+        return RemoteLake(parse_address(path, user, password, ca, os.environ), timezone)
+    if user or password or ca:
+        raise StopError("a user, a password and a CA are only for a console; give its address, which begins https://")
     return Lake(open_commits(path, create, clock=clock), timezone)
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from edgewater.errors import StopError
 from edgewater.system.clock import Clock
-from lake.location import LAKE_SUBFOLDER, find_lake_of
+from lake.location import LAKE_SUBFOLDER, find_lake_of, is_console_url
 from lake.stores import paths
 from lake.stores.object_store_url import StoreAddress, is_url
 from lake.stores.storage import DirectoryStorage, Storage
@@ -36,6 +36,12 @@ class _Identity(msgspec.Struct, frozen=True):
 def find_lake(path: str | os.PathLike[str], clock: Clock, *, create: bool) -> tuple[Storage, str, LakeParameters]:
     """Return the storage, the id and the parameters of the lake at `path`. The errors are those of `lake.open()`."""
     location = os.fspath(path)
+    if is_console_url(location):
+        # The URL is not quoted, because it may contain a password.
+        raise StopError(
+            "an http:// or https:// address is not a valid lake location here: only `edgewater query` and "
+            "edgewater.open() read through a console; give a directory, or s3://bucket/prefix"
+        )
     if not is_url(location):
         location = find_lake_of(Path(path)) or location
     storage = open_storage(location)

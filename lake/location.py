@@ -10,11 +10,16 @@ from edgewater.system.status_file import read_status
 from lake.stores.object_store_url import is_url
 from lake.stores.paths import IDENTITY
 
-__all__ = ["LAKE_SUBFOLDER", "LAKE_VARIABLE", "find_lake_of", "locate_lake"]
+__all__ = ["LAKE_SUBFOLDER", "LAKE_VARIABLE", "find_lake_of", "is_console_url", "locate_lake"]
 
 LAKE_SUBFOLDER = "lake"
 """The folder that holds the lake within a data directory of `edgewater up`, unless the settings say otherwise."""
 LAKE_VARIABLE = "EDGEWATER_WORKER__LAKE"
+
+
+def is_console_url(location: str) -> bool:
+    """Return True if `location` is the address of a console, through which a lake can be read."""
+    return location.lower().startswith(("https://", "http://"))
 
 
 def find_lake_of(directory: Path) -> str | None:

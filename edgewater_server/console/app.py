@@ -17,6 +17,7 @@
     GET  /api/letter            the reason and payload of a dead letter; ?id=
     GET  /api/tables            tables and their columns
     POST /api/ask, /api/csv     run {"sql": ...} and return the first rows, or all rows as CSV
+    POST /api/arrow             the queries of `edgewater.open("https://...")`; see arrow_api.py
     GET  /api/import/ID         the progress of a file import
 
 Every request that changes something is a POST below /api/do/:
@@ -55,6 +56,7 @@ from starlette.staticfiles import StaticFiles
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
 from edgewater_server.status.reader import get_lake_location, observe_stack, read_service_status
 
+from .arrow_api import ArrowApi
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
 from .device_list import DeviceListCache, DeviceSearchResult
 from .import_api import ImportManager
@@ -116,6 +118,7 @@ class ConsoleApp:
             Route("/api/tables", self._get_tables),
             Route("/api/ask", self._post_query, methods=["POST"]),
             Route("/api/csv", self._post_csv_query, methods=["POST"]),
+            Route("/api/arrow", ArrowApi(self._get_lake), methods=["POST"]),
             *build_monitoring_routes(self._poller, self._devices, self._get_snapshot),
             Route("/api/import/{id}", self._get_import_progress),
             Route("/api/do/file", self._create_upload, methods=["POST"]),
@@ -129,7 +132,11 @@ class ConsoleApp:
 
     def _get_snapshot(self) -> Snapshot:
         """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""
-        import lake
+        return self._get_lake().snapshot()
+
+    def _get_lake(self) -> Lake:
+        from lake.api import Lake
+        from lake.commits import open_commits
         from lake.lazy_imports.deferred_pandas import defer_pandas_import
         from lake.location import locate_lake
 
@@ -141,8 +148,8 @@ class ConsoleApp:
                 except StopError:
                     location = locate_lake(directory) or str(directory)
                 defer_pandas_import()
-                self._lake = lake.open(location)
-            return self._lake.snapshot()
+                self._lake = Lake(open_commits(location))
+            return self._lake
 
     async def _get_page_settings(self, _: Request) -> Response:
         script = f"globalThis.consoleSettings = {json.dumps({'timezone': self.timezone})};\n"

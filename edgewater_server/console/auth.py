@@ -6,8 +6,8 @@
 
 Without users, the console serves only this machine and allows everything, except to requests that a local proxy has
 forwarded. With users, a viewer (stored as `look`) may read and run queries, and everything else needs an editor
-(`change`). Clients of /metrics and /grafana/ may use HTTP basic authentication. Their password is verified once, and
-then they have a session like a browser.
+(`change`). Clients of /metrics, /grafana/ and /api/arrow may use HTTP basic authentication. Their password is verified
+once, and then they have a session like a browser.
 
 Limits: passwords are verified one at a time, outside the event loop. A wrong password is followed by a delay of
 FAILURE_DELAY_S. At most WAITING_MAX sign-ins may wait, and each address may fail FAILURES_MAX times a minute.
@@ -52,7 +52,7 @@ WAITING_MAX = 8
 FAILURE_DELAY_S = 0.5
 BODY_BYTES_MAX = 4096
 _PUBLIC_PATHS = {"/signin.html", "/signin.js", "/console.css", "/theme.js", "/icon.svg"}
-_QUERY_PATHS = {"/api/ask", "/api/csv"}
+_QUERY_PATHS = {"/api/arrow", "/api/ask", "/api/csv"}
 _FORWARDED_WITHOUT_USERS = (
     "this request came through a proxy, and the console has no users; run `edgewater console password NAME`, and set "
     "[console] url and trusted_proxies"
@@ -69,7 +69,7 @@ def get_required_role(method: str, path: str) -> str:
 
 
 def _allows_basic_auth(path: str) -> bool:
-    return path == "/metrics" or path.startswith("/grafana/")
+    return path in ("/metrics", "/api/arrow") or path.startswith("/grafana/")
 
 
 class _Credentials(msgspec.Struct):

@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.atomic_files import Sync, open_replacement
+from lake.cli.query_source import add_sign_in_options, take_selected_snapshot
 from lake.cli.shared_options import (
     configure_command,
     get_binary_stdout,
     get_ellipsis,
     get_terminal_width,
     is_stdout_utf8,
-    open_selected_lake,
 )
 from lake.lazy_imports.fast_startup import fast_imports
 
@@ -59,6 +59,7 @@ _EXAMPLES = """\
   edgewater query "FROM readings WHERE device = 'pi4' ORDER BY ts DESC LIMIT 10"
   edgewater query "SELECT minute, mean FROM readings_1m WHERE name = 'temperature'" --chart
   edgewater query "FROM readings" --output readings.parquet
+  edgewater query "FROM latest" --dir https://server:8088 --user anna --ca authorities.pem
 """
 _DESCRIPTION = """\
 The SQL is DuckDB's. A query sees one consistent snapshot of all tables, never part of a transaction.
@@ -76,7 +77,8 @@ def add_query_command(commands: argparse._SubParsersAction[argparse.ArgumentPars
 
 def add_query_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that `edgewater query` and `edgewater lake query` share."""
-    configure_command(parser, _run_query, _HELP, _EXAMPLES.replace("edgewater query", parser.prog), _DESCRIPTION)
+    examples = _EXAMPLES.replace("edgewater query", parser.prog)
+    configure_command(parser, _run_query, _HELP, examples, _DESCRIPTION, remote=True)
     parser.add_argument("sql", metavar="SQL", help="one SELECT statement in DuckDB's SQL")
     parser.add_argument(
         "--format", choices=_FORMATS, help="default: from the extension of the --output file, otherwise table"
@@ -99,13 +101,14 @@ def add_query_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--memory", metavar="SIZE", help="memory limit, such as 500MB or 2GB; default: 80 %% of the machine's"
     )
+    add_sign_in_options(parser)
 
 
 def _run_query(arguments: argparse.Namespace) -> None:
     target = None if arguments.output is None else Path(arguments.output)
     output_format = _choose_format(arguments, target)
     with fast_imports():
-        snapshot = open_selected_lake(arguments).snapshot(arguments.at)
+        snapshot = take_selected_snapshot(arguments)
         import_module("lake.query.engine")
     memory_bytes = None if arguments.memory is None else _parse_memory_size(arguments.memory)
     with snapshot.stream(

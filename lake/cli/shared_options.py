@@ -64,10 +64,13 @@ def configure_command(
     help: str,
     examples: str,
     more: str = "",
+    *,
+    remote: bool = False,
 ) -> None:
     """Give `parser` its help text, the `--dir` option and the handler `run`.
 
     `run` returns the exit status, or None for 0. `more` is the longer description, and `examples` is printed verbatim.
+    `remote` says that the command also accepts a console's address.
     """
 
     def run_command(arguments: argparse.Namespace) -> int:
@@ -88,8 +91,9 @@ def configure_command(
     parser.add_argument(
         "--dir",
         metavar="DIR",
-        help="the lake, or the directory of `edgewater up` that has it, or s3://bucket/prefix; default: "
-        f"{DIRECTORY}, otherwise the value of EDGEWATER_WORKER__LAKE",
+        help="the lake, or the directory of `edgewater up` that has it, or s3://bucket/prefix"
+        + (", or a console's https:// address" if remote else "")
+        + f"; default: {DIRECTORY}, otherwise the value of EDGEWATER_WORKER__LAKE",
     )
     parser.set_defaults(run=run_command)
 
@@ -100,11 +104,9 @@ def add_json_option(parser: argparse.ArgumentParser) -> None:
 
 def open_selected_lake(arguments: argparse.Namespace) -> Lake:
     """Open the lake given by `--dir`, or the default lake. Raise StopError if there is none."""
-    import lake
-    from lake.lazy_imports.deferred_pandas import defer_pandas_import
+    from lake.api import Lake
 
-    defer_pandas_import()
-    return lake.open(_find_selected_lake(arguments.dir))
+    return Lake(open_selected_commits(arguments))
 
 
 def open_selected_commits(arguments: argparse.Namespace) -> Commits:

@@ -244,7 +244,7 @@ def test_open_rejects_a_missing_lake_and_create_reuses_an_existing_one(tmp_path:
         lake.open(tmp_path)
     assert list(tmp_path.iterdir()) == []
     with pytest.raises(StopError, match="is not a valid lake location"):
-        lake.open("https://bucket/lake")
+        lake.open("gs://bucket/lake")
     (tmp_path / "file").write_text("x")
     with pytest.raises(StopError, match="it is not a directory"):
         lake.open(tmp_path / "file")

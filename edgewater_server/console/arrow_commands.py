@@ -1,0 +1,116 @@
+"""Run the commands of a remote lake, and encode their results as Arrow (see `lake/remote/messages.py`).
+
+Limits: queries and scans have the time and the memory of the console's own queries, or less if the client asks for it.
+"""
+
+from __future__ import annotations
+
+import io
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
+from threading import Event
+
+import pyarrow as pa
+
+from edgewater.errors import EdgewaterError, LimitError
+from edgewater.system.time_zones import check_timezone
+from lake.api import Lake
+from lake.query.engine import ResultStream, stream_query
+from lake.query.limits import QueryLimits
+from lake.query.name_resolution import prepare_query
+from lake.remote import messages
+from lake.remote.parameters import decode_parameters
+from lake.snapshot import Snapshot
+
+from . import query_api
+from .kept_snapshots import KeptSnapshots
+
+__all__ = ["choose_limits", "encode_stream", "run_command"]
+
+BATCH_ROWS = 32_768
+_FIXED_LIMIT = "only on the server itself, because the console's limit is fixed"
+_SNAPSHOT_SCHEMA = pa.schema(
+    {"id": pa.string(), "transaction": pa.int64(), "versions": pa.map_(pa.string(), pa.int64())}
+)
+
+Batches = ResultStream | pa.RecordBatchReader
+
+
+def run_command(
+    command: messages.Command, lake: Lake, snapshots: KeptSnapshots, user: str, limits: QueryLimits
+) -> AbstractContextManager[Batches]:
+    """Return a context in which the command's result can be read."""
+    if isinstance(command, messages.Open):
+        return _provide(pa.table({"lake_id": [lake.lake_id]}))
+    if isinstance(command, messages.TakeSnapshot):
+        snapshots.release(command.release)
+        snapshot = lake.snapshot(command.at)
+        snapshot_id = snapshots.keep(snapshot, user, time.monotonic(), min(command.keep_s, messages.SNAPSHOT_KEPT_S))
+        columns = [[snapshot_id], [snapshot.transaction], [[*snapshot.versions.items()]]]
+        return _provide(pa.table(columns, schema=_SNAPSHOT_SCHEMA))
+    snapshot = lake.snapshot() if command.snapshot is None else snapshots.get(command.snapshot, time.monotonic())
+    if isinstance(command, messages.Query):
+        return _start_query(snapshot, command, limits)
+    table = snapshot.table(command.table)
+    if isinstance(command, messages.DescribeTable):
+        return _provide(table.schema.empty_table())
+    rows = table.scan(command.columns, command.device, command.start, command.end, timezone=limits.timezone)
+    return _provide(rows.arrow())
+
+
+def _start_query(snapshot: Snapshot, command: messages.Query, limits: QueryLimits) -> AbstractContextManager[Batches]:
+    if len(command.sql) > query_api.SQL_CHARACTERS_MAX:
+        advice = "pass long lists as parameters"
+        raise LimitError("the query's length", len(command.sql), query_api.SQL_CHARACTERS_MAX, advice)
+    parameters = decode_parameters(command.parameters)
+    if not command.schema_only:
+        return stream_query(*prepare_query(snapshot, command.sql, parameters, limits), batch_rows=BATCH_ROWS, keep=True)
+    schema = snapshot.with_timezone(limits.timezone).describe(
+        command.sql, parameters, timeout_s=limits.timeout_s, memory_bytes=limits.memory_bytes, cancel=limits.cancel
+    )
+    return nullcontext(pa.RecordBatchReader.from_batches(schema, []))
+
+
+def choose_limits(command: messages.Command, cancel: Event) -> QueryLimits:
+    """Return the console's limits, lowered to those of the command."""
+    timezone = check_timezone(command.timezone) if isinstance(command, messages.Query | messages.Scan) else "UTC"
+    limits = QueryLimits(
+        query_api.TIMEOUT_S,
+        query_api.MEMORY_BYTES,
+        timeout_option=_FIXED_LIMIT,
+        memory_option=_FIXED_LIMIT,
+        cancel=cancel,
+        timezone=timezone,
+    )
+    if not isinstance(command, messages.Query):
+        return limits
+    if command.timeout_s is not None and command.timeout_s < query_api.TIMEOUT_S:
+        limits = replace(limits, timeout_s=command.timeout_s, timeout_option=QueryLimits().timeout_option)
+    if command.memory_bytes is not None and command.memory_bytes < query_api.MEMORY_BYTES:
+        limits = replace(limits, memory_bytes=command.memory_bytes, memory_option="")
+    return limits
+
+
+def _provide(table: pa.Table) -> AbstractContextManager[Batches]:
+    return nullcontext(table.to_reader())
+
+
+def encode_stream(result: Batches) -> Iterator[bytes]:
+    """Yield the result as a compressed Arrow stream, whose last batch says whether the result is complete."""
+    output, outcome = io.BytesIO(), b""
+    # Arrow's own threads would compete with the query's, and hold on to memory.
+    options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
+    with pa.ipc.new_stream(output, result.schema, options=options) as writer:
+        try:
+            for batch in result:
+                writer.write_batch(batch)
+                yield output.getvalue()
+                output.seek(0)
+                output.truncate()
+        except EdgewaterError as error:
+            outcome = messages.encode_error(error)
+        empty = pa.record_batch([pa.nulls(0, field.type) for field in result.schema], schema=result.schema)
+        writer.write_batch(empty, custom_metadata={messages.END_KEY: outcome})
+    yield output.getvalue()

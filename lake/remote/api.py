@@ -1,0 +1,217 @@
+"""A read-only lake behind a console, with the methods, results and error classes of `Lake`, `Snapshot` and `Table`.
+
+Limits: the console's limits on time and memory apply, whatever the caller allows. It keeps a snapshot for an hour.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from datetime import datetime
+from queue import SimpleQueue
+from threading import Event, Lock
+from typing import NoReturn
+
+import pyarrow as pa
+
+from edgewater.errors import LimitError, RejectError
+from edgewater.system.time_zones import check_timezone
+from lake.api import Lake
+from lake.query.engine import QueryParameters
+from lake.query.limits import QueryLimits
+from lake.query.result import Result
+from lake.snapshot import parse_timestamp
+
+from .address import ConsoleAddress
+from .messages import SNAPSHOT_KEPT_S, Command, DescribeTable, Open, Query, Scan, TakeSnapshot
+from .parameters import encode_parameters
+from .transport import RemoteStream, send_command
+
+__all__ = ["RemoteLake", "RemoteSnapshot", "RemoteTable"]
+
+
+class RemoteLake(Lake):
+    """A lake on another machine, as returned by `edgewater.open("https://...")`. Threads may share one instance."""
+
+    def __init__(self, address: ConsoleAddress, timezone: str) -> None:
+        self.timezone = timezone
+        self.location = address.url
+        self.lake_id = _fetch(address, Open())["lake_id"][0].as_py()
+        self._address = address
+        # The garbage collector adds to this at any moment, which a SimpleQueue permits.
+        self._unused_snapshots: SimpleQueue[str] = SimpleQueue()
+        self._lock = Lock()
+
+    def __repr__(self) -> str:
+        return f"<RemoteLake at {self.location}>"
+
+    def close(self) -> None:
+        """Do nothing, because no connection stays open between calls."""
+
+    def query(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        timezone: str | None = None,
+    ) -> Result:
+        """Run one SELECT statement on the latest snapshot. See `Lake.query()`."""
+        timezone = _choose_timezone(timezone, self.timezone)
+        command = _build_query(None, sql, parameters, timeout_s, memory_bytes, timezone)
+        return Result(_fetch(self._address, command, memory_bytes))
+
+    def snapshot(  # type: ignore[override] # A remote snapshot has no files.
+        self, at: int | str | datetime | None = None, *, keep_s: float = SNAPSHOT_KEPT_S
+    ) -> RemoteSnapshot:
+        """Return a snapshot that the console keeps for up to `keep_s`. See `Lake.snapshot()`."""
+        selector = _format_time(at) if isinstance(at, datetime) else at
+        with self._lock:
+            unused = [self._unused_snapshots.get() for _ in range(self._unused_snapshots.qsize())]
+        (row,) = _fetch(self._address, TakeSnapshot(selector, keep_s, unused)).to_pylist()
+        snapshot = RemoteSnapshot(self._address, row["id"], row["transaction"], dict(row["versions"]), self.timezone)
+        weakref.finalize(snapshot, self._unused_snapshots.put, row["id"])
+        return snapshot
+
+    def _refuse_change(self, *_arguments: object, **_keywords: object) -> NoReturn:
+        """Raise RejectError, because a remote lake is read-only."""
+        raise RejectError(f"the lake at {self.location} is read-only; to change it, open its directory on the server")
+
+    transaction = transact = commit = check = maintain = _refuse_change
+
+
+class RemoteSnapshot:
+    """A consistent view of a remote lake's tables. Its attributes and methods are those of `Snapshot`."""
+
+    def __init__(
+        self, address: ConsoleAddress, snapshot_id: str, transaction: int, versions: Mapping[str, int], timezone: str
+    ) -> None:
+        self.transaction = transaction
+        self.versions = dict(versions)
+        self.tables = tuple(sorted(versions))
+        self.timezone = timezone
+        self._address = address
+        self._id = snapshot_id
+
+    def table(self, table: str) -> RemoteTable:
+        """Return `table` as of this snapshot. Raise RejectError if it does not exist."""
+        return RemoteTable(self, table, _fetch(self._address, DescribeTable(self._id, table)).schema)
+
+    def scan(
+        self,
+        table: str,
+        columns: Sequence[str] | None = None,
+        device: str | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        *,
+        timezone: str | None = None,
+    ) -> pa.Table:
+        """Read rows of `table` into a `pyarrow.Table`. See `Table.scan()`."""
+        names, timezone = None if columns is None else list(columns), _choose_timezone(timezone, self.timezone)
+        command = Scan(self._id, table, names, device, _format_time(start), _format_time(end), timezone)
+        return _fetch(self._address, command)
+
+    def query(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> Result:
+        """Run one SELECT statement. See `Snapshot.query()`."""
+        timezone = _choose_timezone(timezone, self.timezone)
+        command = _build_query(self._id, sql, parameters, timeout_s, memory_bytes, timezone)
+        return Result(_fetch(self._address, command, memory_bytes, cancel))
+
+    def stream(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        batch_rows: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> AbstractContextManager[RemoteStream]:
+        """Run a query whose result may not fit in memory. See `Snapshot.stream()`."""
+        if batch_rows is not None and batch_rows < 0:
+            raise RejectError(f"batch_rows={batch_rows} is negative; give a number above 0, or none")
+        timezone = _choose_timezone(timezone, self.timezone)
+        command = _build_query(self._id, sql, parameters, timeout_s, memory_bytes, timezone)
+        return send_command(self._address, command, batch_rows, cancel)
+
+    def describe(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> pa.Schema:
+        """Return the schema of a query's result without running it. See `Snapshot.describe()`."""
+        timezone = _choose_timezone(timezone, self.timezone)
+        command = _build_query(self._id, sql, parameters, timeout_s, memory_bytes, timezone, schema_only=True)
+        return _fetch(self._address, command, cancel=cancel).schema
+
+
+class RemoteTable:
+    """One table in a remote snapshot. Its attributes and methods are those of `Table`."""
+
+    def __init__(self, snapshot: RemoteSnapshot, name: str, schema: pa.Schema) -> None:
+        self.name = name
+        self.schema = schema
+        self._snapshot = snapshot
+
+    def scan(
+        self,
+        columns: Sequence[str] | None = None,
+        device: str | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        *,
+        timezone: str | None = None,
+    ) -> Result:
+        """Read rows. See `Table.scan()`."""
+        return Result(self._snapshot.scan(self.name, columns, device, start, end, timezone=timezone))
+
+
+def _fetch(
+    address: ConsoleAddress, command: Command, memory_bytes: int | None = None, cancel: Event | None = None
+) -> pa.Table:
+    with send_command(address, command, cancel=cancel) as result:
+        table = pa.Table.from_batches(result, result.schema)
+    if table.nbytes > (limit := QueryLimits(memory_bytes=memory_bytes).result_bytes):
+        raise LimitError("the answer's size in bytes", table.nbytes, limit, "select fewer columns or rows")
+    return table
+
+
+def _build_query(
+    snapshot_id: str | None,
+    sql: str,
+    parameters: QueryParameters | None,
+    timeout_s: float | None,
+    memory_bytes: int | None,
+    timezone: str,
+    *,
+    schema_only: bool = False,
+) -> Query:
+    QueryLimits(timeout_s, memory_bytes)  # This rejects NaN, which JSON would turn into "no limit".
+    memory_bytes = None if memory_bytes is None else int(memory_bytes)
+    return Query(sql, encode_parameters(parameters), snapshot_id, timeout_s, memory_bytes, timezone, schema_only)
+
+
+def _choose_timezone(timezone: str | None, default: str) -> str:
+    return default if timezone is None else check_timezone(timezone)
+
+
+def _format_time(value: datetime | str | None) -> str | None:
+    return None if value is None else parse_timestamp(value).isoformat()
