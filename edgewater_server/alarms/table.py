@@ -29,6 +29,7 @@ __all__ = [
     "close_alarm",
     "get_change_time",
     "list_alarms",
+    "list_open_alarms_by_device",
     "merged_column",
     "mute_alarm",
 ]
@@ -93,6 +94,17 @@ def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
             row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")
         row["told"] = _describe_deliveries(deliveries[number]) or ", ".join(row["told"].splitlines())
     return [*alarms.values()]
+
+
+def list_open_alarms_by_device(snapshot: Snapshot) -> dict[str, tuple[int, str]]:
+    """Return each device's number of open alarms, acknowledged or not, and the rule of its most urgent one."""
+    if ALARMS not in snapshot.tables:
+        return {}
+    # A table that an earlier release wrote may lack the column.
+    not_closed = "closed_by IS NULL" if "closed_by" in {field.name for field in snapshot.columns(ALARMS)} else "true"
+    sql = f"""SELECT device, count(*) AS alarms, first(rule ORDER BY severity != 'critical', alarm DESC) AS rule
+        FROM {ALARMS} WHERE state = 'raised' AND device != '' AND {not_closed} GROUP BY device"""  # noqa: S608 - constants
+    return {row["device"]: (row["alarms"], row["rule"] or "") for row in snapshot.query(sql).dicts()}
 
 
 def _describe_deliveries(latest: dict[tuple[str, str], dict[str, Any]]) -> str:

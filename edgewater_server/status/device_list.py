@@ -32,12 +32,13 @@ class ListedDevice(TypedDict):
 def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedDevice], datetime | None]:
     """Return the devices, and the time from which their rows were counted (None if all rows were).
 
-    Silent devices come first, then those with a problem, then the most recently seen. Registry values are added to the
-    first `shown` devices, or to all if `shown` is None.
+    Silent devices come first, then those with a problem or an open alarm, then the most recently seen. Registry values
+    are added to the first `shown` devices, or to all if `shown` is None.
 
     Raise StopError if `directory` holds no stack.
     """
     import lake
+    from edgewater_server.alarms.table import list_open_alarms_by_device
     from lake.devices.last_seen import SeenDevice, list_seen_devices
     from lake.devices.registry import ALL_DEVICES, make_metadata_lookup, read_registered_names, read_registry
     from lake.lazy_imports.deferred_pandas import defer_pandas_import
@@ -48,6 +49,7 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedD
     lake_location = get_lake_location(directory, observation)
     stored_devices: dict[str, SeenDevice] = {}
     names: set[str] = set()
+    alarms: dict[str, tuple[int, str]] = {}
     since = None
     snapshot = None
     if "://" in lake_location or (Path(lake_location) / IDENTITY).exists():
@@ -55,6 +57,7 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedD
         snapshot = lake.open(lake_location).snapshot()
         stored_devices, since = list_seen_devices(snapshot)
         names = read_registered_names(snapshot)
+        alarms = list_open_alarms_by_device(snapshot)
     devices: list[ListedDevice] = []
     for name in sorted([*stored_devices, *names.union(live_devices).difference(stored_devices)]):
         if name in ("", ALL_DEVICES):
@@ -68,7 +71,7 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedD
                 "rows": max(0 if live is None else live["rows"], 0 if stored is None else stored.rows),
                 "readings": [] if stored is None else stored.readings,
                 "silent": live is not None and live["silent"],
-                "trouble": "" if live is None else _describe_problem(live),
+                "trouble": _describe_trouble(live, alarms.get(name)),
             }
         )
     devices.sort(key=lambda entry: (not entry["silent"], not entry["trouble"], -(entry["seen_at"] or 0)))
@@ -80,6 +83,14 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedD
             if values := get_registry_values(entry["device"]):
                 entry["register"] = values
     return devices, since
+
+
+def _describe_trouble(live: DeviceStats | None, alarms: tuple[int, str] | None) -> str:
+    parts = ["" if live is None else _describe_problem(live)]
+    if alarms is not None:
+        count, rule = alarms
+        parts.append(f"open alarm: {rule}" + (f" and {count - 1:,} more" if count > 1 else ""))
+    return "; ".join(filter(None, parts))
 
 
 def _describe_problem(device: DeviceStats) -> str:

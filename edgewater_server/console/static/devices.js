@@ -1,15 +1,17 @@
 "use strict";
 // The device list. The server searches and sorts it, and returns 100 devices at a time. The filters are kept in the URL.
 const STATES = [["", "All"], ["trouble", "Needs attention"], ["silent", "Silent"]], STEP = 100, REFRESH_MS = 10e3, VALUES_MS = 30e3;
+const VALUES_FAILED = "The last values could not be loaded.";
 const form = $("#filter"), params = new URLSearchParams(location.search);
 let state = STATES.some(([key]) => key === params.get("state")) ? params.get("state") : "", rows = STEP, listed = [], latestRequest = 0;
 form.q.value = params.get("q") || "";
 
 let values = new Map(), valuesFetchedAt = 0; // The latest values by device and reading, and when they were fetched.
+const displayValue = (value) => (typeof value === "string" ? safeText(value) : formatValue(value));
 /** Format a device's first three readings, with their latest values if those are known. */
 function latest(entry) {
-  const readingValues = values.get(entry.device), names = entry.readings.slice(0, 3), more = entry.readings.length - names.length;
-  return [names.map((name, i) => [i ? ", " : "", h("span.soft", {}, safeText(name)), readingValues?.has(name) ? [" " + formatValue(readingValues.get(name)), entry.register?.[name + ".unit"] && [" ", safeText(entry.register[name + ".unit"])]] : ""]), more ? h("span.soft", {}, ` and ${more} more`) : ""];
+  const readingValues = values.get(entry.device), all = [...new Set(entry.readings)], names = all.slice(0, 3), more = all.length - names.length;
+  return [names.map((name, i) => [i ? ", " : "", h("span.soft", {}, safeText(name)), readingValues?.has(name) ? [" ", displayValue(readingValues.get(name)), entry.register?.[name + ".unit"] && [" ", safeText(entry.register[name + ".unit"])]] : ""]), more ? h("span.soft", {}, ` and ${more} more`) : ""];
 }
 const COLUMNS = [
   { head: "Device", slot: "a", cell: (entry) => [deviceLink(entry.device, entry.register?.name), entry.register?.site && h("span.soft", {}, " ", safeText(entry.register.site))] },
@@ -22,7 +24,11 @@ const COLUMNS = [
 async function draw(stay = false) {
   const thisRequest = ++latestRequest, q = form.q.value.trim();
   let response;
-  try { response = await data("devices", { q, state, rows }); } catch (error) { if (thisRequest === latestRequest && !stay) fill("#list", errorNotice(error)); return; }
+  try { response = await data("devices", { q, state, rows }); } catch (error) {
+    if (stay && listed.length) throw error;
+    if (thisRequest === latestRequest) { listed = []; fill("#list", errorNotice(error, draw)); }
+    return;
+  }
   if (thisRequest !== latestRequest) return;
   const address = new URLSearchParams(Object.entries({ q, state }).filter(([, value]) => value));
   history.replaceState(null, "", location.pathname + (String(address) ? "?" + address : ""));
@@ -41,10 +47,11 @@ async function draw(stay = false) {
   if (!stay || Date.now() - valuesFetchedAt > VALUES_MS) data("values", { q, state, rows }).then((newer) => {
     if (thisRequest !== latestRequest) return;
     valuesFetchedAt = Date.now();
+    reportFailure(VALUES_FAILED, null);
     values = new Map(Object.entries(newer).map(([device, response]) => [device, new Map(Object.entries(response))]));
     const by = new Map(listed.map((entry) => [entry.device, entry]));
     for (const el of document.querySelectorAll("[data-of]")) fill(el, latest(by.get(el.dataset.of)));
-  }, () => {}); // The list is still useful without the values.
+  }, (error) => reportFailure(VALUES_FAILED, error)); // The list is still useful without the values.
   fill("#note", [!q && state && states[state] > response.count ? `${num(states[state])} need attention; only the first ${num(response.count)} are listed. ` : "", response.count > listed.length ? `${num(listed.length)} of ${num(response.count)} devices. ` : "", response.since ? `Rows are counted since ${day.format(response.since * 1000)}; there are older ones.` : ""].join(""));
 }
 $("#more button").addEventListener("click", () => { rows += STEP; draw(); });

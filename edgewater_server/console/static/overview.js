@@ -17,9 +17,21 @@ function hop(name, what, amount, unit, past, text, level) {
 const perSecond = (rate) => num(rate, rate && rate < 10 ? 1 : 0);
 const fillIfChanged = (where, key, ...children) => { if (where.dataset.key !== key) { where.dataset.key = key; fill(where, ...children); } }; // Unchanged content is not redrawn, so it keeps the focus.
 
-live((now) => {
+// The status counts the devices that are silent or have a problem. Only the device list also knows those with an open alarm.
+const ALARMS_REFRESH_MS = 10e3;
+let listedInTrouble = null;
+repeatWhileLive(() => (listedInTrouble == null ? 0 : ALARMS_REFRESH_MS), async () => {
+  if (!overview.alarms_open) { listedInTrouble = null; return; }
+  listedInTrouble ??= 0;
+  listedInTrouble = (await data("devices", { rows: 0 })).states.trouble;
+  draw(overview);
+});
+whileLoading(new Promise((done) => { live(done); stream?.addEventListener("error", done); }));
+live(draw);
+
+function draw(now) {
   const { devices, needs = [], warnings = [], lake, log } = now, steps = $("#start"), partly = (now.parts || []).some((part) => part.state === "running");
-  const runs = now.state === "running" || (!now.state && partly), unhealthy = runs ? devices.silent + devices.with_problem : 0;
+  const runs = now.state === "running" || (!now.state && partly), unhealthy = runs ? Math.min(devices.known, Math.max(devices.silent + devices.with_problem, listedInTrouble || 0)) : 0;
   if (now.nothing) {
     fill("#well", "Nothing is running here"); fill("#sum", now.nothing);
     for (const id of ["#start", "#looks", "#warned", "#flow", "#told", "#all"]) $(id).hidden = true;
@@ -63,4 +75,4 @@ live((now) => {
     { head: "Since", num: true, slot: "b", cell: (part) => (part.since ? when(part.since * 1000) : "") },
     { head: "Memory", num: true, slot: "d", cell: (part) => (part.memory_bytes ? num(part.memory_bytes / 1e6) + " MB" : "") }], now.parts));
   fillIfChanged($("#places"), JSON.stringify(now.places), now.places.map((item) => [h("dt", {}, item.name), h("dd", {}, h("code", {}, safeText(item.place)))]));
-});
+}

@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 from deltalake import DeltaTable
 
 from edgewater_server.console.device_history import query_last_values, query_series
-from edgewater_server.console.latest_values import query_latest_values
+from edgewater_server.console.latest_values import TEXT_CHARACTERS_MAX, query_latest_values
 from lake import Snapshot
 from lake.devices.last_seen import list_seen_devices
 from lake.query.engine import run_query
@@ -148,11 +148,18 @@ def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[s
 
     def read() -> list[Row]:
         return [
-            (name, *item) for name, values in query_latest_values(snapshot, devices).items() for item in values.items()
+            (device, name, *((None, value) if isinstance(value, str) else (value, None)))
+            for device, values in query_latest_values(snapshot, devices).items()
+            for name, value in values.items()
         ]
 
-    rows = "readings WHERE value IS NOT NULL AND unset_clock IS NULL AND ts IS NOT NULL"
-    sql = f"SELECT device, name, first(value {_LATEST_FIRST}) AS v FROM {rows} GROUP BY ALL HAVING isfinite(v)"
+    latest = f"""SELECT device, name, max(ts) AS ts, first(value {_LATEST_FIRST}) AS v FROM {{}}
+        WHERE value IS NOT NULL AND unset_clock IS NULL AND ts IS NOT NULL GROUP BY ALL"""
+    sql = f"""SELECT device, name, CASE WHEN is_number THEN n END, CASE WHEN NOT is_number THEN t END FROM (
+        SELECT device, name, n.v AS n, coalesce(n.ts >= t.ts, t.ts IS NULL) AS is_number,
+            if(length(t.v) > {TEXT_CHARACTERS_MAX}, left(t.v, {TEXT_CHARACTERS_MAX}) || '…', t.v) AS t
+        FROM ({latest.format("readings")}) n FULL JOIN ({latest.format("readings_text")}) t USING (device, name)
+    ) WHERE NOT is_number OR isfinite(n)"""
     yield from _compare("latest_values", read(), reference, sql)
     # Of a large lake only the newest files are read. Values may then be missing, but none may be outdated.
     with mock.patch("edgewater_server.console.latest_values.ROWS_READ_MAX", 1):

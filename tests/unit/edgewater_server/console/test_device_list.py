@@ -1,0 +1,74 @@
+"""Open alarms and text readings in the console's device list."""
+
+from datetime import UTC, datetime, timedelta
+
+import pyarrow as pa
+import pytest
+from starlette.testclient import TestClient
+
+import lake
+from edgewater.system.status_file import StatusFile
+from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.latest_values import TEXT_CHARACTERS_MAX
+from edgewater_server.console.status_poller import StatusPoller
+from lake.commits import open_commits
+from lake.tables.aggregate import partials_from
+from lake.tables.schema import READINGS, READINGS_TEXT
+
+START = datetime(2026, 1, 1, tzinfo=UTC)
+NUMBERS = [(device, "level", 1, 4.5) for device in ("hot", "seen", "ended", "closed", "silent", "door")]
+TEXTS = [
+    ("door", "state", 0, "shut"), ("door", "state", 1, "open"), ("door", "note", 1, "x" * 500),
+    ("hot", "level", 2, "sensor fault"), ("seen", "level", 0, "starting"), ("ended", "level", 1, "same time"),
+]  # fmt: skip
+ALARM_ROWS = [
+    {"device": "hot", "rule": "too hot", "severity": "critical"},
+    {"device": "hot", "rule": "warm"},
+    {"device": "seen", "rule": "warm", "confirmed_by": "anna"},
+    {"device": "ended", "rule": "warm", "state": "ended"},
+    {"device": "closed", "rule": "warm", "closed_by": "anna"},
+    {"device": "silent", "rule": "no data"},
+    {"site": "north", "rule": "site is down"},
+]
+
+
+def make_table(schema, rows):
+    records = [
+        {"device": device, "name": name, "ts": START + timedelta(seconds=at_s), "value": value, "seq": seq}
+        for seq, (device, name, at_s, value) in enumerate(rows)
+    ]
+    return pa.Table.from_pylist([{**record, "epoch": 1, "row": 0} for record in records], schema=schema)
+
+
+@pytest.fixture(scope="module")
+def page(tmp_path_factory):
+    directory, numbers = tmp_path_factory.mktemp("stack"), make_table(READINGS, NUMBERS)
+    with lake.open(directory / "lake", create=True) as here:
+        texts = make_table(READINGS_TEXT, TEXTS)
+        here.commit({"readings": numbers, "readings_1m": partials_from(numbers), "readings_text": texts})
+    common = {"changed_at": START, "state": "raised", "severity": "warning"}
+    alarms = [{"alarm": number, **common, **row} for number, row in enumerate(ALARM_ROWS)]
+    with open_commits(directory / "lake") as commits:
+        commits.write({ALARMS: pa.Table.from_pylist(alarms, SCHEMA)})
+    silent = {"device": "silent", "seen_at": START.timestamp(), "rows": 1, "silent": True}
+    StatusFile(directory / "run", "bridge-devices").write(known=1, silent=1, devices=[silent])
+    StatusFile(directory / "run", "bridge").write(ready=True, state="running")
+    with TestClient(ConsoleApp(StatusPoller(directory)).app, base_url="http://127.0.0.1") as client:
+        yield client
+
+
+def test_device_needs_attention_while_it_has_an_open_alarm_even_if_acknowledged(page):
+    listed = page.get("/api/devices").json()
+    assert listed["states"] == {"": 6, "trouble": 3, "silent": 1}
+    assert [(device["device"], device["trouble"]) for device in listed["devices"][:3]] == [
+        ("silent", "silent; open alarm: no data"),
+        ("hot", "open alarm: too hot and 1 more"),
+        ("seen", "open alarm: warm"),
+    ]
+
+
+def test_values_have_the_newer_of_a_number_and_a_text_and_cut_long_texts(page):
+    values = page.get("/api/values").json()
+    assert values["door"] == {"level": 4.5, "note": "x" * TEXT_CHARACTERS_MAX + "…", "state": "open"}
+    assert [values[device]["level"] for device in ("hot", "seen", "ended")] == ["sensor fault", 4.5, 4.5]
