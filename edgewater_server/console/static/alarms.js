@@ -19,7 +19,7 @@ function alarmLink(alarm) {
 }
 async function draw() {
   let response, role;
-  try { [response, { role }] = await Promise.all([data("alarms"), me]); } catch (error) { fill("#list", errorNotice(error)); return; }
+  try { [response, { role }] = await Promise.all([data("alarms"), me]); } catch (error) { fill("#list", errorNotice(error, draw)); return; }
   const alarmsIn = (key) => response.alarms.filter(TABS[key][1]), open = alarmsIn("open").length;
   fill("#title", !response.judged ? "The alarms service is not running" : open ? count(open, "open alarm") : alarmsIn("confirmed").length ? "All alarms are acknowledged" : "No alarm is open");
   $("#failing").hidden = !response.judged || !response.failing_receivers.length;

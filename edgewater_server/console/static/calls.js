@@ -6,7 +6,7 @@ const OUTCOMES = { done: "done", refused: "refused, not run", "too-late": "too l
 const route = (call) => call.route.map(([device, outcome], at) => [at > 0 && ", then ", h("a", { href: deviceUrl(device) }, safeText(device)), call.route.length > 1 && ` (${outcome})`]).flat();
 async function draw() {
   let gateway;
-  try { gateway = await data("calls"); } catch (error) { fill("#list", errorNotice(error)); return; }
+  try { gateway = await data("calls"); } catch (error) { fill("#list", errorNotice(error, draw)); return; }
   const { url, outcomes = {}, last_calls: calls = [], served = [] } = gateway;
   const all = Object.values(outcomes).reduce((sum, item) => sum + item, 0), others = all - (outcomes.done || 0);
   fill("#title", !url ? "The gateway is not running" : !all ? "No function has been called yet" : count(all, "call") + (others ? `, ${num(others)} without a result` : ""));

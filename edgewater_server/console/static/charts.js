@@ -41,7 +41,7 @@ async function draw() {
   try {
     const devices = [...new Set(lines.map((line) => line.device))];
     responses = new Map(await Promise.all(devices.map(async (device) => [device, await data("series", [["device", device], ["from", from / 1000], ["to", to / 1000], ["points", points], ...lines.filter((line) => line.device === device).map((line) => ["name", line.name])])])));
-  } catch (error) { if (thisRequest === latestRequest) { drawnKey = ""; fill("#plots", errorNotice(error)); } return; }
+  } catch (error) { if (thisRequest === latestRequest) { drawnKey = ""; fill("#plots", errorNotice(error, draw)); } return; }
   if (thisRequest !== latestRequest) return;
 
   const step = Math.max(1, ...[...responses.values()].map((item) => item.step)), empty = { at: [], count: [], sum: [], min: [], max: [] };
@@ -80,13 +80,15 @@ function cursor(i) {
 $("#out").addEventListener("click", () => { [fixedRange, windowMs] = previousRanges.pop(); draw(); });
 document.addEventListener("keydown", (event) => { if (event.key === "Escape" && previousRanges.length && !document.querySelector("dialog[open]")) $("#out").click(); });
 $("#link").addEventListener("click", () => { navigator.clipboard?.writeText(location.href); showToast("Link copied"); });
+const reportSuggestions = (error) => reportFailure("The list of readings could not be loaded.", error);
 async function suggestReadings(text) {
   const { devices } = await data("devices", { q: text.replace(":", " "), rows: 12 });
+  reportSuggestions(null);
   for (const item of devices) for (const name of item.readings) suggestions.set(`${item.device}: ${name}`, { device: item.device, name });
   fill("#offered", devices.flatMap((item) => item.readings.map((name) => h("option", { value: `${item.device}: ${name}` }))));
   return devices;
 }
-$("#add").r.addEventListener("input", (event) => { if (!suggestions.has(event.target.value)) suggestReadings(event.target.value).catch(() => {}); });
+$("#add").r.addEventListener("input", (event) => { if (!suggestions.has(event.target.value)) suggestReadings(event.target.value).catch(reportSuggestions); });
 $("#add").addEventListener("submit", (event) => {
   event.preventDefault();
   const line = suggestions.get(event.target.r.value.trim());
@@ -101,4 +103,4 @@ suggestReadings("").then((devices) => {
   $("#add").hidden = none;
   const item = devices.find((candidate) => candidate.readings.length && !candidate.silent) || devices.find((candidate) => candidate.readings.length);
   if (!params.has("d") && item) lines = item.readings.slice(0, 2).map((name) => ({ device: item.device, name }));
-}, () => {}).then(draw).then(() => repeatWhileLive(() => Math.max(REFRESH_MS, windowMs / 1000), () => (fixedRange ? null : draw())));
+}, reportSuggestions).then(draw).then(() => repeatWhileLive(() => Math.max(REFRESH_MS, windowMs / 1000), () => (fixedRange ? null : draw())));

@@ -157,7 +157,7 @@ const errorNotice = (error, retry) => h("div.notice.bad", { role: "alert" }, h("
 
 // Each page has one event stream. A hidden tab closes it, because browsers allow only six connections per server.
 const listeners = [];
-let overview = null, stream = null, lastEventAt = Date.now();
+let overview = null, stream = null, streamFailed = false, lastEventAt = Date.now();
 /** Call `draw` with the stack's overview, now and every two seconds. */
 function live(draw) { listeners.push(draw); if (overview) draw(overview); }
 /** Repeat `work` while the page is live, waiting `pause()` milliseconds after each run. If it throws, the page says that it is out of date. */
@@ -175,6 +175,7 @@ function listen() {
   stream = document.hidden ? null : new EventSource("api/live");
   if (!stream) return;
   lastEventAt = Date.now();
+  stream.onerror = () => { streamFailed = true; showConnectionState(); };
   stream.onmessage = (event) => {
     overview = JSON.parse(event.data);
     lastEventAt = Date.now(); skew = overview.at * 1000 - lastEventAt;
@@ -184,19 +185,22 @@ function listen() {
 }
 /** Show a warning while the event stream is down, so that stale data does not look healthy. */
 function showConnectionState() {
-  const offline = !document.hidden && Date.now() - lastEventAt > 10e3, notice = $("#away");
+  const offline = !document.hidden && (Date.now() - lastEventAt > 10e3 || (streamFailed && !overview)), notice = $("#away");
   if (offline && !notice) $("#main").prepend(h("div.notice.warn", { id: "away", role: "alert" }, h("p", {}, overview ? `No connection since ${clock.format(lastEventAt)}. This page shows the data from that time, and reconnects automatically.`
     : "The console has not sent its status, so this page is not live. It keeps trying.")));
   if (!offline) notice?.remove();
   const heading = $("#well"); // Only the overview page has this heading.
   if (offline && heading) { delete heading.dataset.key; fill(heading, "Status unknown"); }
   for (const el of document.querySelectorAll(".live")) el.textContent = offline ? `Not live since ${clock.format(lastEventAt)}` : overview ? `Live, ${clock.format(now())} ${zone}` : "";
-  if (offline && (!stream || stream.readyState === EventSource.CLOSED)) { const since = lastEventAt; listen(); lastEventAt = since; }
+}
+function checkConnection() {
+  showConnectionState();
+  if ($("#away") && (!stream || stream.readyState === EventSource.CLOSED)) { const since = lastEventAt; listen(); lastEventAt = since; }
 }
 document.addEventListener("visibilitychange", listen);
 addEventListener("pagehide", () => stream?.close());
 addEventListener("pageshow", (event) => { if (event.persisted) listen(); });
-setInterval(showConnectionState, 2000);
+setInterval(checkConnection, 2000);
 
 // --- navigation ------------------------------------------------------------------------------------
 const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["charts", "Charts"], ["ask", "SQL"], ["deployments", "Deployments"], ["jobs", "Jobs"], ["calls", "Calls"], ["import", "Import"]];

@@ -29,7 +29,7 @@ async function draw() {
   fill("#range", SPANS.map(([name, ms]) => h("button", { type: "button", "aria-pressed": String(!zoom && ms === windowMs), onclick: () => { windowMs = ms; zoom = null; draw(); } }, name)));
   const text = to - from > 2 * 86400e3 ? day : dayAndTime;
   let response;
-  try { response = await data("series", { device: id, from: from / 1000, to: to / 1000, points: Math.max(100, Math.min(800, $("#readings").clientWidth)) }); } catch (error) { if (thisRequest === latestRequest) fill("#readings", errorNotice(error)); return; }
+  try { response = await data("series", { device: id, from: from / 1000, to: to / 1000, points: Math.max(100, Math.min(800, $("#readings").clientWidth)) }); } catch (error) { if (thisRequest === latestRequest) { charts = new Map(); fill("#readings", errorNotice(error, draw)); } return; }
   if (thisRequest !== latestRequest) return;
   fill("#span", `${text.format(from)} to ${!zoom && now() - to < 60e3 ? "now" : text.format(to)}, ${zone}`);
   const series = new Map(response.readings.map((item) => [item.name, item])), empty = { at: [], count: [], sum: [], min: [], max: [] };
@@ -92,8 +92,9 @@ async function refresh() {
   drawFacts(); values();
   drawDeployments(); // Not awaited: the rest of the page does not depend on the controller.
 }
-refresh().then(drawDetails).then(() => draw().then(() => repeatWhileLive(() => REFRESH_MS, () => refresh().then(() => (!zoom && Date.now() - drawnAt > windowMs / 1000 ? draw() : null), () => {}))), (error) => {
-  fill("#main", h("div.top", {}, h("h1", {}, error.status === 404 ? "No such device" : safeText(id)), h("p", {}, safeText(error.message))), $("#deployed"), h("p", {}, h("a.button", { href: "devices.html" }, "Show all devices")));
+refresh().then(drawDetails).then(() => draw().then(() => repeatWhileLive(() => REFRESH_MS, () => refresh().then(() => (!zoom && Date.now() - drawnAt > windowMs / 1000 ? draw() : null)))), (error) => {
+  if (error.status !== 404) return fill("#main", h("div.top", {}, heading()), errorNotice(error, () => location.reload()));
+  fill("#main", h("div.top", {}, h("h1", {}, "No such device"), h("p", {}, safeText(error.message))), $("#deployed"), h("p", {}, h("a.button", { href: "devices.html" }, "Show all devices")));
   // A device whose first deployment failed may never have sent data.
   drawDeployments().then((status) => { if (status?.accepts || status?.deployments.length) fill("h1", safeText(id)); else $("#deployed").hidden = true; });
 });

@@ -106,7 +106,7 @@ async function showImported() {
   const next = h("p.bar", { role: "status" }, "The rows will be in the tables in a few seconds.");
   fill("#found", head("All rows are stored in the log"), h("pre", {}, safeLines(file.said)), next);
   while (thisRequest === latestRequest && Date.now() < until) {
-    const isListed = await data("devices", { q: device, rows: 1000 }).then(({ devices }) => devices.some((item) => item.device === device), () => false);
+    const isListed = await data("devices", { q: device, rows: 1000 }).then(({ devices }) => devices.some((item) => item.device === device), (error) => { fill(next, "The device list could not be loaded. ", safeText(error.message)); return false; });
     if (isListed) return fill(next, h("a.button", { href: deviceUrl(device) }, h("span", {}, "Show ", safeText(device))), h("a.button", { href: "devices.html" }, "Show all devices"));
     await new Promise((done) => setTimeout(done, 1000));
   }

@@ -18,7 +18,7 @@ function deadLetterGroup(summary) {
 async function show(group, inside) {
   if (inside.dataset.shown) return;
   inside.dataset.shown = "yes";
-  const id = group.newest, text = await data("letter", { id }).then((response) => h("pre", {}, safeLines(response.text)), errorNotice);
+  const id = group.newest, text = await data("letter", { id }).then((response) => h("pre", {}, safeLines(response.text)), (error) => { delete inside.dataset.shown; return errorNotice(error, () => show(group, inside)); });
   fill(inside, h("p.soft", {}, "The newest one, as it was received:"), text, h("p.soft", {}, "Fix the cause, then replay it. This command shows what would be written:"), command(`edgewater dead-letters replay ${shell(id)}${dirOption()} --dry-run`));
 }
 const KINDS = { view: "view", batch: "step", keyed: "key= step", stored: "stored", final: "final" };
@@ -42,7 +42,7 @@ function drawTables(tables) {
 }
 async function draw() {
   let response;
-  try { response = await data("jobs"); } catch (error) { fill("#jobs", errorNotice(error)); return; }
+  try { response = await data("jobs"); } catch (error) { fill("#jobs", errorNotice(error, draw)); return; }
   const { jobs, tables, letters } = response, failing = jobs.filter((job) => job.failing.length);
   const troubled = new Set([...failing, ...tables.filter((item) => item.problem)].map((item) => item.job));
   fill("#title", troubled.size ? count(troubled.size, "job is failing", "jobs are failing") : "Jobs");
