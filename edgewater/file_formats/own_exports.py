@@ -1,7 +1,7 @@
 """Recognize what `edgewater query` and the console write for `readings`, `readings_text` and `wide`, and plan it.
 
 Nothing in such a file needs guessing: -999 is a reading, and so are the texts "n/a", "on" and "01061". Texts are told
-from numbers by their quotes, or by their type in Parquet.
+from numbers by their quotes, or by their type in Parquet and Excel.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 import csv
 import json
 import re
+import zipfile
+import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
@@ -16,20 +18,25 @@ from typing import Any
 
 import msgspec
 
+from edgewater.system.time_zones import WORKBOOK_ZONE_PROPERTY
+
 from .column_profile import FileProfile
 from .compression import FileType, open_text, report_damage
 from .formula_escapes import are_escaped, unescape_formula
 from .parquet_rows import parquet_types
 from .plan import ColumnPlan, FileOptions, Plan, TableFormat, TimePlan
+from .spreadsheet_rows import excel_sheets
 
-__all__ = ["detect_parquet_export", "detect_text_export", "plan_export"]
+__all__ = ["detect_excel_export", "detect_parquet_export", "detect_text_export", "plan_export", "read_workbook_zone"]
 
 _LONG_COLUMNS = frozenset({"ts", "name", "value", "device"})
 _ORIGIN_COLUMNS = frozenset(
     {"epoch", "seq", "row", "function", "function_version", "received_at", "trace", "unset_clock"}
 )
 """The columns of `readings` that say how a row arrived. An import gives them new values."""
-_TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}Z")
+_TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}(Z|[+-]\d\d:\d\d)")
+_WORKBOOK_ZONE = re.compile(rf'name="{WORKBOOK_ZONE_PROPERTY}"[^>]*>\s*<vt:lpwstr>([\w/+-]{{1,64}})<'.encode())
+_PROPERTIES_BYTES_MAX = 1 << 16
 _NOT_FINITE = ("NaN", "Infinity", "-Infinity")
 _FORMAT_OPTIONS = ("header_line", "columns", "missing", "total_row", "time_unit", "start", "interval")
 
@@ -54,13 +61,37 @@ def _is_export(names: Sequence[str], options: FileOptions) -> bool:
 def detect_parquet_export(path: Path, table: TableFormat, options: FileOptions) -> TableFormat:
     """Return the table, marked as an export if it is one."""
     types = parquet_types(path)
-    if types.get("ts") != "timestamp[us, tz=UTC]" or not _is_export(list(types), options):
+    if not types.get("ts", "").startswith("timestamp[us, tz=") or not _is_export(list(types), options):
         return table
     values = {name: kind for name, kind in types.items() if name in _value_names(list(types))}
     if not set(values.values()) <= {"double", "string", "large_string"}:
         return table
     texts = tuple(index for index, name in enumerate(types) if "string" in values.get(name, ""))
     return msgspec.structs.replace(table, export=True, text_columns=texts)
+
+
+def read_workbook_zone(path: Path) -> str:
+    """Return the zone that Edgewater recorded in a workbook for its times, or "" for any other file."""
+    try:
+        with zipfile.ZipFile(path) as archive, archive.open("docProps/custom.xml") as properties:
+            match = _WORKBOOK_ZONE.search(properties.read(_PROPERTIES_BYTES_MAX))
+    except (OSError, EOFError, KeyError, ValueError, RuntimeError, zipfile.BadZipFile, zlib.error):
+        return ""  # The reader of the rows reports a missing or damaged file.
+    return match[1].decode() if match else ""
+
+
+def detect_excel_export(path: Path, options: FileOptions) -> TableFormat | None:
+    """Return the format of a workbook if it is an export with no other sheet, or else None."""
+    sheets = excel_sheets(path, typed=True) if read_workbook_zone(path) else {}
+    if len(sheets) != 1 or options.sheet not in {"", *sheets}:
+        return None
+    [(name, read_rows)] = sheets.items()
+    rows = read_rows()
+    header = tuple(map(str, next(rows, [])))
+    if not _is_export(header, options):
+        return None
+    texts = _find_text_columns(header, ([None if cell in _NOT_FINITE else cell for cell in row] for row in rows))
+    return TableFormat(format="excel", member=name, header=header, first_line=2, export=True, text_columns=texts)
 
 
 def detect_text_export(
@@ -154,9 +185,12 @@ def plan_export(profile: FileProfile, options: FileOptions, notes: list[str]) ->
         if name in names
         for is_text in [at in table.text_columns]
     )
+    time = TimePlan(indexes=(index["ts"],))
+    if table.format == "excel":  # The other formats have an offset in each time.
+        time = msgspec.structs.replace(time, zone=options.timezone or "UTC", folds_by_name=is_long)
     return Plan(
         table=table,
-        time=TimePlan(indexes=(index["ts"],)),
+        time=time,
         device_index=index["device"] if has_devices else None,
         name_index=index["name"] if is_long else None,
         columns=columns,

@@ -34,6 +34,7 @@ from .column_profile import FileProfile, profile_file
 from .column_roles import assign_column_roles
 from .columns import AmbiguousFileError
 from .day_columns import detect_day_columns
+from .own_exports import read_workbook_zone
 from .plan import FileOptions, FilePosition, Plan, TableFormat
 from .reader import series_keys
 from .table_detection import check_single_table, detect_table
@@ -58,6 +59,9 @@ def plan_file(path: Path, options: FileOptions | None = None, *, numbers_only: b
     path = Path(path)
     plan_with = functools.partial(_plan, path, numbers_only=numbers_only)
     notes: list[str] = []
+    if not options.timezone and (zone := read_workbook_zone(path)):
+        options = apply_answer(options, "timezone", zone)
+        notes.append(f"the workbook says that its times are in {zone} (--timezone)")
     while True:
         try:
             plan = plan_with(options)

@@ -20,8 +20,8 @@ WORKBOOK_BYTES_MAX = 512 * limits.MIB
 """For comparison, ten columns of a million rows, the most rows that a sheet can have, take 310 MiB."""
 
 
-def excel_sheets(path: Path) -> dict[str, Callable[[], Iterator[list[str]]]]:
-    """Return, for each sheet's name, a function that yields its rows.
+def excel_sheets(path: Path, *, typed: bool = False) -> dict[str, Callable[[], Iterator[list[Any]]]]:
+    """Return, for each sheet's name, a function that yields its rows. The cells are strings, unless `typed` is set.
 
     A sheet is held in memory while it is read, so the workbook's size is limited to WORKBOOK_BYTES_MAX.
     """
@@ -32,14 +32,14 @@ def excel_sheets(path: Path) -> dict[str, Callable[[], Iterator[list[str]]]]:
     except (library.CalamineError, OSError) as error:
         raise StopError(f"{path} cannot be read as a spreadsheet: {error}") from None
 
-    def rows(name: str) -> Iterator[list[str]]:
+    def rows(name: str) -> Iterator[list[Any]]:
         try:
             sheet = book.get_sheet_by_name(name)
         except library.CalamineError as error:
             raise StopError(f"sheet {name!r} of {path} cannot be read: {error}") from None
         yield from ([] for _ in range(sheet.start[0] if sheet.start else 0))
         for row in sheet.iter_rows():
-            yield [_cell_text(cell) for cell in row]
+            yield row if typed else [_cell_text(cell) for cell in row]
 
     return {name: functools.partial(rows, name) for name in book.sheet_names}
 

@@ -23,7 +23,7 @@ from .compression import FileType, detect_file_type, open_text, report_damage
 from .csv_dialect import HEAD_ROWS, TableLayout, detect_dialect, detect_layout
 from .csv_rows import Dialect, strip_byte_order_marks, text_chunks
 from .encodings import detect_encoding
-from .own_exports import detect_parquet_export, detect_text_export
+from .own_exports import detect_excel_export, detect_parquet_export, detect_text_export
 from .parquet_rows import parquet_chunks
 from .plan import FileOptions, TableFormat
 from .spreadsheet_rows import excel_sheets
@@ -56,6 +56,8 @@ def detect_table(path: Path, options: FileOptions) -> tuple[TableFormat, list[st
         header = tuple(cells[0] for cells in next(iter(parquet_chunks(path)))[1])
         return detect_parquet_export(path, TableFormat(format="parquet", header=header), options), notes
     if content.kind == "excel":
+        if (export := detect_excel_export(path, options)) is not None:
+            return export, notes
         table = _choose_sheet(path, options, notes)
     else:
         table = _detect_text_table(path, content, _choose_encoding(path, content, options, notes), options)

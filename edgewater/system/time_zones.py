@@ -7,7 +7,10 @@ from functools import cache
 
 from edgewater.errors import RejectError, quote_value
 
-__all__ = ["check_timezone"]
+__all__ = ["WORKBOOK_ZONE_PROPERTY", "check_timezone"]
+
+WORKBOOK_ZONE_PROPERTY = "Edgewater time zone"
+"""The document property in which an exported workbook names the zone of its times, because Excel's have none."""
 
 
 def check_timezone(name: str) -> str:

@@ -28,6 +28,7 @@ from edgewater.text.tables import escape_text
 __all__ = [
     "FORMULA_CHARACTERS",
     "ROWS_PER_CHUNK",
+    "convert_for_csv",
     "format_cells",
     "is_number",
     "write_csv",
@@ -63,13 +64,18 @@ def write_csv(
 
     header = True
     for batch in _split_into_chunks(schema, batches, at_least_one=True):
-        table = _stringify_columns(batch, for_csv=True)
+        table = convert_for_csv(batch)
         if spreadsheet:
             table = _escape_formulas(table)
         buffer = io.BytesIO()
         pa_csv.write_csv(table, buffer, pa_csv.WriteOptions(include_header=header))
         output.write(buffer.getvalue().decode())
         header = False
+
+
+def convert_for_csv(table: pa.Table) -> pa.Table:
+    """Return `table` with its times, bytes and nested values as the text that CSV has for them."""
+    return _stringify_columns(table, for_csv=True)
 
 
 def write_json(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO) -> None:

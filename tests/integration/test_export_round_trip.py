@@ -9,6 +9,7 @@ import pytest
 
 import lake
 from edgewater.file_formats import FileOptions, Plan, plan_file, plan_to_arguments, read_batches
+from edgewater_server.console.excel_download import query_to_excel
 from edgewater_server.console.query_api import query_to_csv, stream_query
 from lake.query.output_formats import write_csv, write_json, write_parquet
 from lake.tables.schema import READINGS, READINGS_TEXT
@@ -58,6 +59,10 @@ def export(snapshot, sql, kind, path):
         with query_to_csv(snapshot, sql) as download:
             path.write_bytes(download.read().encode())
         return
+    if kind == "excel":
+        with query_to_excel(snapshot, sql) as download:
+            path.write_bytes(download.read())
+        return
     with stream_query(snapshot, sql) as result:
         if kind == "parquet":
             with path.open("wb") as output:
@@ -90,6 +95,34 @@ def without_nan(rows):
 def test_export_imports_as_the_same_readings(snapshot, tmp_path, table, kind):
     export(snapshot, f"FROM {table}", kind, tmp_path / "export")
     assert imported(tmp_path / "export")[1] == without_nan(ROWS[table])
+
+
+@pytest.mark.parametrize("kind", ["console", "json", "parquet"])
+def test_export_in_a_time_zone_imports_as_the_same_readings(snapshot, tmp_path, kind):
+    export(snapshot.with_timezone("America/St_Johns"), "FROM wide", kind, tmp_path / "export")
+    assert imported(tmp_path / "export")[1] == without_nan(ROWS["wide"])
+
+
+@pytest.mark.parametrize(
+    ("table", "zone"), [("readings", "UTC"), ("readings_text", "Asia/Kolkata"), ("wide", "Asia/Kolkata")]
+)
+def test_workbook_imports_as_the_same_readings_within_the_precision_of_excel(snapshot, tmp_path, table, zone):
+    sql = f"SELECT * REPLACE (date_trunc('millisecond', ts) AS ts) FROM {table}"
+    export(snapshot.with_timezone(zone), sql, "excel", tmp_path / "export.xlsx")
+    assert imported(tmp_path / "export.xlsx")[1] == [
+        (device, us // 1000 * 1000, name, value if isinstance(value, str) else float(f"{value:.16g}"))
+        for device, us, name, value in without_nan(ROWS[table])
+    ]
+
+
+@pytest.mark.parametrize("order", ["ASC", "DESC"])
+@pytest.mark.parametrize("columns", ["ts, device, 'a' AS name, i::DOUBLE AS value", "ts, i AS a"])
+def test_sorted_workbook_in_local_time_imports_midnight_and_the_repeated_hour(snapshot, tmp_path, columns, order):
+    start_s = int(datetime(2025, 10, 25, 21, tzinfo=UTC).timestamp())
+    rows = f"SELECT to_timestamp({start_s} + 900 * i) AS ts, 'pump' AS device, i FROM range(30) t(i)"
+    sql = f"SELECT {columns} FROM ({rows}) ORDER BY ts {order}"
+    export(snapshot.with_timezone("Europe/Berlin"), sql, "excel", tmp_path / "export.xlsx")
+    assert imported(tmp_path / "export.xlsx")[1] == [(None, (start_s + 900 * i) * 10**6, "a", i) for i in range(30)]
 
 
 def test_export_of_one_device_keeps_its_name_with_the_options_of_its_preview(snapshot, tmp_path):
