@@ -1,6 +1,7 @@
-"""The result of a query, and its conversions to Arrow, pandas, Polars, CSV, JSON and a table for the terminal.
+"""The result of a query, and its conversions to Arrow, pandas, Polars, CSV, JSON and a table to look at.
 
-Only `render()` omits rows or truncates cells. The text formats also handle timestamps outside the years 1 to 9999.
+Only `render()` and the table for Jupyter omit rows or truncate cells. The text formats also handle timestamps outside
+the years 1 to 9999.
 """
 
 from __future__ import annotations
@@ -48,6 +49,12 @@ class Result:
 
     def __str__(self) -> str:
         return self.render(_ROWS_PRINTED, hint=".df(), .pl(), .arrow() give all")
+
+    def _repr_html_(self) -> str:
+        """Jupyter's hook for showing an object."""
+        from lake.query.html_table import format_html_table
+
+        return format_html_table(self._table)
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         """The Arrow PyCapsule interface."""
