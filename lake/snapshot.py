@@ -576,9 +576,23 @@ class Table:
         Raises:
             RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
         """
-        from lake.query.engine import QueryLimits, build_select, run_query
+        from lake.query.engine import QueryLimits, run_query
 
-        timezone = self._snapshot.with_timezone(timezone).timezone
+        limits = QueryLimits(timezone=self._snapshot.with_timezone(timezone).timezone)
+        is_merged = bool(self._snapshot.find_merged_tables(self.name))
+        return run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_merged)
+
+    def prepare_scan(
+        self,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        limits: QueryLimits,
+    ) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
+        """Return the arguments with which the engine runs `scan()`."""
+        from lake.query.engine import build_select
+
         schema = self._snapshot.columns(self.name)
         times = [column.name for column in schema if column.type == "timestamp"]
         conditions: list[tuple[str, str, object]] = []
@@ -599,8 +613,10 @@ class Table:
         keys = [condition for condition in conditions if names[condition[0]].fold in (None, "key")]
         sql, parameters = build_select(self.name, columns, conditions)
         if self._snapshot.find_merged_tables(self.name):
-            return self._snapshot.query(sql, parameters, timezone=timezone)
-        return run_query([self._snapshot.relation(self.name, keys)], sql, parameters, QueryLimits(timezone=timezone))
+            from lake.query.name_resolution import prepare_query
+
+            return prepare_query(self._snapshot, sql, parameters, limits)
+        return [self._snapshot.relation(self.name, keys)], sql, parameters, limits
 
 
 def parse_timestamp(value: datetime | str) -> datetime:

@@ -17,7 +17,7 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
 from lake.api import Lake
-from lake.query.engine import ResultStream, stream_query
+from lake.query.engine import BatchStream, stream_query
 from lake.query.limits import QueryLimits
 from lake.query.name_resolution import prepare_query
 from lake.remote import messages
@@ -35,12 +35,10 @@ _SNAPSHOT_SCHEMA = pa.schema(
     {"id": pa.string(), "transaction": pa.int64(), "versions": pa.map_(pa.string(), pa.int64())}
 )
 
-Batches = ResultStream | pa.RecordBatchReader
-
 
 def run_command(
     command: messages.Command, lake: Lake, snapshots: KeptSnapshots, user: str, limits: QueryLimits
-) -> AbstractContextManager[Batches]:
+) -> AbstractContextManager[BatchStream]:
     """Return a context in which the command's result can be read."""
     if isinstance(command, messages.Open):
         return _provide(pa.table({"lake_id": [lake.lake_id]}))
@@ -56,11 +54,13 @@ def run_command(
     table = snapshot.table(command.table)
     if isinstance(command, messages.DescribeTable):
         return _provide(table.schema.empty_table())
-    rows = table.scan(command.columns, command.device, command.start, command.end, timezone=limits.timezone)
-    return _provide(rows.arrow())
+    prepared = table.prepare_scan(command.columns, command.device, command.start, command.end, limits)
+    return stream_query(*prepared, batch_rows=BATCH_ROWS)
 
 
-def _start_query(snapshot: Snapshot, command: messages.Query, limits: QueryLimits) -> AbstractContextManager[Batches]:
+def _start_query(
+    snapshot: Snapshot, command: messages.Query, limits: QueryLimits
+) -> AbstractContextManager[BatchStream]:
     if len(command.sql) > query_api.SQL_CHARACTERS_MAX:
         advice = "pass long lists as parameters"
         raise LimitError("the query's length", len(command.sql), query_api.SQL_CHARACTERS_MAX, advice)
@@ -93,11 +93,11 @@ def choose_limits(command: messages.Command, cancel: Event) -> QueryLimits:
     return limits
 
 
-def _provide(table: pa.Table) -> AbstractContextManager[Batches]:
+def _provide(table: pa.Table) -> AbstractContextManager[BatchStream]:
     return nullcontext(table.to_reader())
 
 
-def encode_stream(result: Batches) -> Iterator[bytes]:
+def encode_stream(result: BatchStream) -> Iterator[bytes]:
     """Yield the result as a compressed Arrow stream, whose last batch says whether the result is complete."""
     output, outcome = io.BytesIO(), b""
     # Arrow's own threads would compete with the query's, and hold on to memory.

@@ -19,7 +19,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import pyarrow as pa
 
@@ -44,6 +44,7 @@ __all__ = [
     "BATCH_ROWS",
     "MEMORY_BYTES_MIN",
     "SPILL_MAX",
+    "BatchStream",
     "QueryLimits",
     "QueryParameters",
     "Relation",
@@ -53,6 +54,7 @@ __all__ = [
     "format_sql_from_json",
     "open_in_memory_session",
     "parse_sql_to_json",
+    "read_all",
     "read_small_table",
     "run_internal_query",
     "run_query",
@@ -80,6 +82,14 @@ class _CheckedKey:
     def accepts(self, other: object) -> bool:
         """Return True if the instance `other` can run this key's queries. One that reads no file needs no `roots`."""
         return isinstance(other, _CheckedKey) and self in (other, replace(other, roots=()))
+
+
+class BatchStream(Protocol):
+    """Record batches with their schema, from a local query or a remote one."""
+
+    schema: pa.Schema
+
+    def __iter__(self) -> Iterator[pa.RecordBatch]: ...
 
 
 class ResultStream:
@@ -218,7 +228,7 @@ def run_query(
         LimitError: The result is too large to hold in memory.
     """
     with stream_query(relations, sql, parameters, limits, keep=keep, is_checked=is_checked) as result:
-        return Result(_read_all(result, limits))
+        return Result(read_all(result, limits))
 
 
 def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters, limits: QueryLimits) -> Result:
@@ -247,7 +257,7 @@ def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters
             with query.translate_errors():
                 _register_arrow_sources(connection, [relation])
                 reader = query.start()
-            return Result(_read_all(ResultStream(query, reader), limits))
+            return Result(read_all(ResultStream(query, reader), limits))
 
 
 @contextmanager
@@ -273,7 +283,7 @@ def open_in_memory_session(
             with QueryDeadline(connection, None) as query.deadline:
                 with query.translate_errors():
                     reader = query.start()
-                return _read_all(ResultStream(query, reader), _NO_LIMITS)
+                return read_all(ResultStream(query, reader), _NO_LIMITS)
 
         yield run_select
 
@@ -313,7 +323,7 @@ def read_small_table(relation: Relation) -> pa.Table:
         with query.translate_errors():
             _register_arrow_sources(connection, [relation])
             reader = query.start()
-        return _read_all(ResultStream(query, reader), _NO_LIMITS)
+        return read_all(ResultStream(query, reader), _NO_LIMITS)
 
 
 def _ask_parser(sql: str, parameters: list[str]) -> tuple[Any, ...]:
@@ -323,7 +333,8 @@ def _ask_parser(sql: str, parameters: list[str]) -> tuple[Any, ...]:
     return row
 
 
-def _read_all(result: ResultStream, limits: QueryLimits) -> pa.Table:
+def read_all(result: BatchStream, limits: QueryLimits) -> pa.Table:
+    """Return the rest of a result. Raise LimitError if it is too large to hold in memory."""
     batches = []
     size = 0
     for batch in result:

@@ -15,10 +15,10 @@ from typing import NoReturn
 
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError
+from edgewater.errors import RejectError
 from edgewater.system.time_zones import check_timezone
 from lake.api import Lake
-from lake.query.engine import QueryParameters
+from lake.query.engine import QueryParameters, read_all
 from lake.query.limits import QueryLimits
 from lake.query.result import Result
 from lake.snapshot import parse_timestamp
@@ -188,10 +188,7 @@ def _fetch(
     address: ConsoleAddress, command: Command, memory_bytes: int | None = None, cancel: Event | None = None
 ) -> pa.Table:
     with send_command(address, command, cancel=cancel) as result:
-        table = pa.Table.from_batches(result, result.schema)
-    if table.nbytes > (limit := QueryLimits(memory_bytes=memory_bytes).result_bytes):
-        raise LimitError("the answer's size in bytes", table.nbytes, limit, "select fewer columns or rows")
-    return table
+        return read_all(result, QueryLimits(memory_bytes=memory_bytes))
 
 
 def _build_query(
