@@ -5,7 +5,7 @@
     GET  /api/overview          current problems and throughput
     GET  /api/live              the overview as a stream of server-sent events
     GET  /api/devices           the device list; ?q= &state= &rows=
-    GET  /api/values            the latest numeric readings of the same devices
+    GET  /api/values            the latest readings of the same devices
     GET  /api/device            one device; ?id=
     GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
     GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail
@@ -15,9 +15,10 @@
     GET  /api/device-deployments  the desired and reported revisions of one device; ?id=
     GET  /api/jobs              jobs, the plan and state of their tables, and dead letters grouped by reason
     GET  /api/letter            the reason and payload of a dead letter; ?id=
-    GET  /api/tables            tables and their columns
+    GET  /api/tables            tables and views, and their columns
     POST /api/ask, /api/csv     run {"sql": ...} and return the first rows, or all rows as CSV
     POST /api/arrow             the queries of `edgewater.open("https://...")`; see arrow_api.py
+    POST /api/xlsx              run {"sql": ...} and return all rows as an Excel workbook
     GET  /api/import/ID         the progress of a file import
 
 Every request that changes something is a POST below /api/do/:
@@ -43,7 +44,7 @@ import threading
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, AnyStr
 
 import msgspec
 from starlette.applications import Starlette
@@ -118,6 +119,7 @@ class ConsoleApp:
             Route("/api/tables", self._get_tables),
             Route("/api/ask", self._post_query, methods=["POST"]),
             Route("/api/csv", self._post_csv_query, methods=["POST"]),
+            Route("/api/xlsx", self._post_excel_query, methods=["POST"]),
             Route("/api/arrow", ArrowApi(self._get_lake), methods=["POST"]),
             *build_monitoring_routes(self._poller, self._devices, self._get_snapshot),
             Route("/api/import/{id}", self._get_import_progress),
@@ -150,6 +152,10 @@ class ConsoleApp:
                 defer_pandas_import()
                 self._lake = Lake(open_commits(location))
             return self._lake
+
+    def _get_local_snapshot(self) -> Snapshot:
+        """Return the latest snapshot, for SQL that people have written: its queries run in the configured zone."""
+        return self._get_snapshot().with_timezone(self.timezone or "UTC")
 
     async def _get_page_settings(self, _: Request) -> Response:
         script = f"globalThis.consoleSettings = {json.dumps({'timezone': self.timezone})};\n"
@@ -234,7 +240,7 @@ class ConsoleApp:
         await run_in_threadpool(
             apply_change, self._poller.directory, action, await _read_body(request), request.scope["user"]
         )
-        if action == "register":
+        if action in ("register", "close"):
             await run_in_threadpool(self._devices.invalidate)
         return JSONResponse({})
 
@@ -269,21 +275,29 @@ class ConsoleApp:
         return JSONResponse({"text": format_dead_letter(self._get_snapshot(), request.query_params.get("id", ""))})
 
     def _get_tables(self, _: Request) -> Response:
-        snapshot = self._get_snapshot()
-        return JSONResponse({name: [column.name for column in snapshot.columns(name)] for name in snapshot.tables})
+        from .table_list import describe_tables_for_page
+
+        return JSONResponse(describe_tables_for_page(self._get_snapshot()))
 
     async def _post_query(self, request: Request) -> Response:
         from .query_api import preview_query
 
         sql = await _read_sql(request)
-        return JSONResponse(await run_in_threadpool(lambda: preview_query(self._get_snapshot(), sql)))
+        return JSONResponse(await run_in_threadpool(lambda: preview_query(self._get_local_snapshot(), sql)))
 
     async def _post_csv_query(self, request: Request) -> Response:
         from .query_api import query_to_csv
 
         sql = await _read_sql(request)
-        output = await run_in_threadpool(lambda: query_to_csv(self._get_snapshot(), sql))
+        output = await run_in_threadpool(lambda: query_to_csv(self._get_local_snapshot(), sql))
         return StreamingResponse(_read_chunks(output), media_type="text/csv; charset=utf-8")
+
+    async def _post_excel_query(self, request: Request) -> Response:
+        from .excel_download import MEDIA_TYPE, query_to_excel
+
+        sql = await _read_sql(request)
+        output = await run_in_threadpool(lambda: query_to_excel(self._get_local_snapshot(), sql))
+        return StreamingResponse(_read_chunks(output), media_type=MEDIA_TYPE)
 
     async def _get_import_progress(self, request: Request) -> Response:
         return JSONResponse(self._imports.get_progress(request.path_params["id"]))
@@ -312,7 +326,7 @@ def _encode_response(document: object) -> Response:
     return Response(msgspec.json.encode(document), media_type="application/json")
 
 
-def _read_chunks(file: IO[str]) -> Iterator[str]:
+def _read_chunks(file: IO[AnyStr]) -> Iterator[AnyStr]:
     with file:
         while chunk := file.read(_CHUNK_CHARACTERS):
             yield chunk

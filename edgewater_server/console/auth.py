@@ -52,7 +52,7 @@ WAITING_MAX = 8
 FAILURE_DELAY_S = 0.5
 BODY_BYTES_MAX = 4096
 _PUBLIC_PATHS = {"/signin.html", "/signin.js", "/console.css", "/theme.js", "/icon.svg"}
-_QUERY_PATHS = {"/api/arrow", "/api/ask", "/api/csv"}
+_QUERY_PATHS = {"/api/arrow", "/api/ask", "/api/csv", "/api/xlsx"}
 _FORWARDED_WITHOUT_USERS = (
     "this request came through a proxy, and the console has no users; run `edgewater console password NAME`, and set "
     "[console] url and trusted_proxies"

@@ -19,8 +19,9 @@ from lake.snapshot import Snapshot
 
 from .query_api import stream_query
 
-__all__ = ["query_to_excel"]
+__all__ = ["MEDIA_TYPE", "query_to_excel"]
 
+MEDIA_TYPE = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 CELLS_MAX = 5_000_000
 """Writing this many takes about a minute, during which the browser and any proxy wait for the first byte."""
 

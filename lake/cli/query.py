@@ -1,9 +1,9 @@
-"""The command `edgewater query`, which runs one SELECT and outputs a table, CSV, JSON, Parquet or charts.
+"""The command `edgewater query`, which runs one SELECT and outputs a table, CSV, JSON, Parquet, Excel or charts.
 
 Guarantees: `--output` replaces its file only once the complete result has been written.
 
 Limits: CSV, JSON and Parquet are streamed, so they can have any size. A table counts up to ROWS_COUNTED_MAX rows and
-shows ROWS_SHOWN_MAX. Charts accept ROWS_CHARTED_MAX rows.
+shows ROWS_SHOWN_MAX. Charts accept ROWS_CHARTED_MAX rows, and Excel as many as a sheet holds.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ ROWS_SHOWN_MAX = 1000
 ROWS_COUNTED_MAX = 1_000_000
 ROWS_CHARTED_MAX = 1_000_000
 
-_FORMATS = ("table", "csv", "json", "parquet")
+_FORMATS = ("table", "csv", "json", "xlsx", "parquet")
 _FORMAT_BY_SUFFIX = {
     ".csv": "csv",
     ".json": "json",
@@ -49,7 +49,9 @@ _FORMAT_BY_SUFFIX = {
     ".ndjson": "json",
     ".parquet": "parquet",
     ".txt": "table",
+    ".xlsx": "xlsx",
 }
+_BINARY_FORMATS = {"parquet": "Parquet", "xlsx": "An Excel workbook"}
 _DEFAULT_CHART_WIDTH = 80
 _SIZE_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*([KMGT]?)i?B?", re.IGNORECASE)
 
@@ -60,6 +62,7 @@ _EXAMPLES = """\
   edgewater query "SELECT minute, mean FROM readings_1m WHERE name = 'temperature'" --chart
   edgewater query "FROM readings" --output readings.parquet
   edgewater query "FROM latest" --dir https://server:8088 --user anna --ca authorities.pem
+  edgewater query "FROM wide" --timezone Europe/Berlin --output readings.xlsx
 """
 _DESCRIPTION = """\
 The SQL is DuckDB's. A query sees one consistent snapshot of all tables, never part of a transaction.
@@ -67,7 +70,8 @@ The SQL is DuckDB's. A query sees one consistent snapshot of all tables, never p
 per device, name and minute. A query can only read the lake's tables. It cannot access files or the network.
 
 CSV contains strings exactly as they were stored, in quotes. Spreadsheet programs run strings that begin with
-= + - or @ as formulas; add --spreadsheet to prevent that. JSON has one object per line."""
+= + - or @ as formulas; add --spreadsheet to prevent that. JSON has one object per line.
+An Excel workbook (xlsx) has real dates, never has formulas, and holds up to 1,048,575 rows."""
 
 
 def add_query_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -159,8 +163,9 @@ def _choose_format(arguments: argparse.Namespace, target: Path | None) -> str:
         )
     if arguments.spreadsheet and output_format != "csv":
         raise RejectError(f"--spreadsheet is about CSV, this is {output_format}; add --format csv")
-    if output_format == "parquet" and target is None and sys.stdout.isatty():
-        raise RejectError("Parquet is not for a terminal; add --output FILE, or send it into a pipe")
+    if output_format in _BINARY_FORMATS and target is None and sys.stdout.isatty():
+        name = _BINARY_FORMATS[output_format]
+        raise RejectError(f"{name} is not for a terminal; add --output FILE, or send it into a pipe")
     return output_format
 
 
@@ -180,7 +185,10 @@ class _ResultWriter:
         self._spreadsheet = spreadsheet
 
     def write_to_file(self, output_format: str, output: BinaryIO) -> None:
-        """Write the result as Parquet, or as CSV, JSON or a table in UTF-8."""
+        """Write the result as Excel or Parquet, or as CSV, JSON or a table in UTF-8."""
+        if output_format == "xlsx":
+            self._write_excel(output)
+            return
         if output_format == "parquet":
             self._write_parquet(output)
             return
@@ -216,6 +224,11 @@ class _ResultWriter:
         from lake.query.output_formats import write_json
 
         write_json(self._result.schema, self._result, output)  # type: ignore[arg-type]
+
+    def _write_excel(self, output: BinaryIO) -> None:
+        from lake.query.excel_output import write_excel
+
+        write_excel(self._result.schema, self._result, output)
 
     def _write_parquet(self, output: BinaryIO) -> None:
         from lake.query.output_formats import write_parquet

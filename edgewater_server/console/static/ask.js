@@ -1,38 +1,45 @@
 "use strict";
-// The SQL page: an editor with name completion, and the result as a table, a chart or a CSV download.
+// The SQL page: an editor with name completion, the list of tables, and the result as a table, a chart or a download.
+const sqlZone = globalThis.consoleSettings?.timezone;
+// Days of 24 hours are faster, but only right in UTC. Hourly rollups do not add up to the days of a zone such as India's.
+const DAY = sqlZone ? "1 DAY" : "24 HOUR", [ROLLUP, ROLLUP_TIME] = sqlZone && /:(30|45)$/.test(timeFormat({ timeZoneName: "longOffset" }).format()) ? ["readings_1m", "minute"] : ["readings_1h", "hour"];
 const EXAMPLES = [
   ["Newest", "SELECT ts, device, name, value\nFROM readings\nORDER BY ts DESC\nLIMIT 100"],
   ["Side by side", "FROM wide\nORDER BY ts DESC\nLIMIT 100"],
   ["Summary", "SELECT device, name, sum(count) AS rows, min(min) AS lowest, sum(sum) / sum(count) AS mean, max(max) AS highest\nFROM readings_1m\nWHERE minute > now() - INTERVAL 1 DAY\nGROUP BY ALL\nORDER BY ALL"],
-  ["Daily means", "SELECT time_bucket(INTERVAL 24 HOUR, hour) AS day, device, name, sum(sum) / sum(count) AS mean\nFROM readings_1h\nWHERE hour >= current_date - 30\nGROUP BY ALL\nORDER BY ALL"],
+  ["Daily means", `SELECT time_bucket(INTERVAL ${DAY}, ${ROLLUP_TIME}) AS day, device, name, sum(sum) / sum(count) AS mean\nFROM ${ROLLUP}\nWHERE ${ROLLUP_TIME} >= current_date - 30\nGROUP BY ALL\nORDER BY ALL`],
   ["Dead letters", "SELECT received_at, device, reason\nFROM dead_letters\nORDER BY received_at DESC\nLIMIT 100"],
 ];
-const VIEWS = ["latest", "readings_1h", "wide"];
+const COLUMNS_SHOWN = 12, DOWNLOADS = [["CSV", "csv"], ["Excel", "xlsx"]];
 const form = $("#ask"), box = form.sql, linkedSql = new URLSearchParams(location.search).get("sql");
 let wantsChart = new URLSearchParams(location.search).has("chart"); // Show a chart, if the result has a time column and numbers.
-let names = ["readings", "readings_1h", "readings_1m", "readings_text", "wide"], tables = names, completions = [], latestRequest = 0;
+let names = [], isLakeEmpty = false, shownResult = null, completions = [], latestRequest = 0;
 
 function tabs() {
   fill("#saved", EXAMPLES.map(([name, sql]) => h("button", { type: "button", "aria-pressed": String(box.value === sql), onclick: () => { box.value = sql; run(); } }, name)));
 }
-const requestOptions = () => ({ method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ sql: box.value }) });
+const requestOptions = (sql) => ({ method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ sql }) });
 async function run() {
-  const thisRequest = ++latestRequest;
+  const thisRequest = ++latestRequest, sql = box.value;
+  shownResult = null;
   tabs();
   address();
   fill("#answer", h("p.soft", {}, "Running"));
   let result;
-  try { result = await data("ask", {}, requestOptions()); } catch (error) { if (thisRequest === latestRequest) fill("#answer", errorNotice(error)); return; }
+  try { result = await data("ask", {}, requestOptions(sql)); } catch (error) { if (thisRequest === latestRequest) fill("#answer", errorNotice(error)); return; }
   if (thisRequest !== latestRequest) return;
-  show(result);
+  show({ ...result, sql });
 }
 const address = () => history.replaceState(null, "", location.pathname + "?" + new URLSearchParams({ sql: box.value, ...(wantsChart ? { chart: "" } : {}) }));
 function show(result) {
+  shownResult = result;
   const { columns, rows, chart } = result, rowCount = result.more ? `More than ${num(result.count)} rows` : count(result.count, "row"), asChart = wantsChart && chart.plots.length;
   const viewSwitch = chart.plots.length ? h("span.choice.end", { role: "group", "aria-label": "Show as" }, [["Table", false], ["Chart", true]].map(([name, isChart]) => h("button", { type: "button", "aria-pressed": String(isChart === Boolean(asChart)), onclick: () => { wantsChart = isChart; address(); show(result); } }, name))) : "";
-  fill("#answer", h("div.bar", {}, h("h2", {}, rowCount), h("span.soft", {}, `in ${num(result.seconds, 2)} s, as of transaction ${num(result.transaction)}`), viewSwitch, h("button" + (viewSwitch ? "" : ".end"), { type: "button", onclick: download }, "CSV")),
-    asChart ? lines(chart, result.count) : h("div.wide", { tabindex: "0", role: "region", "aria-label": "Result" }, table("Result", columns.map(({ name, number }, i) => ({ head: safeText(name), num: number, cell: (row) => (name === "device" && row[i] ? deviceLink(row[i]) : safeText(row[i])) })), rows, tables.some((name) => !VIEWS.includes(name)) ? "No rows match." : ["No device has sent anything yet. ", h("a", { href: "./" }, "Show the first steps")], false)),
-    !asChart && result.count > rows.length ? h("p.soft", {}, `Showing the first ${num(rows.length)}. The CSV download has all rows.`) : "");
+  fill("#answer", h("div.bar", {}, h("h2", {}, rowCount), h("span.soft", {}, `in ${num(result.seconds, 2)} s, as of transaction ${num(result.transaction)}`), viewSwitch,
+    DOWNLOADS.map(([name, extension], i) => h("button" + (i || viewSwitch ? "" : ".end"), { type: "button", onclick: (event) => download(event.target, result.sql, extension) }, name))),
+    h("div", { id: "unsaved", hidden: true }),
+    asChart ? lines(chart, result.count) : h("div.wide", { tabindex: "0", role: "region", "aria-label": "Result" }, table("Result", columns.map(({ name, number }, i) => ({ head: safeText(name), num: number, cell: (row) => (name === "device" && row[i] ? deviceLink(row[i]) : safeText(row[i])) })), rows, !isLakeEmpty ? "No rows match." : ["No device has sent anything yet. ", h("a", { href: "./" }, "Show the first steps")], false)),
+    !asChart && result.count > rows.length ? h("p.soft", {}, `Showing the first ${num(rows.length)}. A download has all rows.`) : "");
 }
 /** Draw one plot per numeric column, with a line for each combination of string values. The plots share their time axis. */
 function lines({ plots, rows, left_out: more }, all) {
@@ -47,14 +54,32 @@ function lines({ plots, rows, left_out: more }, all) {
   keys.length > 1 ? h("ul.bar.keys", {}, keys.map((name, i) => h("li", {}, h("span.line", {}, swatch(i), safeText(name || "(no name)"))))) : "",
   h("p.soft.small", {}, [all > rows ? `Only the first ${num(rows)} rows are drawn.` : "", more ? ` ${count(more, "more line")} not shown.` : "", ` Times are in ${zone}.`].join("").trim())];
 }
-async function download(event) {
-  const button = event.target;
-  button.disabled = true;
+/** Download all rows of the query whose result is shown, even if the editor has other text by now. */
+async function download(button, sql, extension) {
+  const file = "result." + extension, notice = $("#unsaved");
+  button.disabled = notice.hidden = true;
   try {
-    await saveAs("result.csv", "csv", {}, requestOptions());
-    showToast("Saved as result.csv", `edgewater query ${shell(box.value)}${dirOption()} --output result.csv`);
-  } catch (error) { fill("#answer", errorNotice(error)); }
+    await saveAs(file, extension, {}, requestOptions(sql));
+    showToast("Saved as " + file, `edgewater query ${shell(sql)}${dirOption()}${sqlZone ? " --timezone " + shell(sqlZone) : ""} --output ${file}`);
+  } catch (error) { notice.hidden = false; fill(notice, errorNotice(error)); }
   button.disabled = false;
+}
+
+// The list of tables. A click on a name inserts it into the query.
+const nameButton = (name) => h("button", { type: "button", onclick: () => insert(name, box.selectionStart) }, safeText(name));
+function listedTable({ name, is_view: isView, columns, error }) {
+  const rest = columns.slice(COLUMNS_SHOWN), list = h("p.columns", {}, columns.slice(0, COLUMNS_SHOWN).map(nameButton),
+    rest.length > 0 && h("button.ink", { type: "button", onclick: () => fill(list, columns.map(nameButton)) }, `and ${num(rest.length)} more`));
+  return h("li", {}, h("h3", {}, nameButton(name), isView && h("span.soft.small", {}, " view")), error ? h("p.bad.small", {}, safeText(error)) : list);
+}
+async function drawTables() {
+  let response;
+  try { response = await data("tables"); } catch (error) { fill("#tables", errorNotice(error, drawTables)); return; }
+  const { tables } = response, internal = tables.filter((item) => item.is_internal), others = tables.filter((item) => !item.is_internal);
+  names = [...new Set([others, internal].flatMap((group) => [...group.map((item) => item.name), ...group.flatMap((item) => item.columns)]))];
+  fill("#tables", h("ul", {}, others.map(listedTable)), internal.length > 0 && h("details", {}, h("summary.soft", {}, count(internal.length, "internal table")), h("ul", {}, internal.map(listedTable))));
+  isLakeEmpty = response.is_empty;
+  if (isLakeEmpty && shownResult?.count === 0) show(shownResult);
 }
 
 // Completions for the word being typed. Tab accepts the first one, and Escape dismisses them.
@@ -62,10 +87,13 @@ const currentWord = () => box.value.slice(0, box.selectionStart).match(/\w*$/)[0
 function showCompletions() {
   const typed = currentWord().toLowerCase();
   completions = typed && document.activeElement === box ? names.filter((name) => name.toLowerCase().startsWith(typed) && name.toLowerCase() !== typed) : [];
-  fill("#words", (completions.length ? completions : tables).slice(0, 8).map((name) => h("button", { type: "button", onclick: () => complete(name) }, safeText(name))), completions.length ? h("span.soft.small", {}, "Tab accepts the first") : "");
+  fill("#words", completions.slice(0, 8).map((name) => h("button", { type: "button", onclick: () => complete(name) }, safeText(name))), completions.length ? h("span.soft.small", {}, "Tab accepts the first") : "");
 }
-function complete(name) {
-  box.setRangeText(/^\w+$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`, box.selectionStart - currentWord().length, box.selectionStart, "end");
+const complete = (name) => insert(name, box.selectionStart - currentWord().length);
+/** Replace the text from `start` to the end of the selection with a name, quoted if necessary. */
+function insert(name, start) {
+  const space = /[\w"]/.test(box.value[start - 1] || "") ? " " : "";
+  box.setRangeText(space + (/^[a-z_]\w*$/i.test(name) ? name : `"${name.replaceAll('"', '""')}"`), start, box.selectionEnd, "end");
   box.focus(); showCompletions();
 }
 box.addEventListener("input", showCompletions);
@@ -75,7 +103,8 @@ box.addEventListener("keydown", (event) => {
   if (event.key === "Escape") completions = [];
 });
 form.addEventListener("submit", (event) => { event.preventDefault(); run(); });
-data("tables").then((result) => { tables = [...new Set([...Object.keys(result), ...VIEWS])]; names = [...new Set([...tables, ...Object.values(result).flat()])]; showCompletions(); }, () => {});
+drawTables();
+fill("#zone", `Times and calendar days are in ${sqlZone || "UTC"}.`);
 box.value = linkedSql || EXAMPLES[0][1];
 tabs(); showCompletions();
 if (linkedSql) fill("#answer", h("p.soft", {}, "This query came from a link. Review it before you run it.")); else run();

@@ -1,0 +1,86 @@
+"""The routes of the SQL page: the list of tables, the configured time zone, and the Excel download."""
+
+import io
+from datetime import UTC, datetime
+
+import pyarrow as pa
+import pytest
+from python_calamine import CalamineWorkbook
+from starlette.testclient import TestClient
+
+import lake
+from edgewater import Job
+from edgewater_server.console import excel_download, query_api
+from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.auth import get_required_role
+from edgewater_server.console.status_poller import StatusPoller
+from lake.commits import open_commits
+from lake.query import excel_output
+from stream_jobs.engine.registration import register_job
+from tests.kit.lake_rows import readings
+
+LATE = "SELECT ts, ts::DATE AS day, '=1+1' AS note FROM (SELECT TIMESTAMPTZ '2026-03-01 20:10:00Z' AS ts)"
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory):
+    path = tmp_path_factory.mktemp("stack")
+    with lake.open(path / "lake", create=True) as here:
+        here.commit({"readings": readings(4), "tariffs": pa.table({"day": [datetime.now(UTC)], "price": [0.3]})})
+    job = Job("plant")
+    job.sql("doubled", "SELECT ts, 2 * value AS twice FROM readings")
+    with open_commits(path / "lake") as commits:
+        register_job(commits, job)
+    return path
+
+
+def connect(directory, timezone=None):
+    return TestClient(ConsoleApp(StatusPoller(directory), timezone).app, base_url="http://127.0.0.1")
+
+
+def test_tables_of_users_come_first_with_their_columns_and_internal_ones_last(directory):
+    tables = connect(directory).get("/api/tables").json()["tables"]
+    columns = {table["name"]: table["columns"] for table in tables}
+    assert [*columns.items()][:2] == [("doubled", ["ts", "twice"]), ("tariffs", ["day", "price"])]
+    assert [*columns][2:5] == ["readings", "readings_text", "wide"]
+    assert {"a", "b"} < set(columns["wide"])
+    assert "site" in columns["devices"]
+    is_internal = [table["is_internal"] for table in tables]
+    assert is_internal == sorted(is_internal)
+    assert is_internal[-1]
+
+
+@pytest.mark.parametrize(
+    ("timezone", "shown"),
+    [(None, "2026-03-01 20:10:00.000000Z"), ("Asia/Kolkata", "2026-03-02 01:40:00.000000+05:30")],
+)
+def test_result_and_downloads_have_the_times_and_days_of_the_configured_zone(directory, timezone, shown):
+    page, local = connect(directory, timezone), datetime.fromisoformat(shown).replace(tzinfo=None)
+    assert page.post("/api/ask", json={"sql": LATE}).json()["rows"] == [[shown, shown[:10], "=1+1"]]
+    assert f'"{shown}","{shown[:10]}"' in page.post("/api/csv", json={"sql": LATE}).text
+    book = CalamineWorkbook.from_filelike(io.BytesIO(page.post("/api/xlsx", json={"sql": LATE}).content))
+    assert book.get_sheet_by_index(0).to_python() == [["ts", "day", "note"], [local, local.date(), "=1+1"]]
+
+
+def test_viewer_may_download_a_workbook():
+    assert get_required_role("POST", "/api/xlsx") == "look"
+
+
+def test_workbook_of_too_many_cells_is_refused_and_the_next_one_is_written(directory, monkeypatch):
+    monkeypatch.setattr(excel_download, "CELLS_MAX", 6)
+    page = connect(directory)
+    refused = page.post("/api/xlsx", json={"sql": "SELECT ts, value FROM readings"})
+    assert (refused.status_code, "--output FILE.xlsx" in refused.json()["error"]) == (400, True)
+    assert page.post("/api/xlsx", json={"sql": "SELECT ts, value FROM readings LIMIT 3"}).status_code == 200
+
+
+def test_writing_a_workbook_blocks_another_workbook_but_no_query(directory, monkeypatch):
+    page, statuses = connect(directory), []
+
+    def ask_meanwhile(*_):
+        with query_api.stream_query(lake.open(directory / "lake").snapshot(), "SELECT 1"):  # Takes the other slot.
+            statuses.extend(page.post(path, json={"sql": "SELECT 1"}).status_code for path in ("/api/xlsx", "/api/ask"))
+
+    monkeypatch.setattr(excel_output, "_write_sheet", ask_meanwhile)
+    page.post("/api/xlsx", json={"sql": "SELECT 1"})
+    assert statuses == [503, 200]
