@@ -37,8 +37,8 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedD
 
     Raise StopError if `directory` holds no stack.
     """
-    import lake
     from edgewater_server.alarms.table import list_open_alarms_by_device
+    from lake.commits import open_commits
     from lake.devices.last_seen import SeenDevice, list_seen_devices
     from lake.devices.registry import ALL_DEVICES, make_metadata_lookup, read_registered_names, read_registry
     from lake.lazy_imports.deferred_pandas import defer_pandas_import
@@ -54,7 +54,7 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedD
     snapshot = None
     if "://" in lake_location or (Path(lake_location) / IDENTITY).exists():
         defer_pandas_import()
-        snapshot = lake.open(lake_location).snapshot()
+        snapshot = open_commits(lake_location).snapshot()
         stored_devices, since = list_seen_devices(snapshot)
         names = read_registered_names(snapshot)
         alarms = list_open_alarms_by_device(snapshot)
