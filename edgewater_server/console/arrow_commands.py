@@ -55,7 +55,7 @@ def run_command(
     if isinstance(command, messages.DescribeTable):
         return _provide(table.schema.empty_table())
     prepared = table.prepare_scan(command.columns, command.device, command.start, command.end, limits)
-    return stream_query(*prepared, batch_rows=BATCH_ROWS)
+    return stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True)
 
 
 def _start_query(

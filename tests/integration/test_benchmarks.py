@@ -36,6 +36,7 @@ from tests.kit.wait import DEADLINE_S
         ("compaction.py", [], "both have the same rows"),
         ("queries.py", [], "both answer the same"),
         ("console.py", [], "every chart has the readings that were written"),
+        ("remote_lake.py", [], "each result equals the local lake's"),
         ("lake_store.py", [], "each row is in both places once"),
         ("guarantee.py", [], "with the guarantee every row accepted landed, none twice, in each run"),
         ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),

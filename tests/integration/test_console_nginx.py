@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+import lake
+from edgewater.errors import RejectError, RetryError, StopError
 from edgewater_server.console.auth import FAILURES_MAX
 from edgewater_server.console.remote_access import RemoteAccess
 from edgewater_server.console.users import set_password
@@ -122,6 +124,29 @@ def test_console_without_users_refuses_what_nginx_forwards(tmp_path: Path, snipp
             connection.request("GET", "/edgewater/api/me")
             response = connection.getresponse()
             assert (response.status, b"through a proxy" in response.read()) == (403, True)
+
+
+def test_remote_lake_streams_results_and_errors_below_a_sub_path(tmp_path: Path) -> None:
+    requires("nginx")
+    set_password(tmp_path, "anna", WORDS, "look")
+    local, port = lake.open(tmp_path / "lake", create=True), free_port()
+    url, ca = f"https://127.0.0.1:{port}/edgewater/", tmp_path / "nginx" / "console" / "authorities.pem"
+    sql = "SELECT hash(range), CASE WHEN range < ? THEN range ELSE error('late') END FROM range(1000000)"
+    with contextlib.ExitStack() as console:
+        inner = console.enter_context(run_console(tmp_path, "--url", url, "--trusted-proxies", "127.0.0.1"))
+        with run_nginx(tmp_path / "nginx", port, inner):
+            with pytest.raises(StopError, match="the password is wrong"):
+                lake.open(url, user="anna", password=WORDS.upper(), ca=ca)
+            remote = lake.open(url, user="anna", password=WORDS, ca=ca)
+            assert remote.query(sql, [1_000_000]).arrow() == local.query(sql, [1_000_000]).arrow()
+            with pytest.raises(RejectError, match="the query failed: late"):
+                remote.query(sql, [900_000])
+            with remote.snapshot().stream("SELECT range % 2 FROM range(10000000000000)") as endless:
+                console.close()
+                with pytest.raises(RetryError, match="was cut off"):
+                    sum(map(len, endless))
+            with pytest.raises(RetryError, match="HTTP status 502"):
+                remote.query("SELECT 1")
 
 
 def test_browser_signs_in_gets_live_updates_uploads_and_downloads_below_a_sub_path(tmp_path: Path) -> None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import re
+import runpy
+import shlex
+import shutil
 import threading
 import zipfile
 from collections.abc import Callable, Iterator
@@ -29,6 +33,8 @@ from lake.devices.registry import update_registry
 from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_rows import START_US, readings
+from tests.kit.pages import blocks_of
+from tests.kit.processes import ROOT
 from tests.kit.served_console import PASSWORD, USER, ServedConsole, serve_console
 from tests.kit.wait import until
 
@@ -264,6 +270,24 @@ def test_query_command_keeps_the_old_file_after_a_late_error(
     assert main(["query", LATE_ERROR, "--dir", console.url, "--output", str(tmp_path / "out.parquet")]) == 1
     assert "the query failed: late" in capsys.readouterr().err
     assert (tmp_path / "out.parquet").read_text() == "old"
+
+
+@pytest.mark.long
+def test_notebook_section_of_the_manual_runs(
+    console: ServedConsole, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    page = (ROOT / "docs" / "remote.md").read_text("utf-8")
+    section = re.sub(r"https://[\w.:-]+", console.url, page[page.index("## Notebooks") :])
+    monkeypatch.chdir(tmp_path)
+    shutil.copy(console.directory / "console" / "authorities.pem", tmp_path)
+    monkeypatch.setattr("getpass.getpass", lambda *_: PASSWORD)
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    Path("notebook.py").write_text(next(block.text for block in blocks_of(section) if block.title == "notebook.py"))
+    names = runpy.run_path("notebook.py")
+    assert (len(names["frame"]), len(names["part"]), capsys.readouterr().out) == (2, 60, "120\n")
+    (command,) = re.findall(r"^    edgewater (query .*)", section, re.MULTILINE)
+    assert main(shlex.split(command)) == 0
+    assert pq.read_table("readings.parquet").num_rows == 120
 
 
 @pytest.mark.long
