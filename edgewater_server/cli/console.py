@@ -86,7 +86,7 @@ def _run(arguments: argparse.Namespace) -> int:
     missing = [name for name in ("starlette", "uvicorn") if importlib.util.find_spec(name) is None]
     if missing:
         raise StopError(f"the console needs {', '.join(missing)}, not installed: pip install 'edgewater[console]'")
-    from edgewater_server.console.addresses import format_public_url, format_remote_access_hint
+    from edgewater_server.console.addresses import format_postgres_line, format_public_url, format_remote_access_hint
     from edgewater_server.console.first_user import create_first_user
     from edgewater_server.console.proxy import parse_proxy_config
     from edgewater_server.console.service import run_console
@@ -94,23 +94,36 @@ def _run(arguments: argparse.Namespace) -> int:
     flags = flags_from(arguments, ConsoleSettings)
     settings = load_settings(ConsoleSettings, "console", file=arguments.config, flags=flags)
     proxy = parse_proxy_config(settings)
+    if settings.postgres_port and importlib.util.find_spec("cryptography") is None:
+        raise StopError("[console] postgres_port needs cryptography for its certificate: pip install 'edgewater[ca]'")
     for line in create_first_user(arguments.dir, arguments.host, settings):
         print(line, flush=True)
 
     def ready(url: str) -> None:
+        postgres = format_postgres_line(settings.postgres_port, arguments.dir)
         if proxy.url is not None:
-            print(f"console {format_public_url(proxy.url, arguments.dir)}   (at {url}; Ctrl-C ends)", flush=True)
+            print(
+                f"console {format_public_url(proxy.url, arguments.dir)}   (at {url}; Ctrl-C ends){postgres}", flush=True
+            )
             return
         hint = (
             ""
             if is_loopback(arguments.host) or url.startswith("https")
             else f"{format_remote_access_hint(arguments.dir)}; "
         )
-        print(f"console {url}   ({hint}Ctrl-C ends)", flush=True)
+        print(f"console {url}   ({hint}Ctrl-C ends){postgres}", flush=True)
 
     cluster = find_cluster(arguments.dir, arguments.config)
     with share_status(cluster), follow_cluster(arguments.dir, cluster):
-        return run_console(arguments.dir, arguments.host, arguments.port, arguments.run_dir, ready, proxy)
+        return run_console(
+            arguments.dir,
+            arguments.host,
+            arguments.port,
+            arguments.run_dir,
+            ready,
+            proxy,
+            postgres_port=settings.postgres_port,
+        )
 
 
 def _manage_user(arguments: argparse.Namespace) -> int:

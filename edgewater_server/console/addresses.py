@@ -13,7 +13,13 @@ from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from .proxy import PublicUrl
 from .users import has_users
 
-__all__ = ["format_password_command", "format_public_url", "format_remote_access_hint", "list_reachable_addresses"]
+__all__ = [
+    "format_password_command",
+    "format_postgres_line",
+    "format_public_url",
+    "format_remote_access_hint",
+    "list_reachable_addresses",
+]
 
 
 def list_reachable_addresses(host: str) -> list[str]:
@@ -28,6 +34,15 @@ def format_public_url(url: PublicUrl, directory: Path) -> str:
     if has_users(directory):
         return str(url)
     return f"{url}   (nobody can sign in yet: {format_password_command(directory)}, then start again)"
+
+
+def format_postgres_line(port: int, directory: Path) -> str:
+    """Return a line break and the line about the PostgreSQL port, or "" if that port is off."""
+    if not port:
+        return ""
+    if not has_users(directory):
+        return f"\n  SQL     PostgreSQL at port {port}   (nobody can sign in yet: {format_password_command(directory)})"
+    return f"\n  SQL     PostgreSQL at port {port}   (root certificate: {directory / 'console' / 'authorities.pem'})"
 
 
 def format_remote_access_hint(directory: Path) -> str:

@@ -121,7 +121,7 @@ class ConsoleApp:
             Route("/api/csv", self._post_csv_query, methods=["POST"]),
             Route("/api/xlsx", self._post_excel_query, methods=["POST"]),
             Route("/api/arrow", ArrowApi(self._get_lake), methods=["POST"]),
-            *build_monitoring_routes(self._poller, self._devices, self._get_snapshot),
+            *build_monitoring_routes(self._poller, self._devices, self.get_snapshot),
             Route("/api/import/{id}", self._get_import_progress),
             Route("/api/do/file", self._create_upload, methods=["POST"]),
             Route("/api/do/file/{id}", self._receive_upload, methods=["POST"]),
@@ -132,7 +132,7 @@ class ConsoleApp:
         handlers: Any = {EdgewaterError: _build_error_response}
         self.app = SecurityMiddleware(Starlette(routes=routes, exception_handlers=handlers))
 
-    def _get_snapshot(self) -> Snapshot:
+    def get_snapshot(self) -> Snapshot:
         """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""
         return self._get_lake().snapshot()
 
@@ -155,7 +155,7 @@ class ConsoleApp:
 
     def _get_local_snapshot(self) -> Snapshot:
         """Return the latest snapshot, for SQL that people have written: its queries run in the configured zone."""
-        return self._get_snapshot().with_timezone(self.timezone or "UTC")
+        return self.get_snapshot().with_timezone(self.timezone or "UTC")
 
     async def _get_page_settings(self, _: Request) -> Response:
         script = f"globalThis.consoleSettings = {json.dumps({'timezone': self.timezone})};\n"
@@ -191,7 +191,7 @@ class ConsoleApp:
         from .latest_values import query_latest_values
 
         names = [device["device"] for device in self._search_devices(request)["devices"] if device["readings"]]
-        return JSONResponse(query_latest_values(self._get_snapshot(), names) if names else {})
+        return JSONResponse(query_latest_values(self.get_snapshot(), names) if names else {})
 
     def _get_device(self, request: Request) -> Response:
         from .device_history import query_last_values
@@ -203,7 +203,7 @@ class ConsoleApp:
         document = self._poller.get_status()
         live_status = [item for item in document["devices"]["devices"] if item["device"] == name] if document else []
         functions = [item for item in document["functions"] if item["device"] == name] if document else []
-        values = query_last_values(self._get_snapshot(), name) if device["readings"] else []
+        values = query_last_values(self.get_snapshot(), name) if device["readings"] else []
         return JSONResponse(
             {**device, "heard": live_status[0] if live_status else None, "functions": functions, "values": values}
         )
@@ -215,7 +215,7 @@ class ConsoleApp:
         start_s, end_s = _get_number_param(request, "from"), _get_number_param(request, "to")
         points = int(_get_number_param(request, "points", POINTS_MAX))
         chart = query_series(
-            self._get_snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name")
+            self.get_snapshot(), params.get("device", ""), start_s, end_s, points, params.getlist("name")
         )
         units = self._devices.get_units(params.get("device", ""))
         return JSONResponse({**chart, "units": units} if units else chart)
@@ -224,7 +224,7 @@ class ConsoleApp:
         from edgewater_server.alarms.table import LISTED_MAX, list_alarms
 
         status, is_alive = read_service_status(self._poller.directory, "alarms")
-        alarms = list_alarms(self._get_snapshot(), datetime.now(UTC) - timedelta(days=30))
+        alarms = list_alarms(self.get_snapshot(), datetime.now(UTC) - timedelta(days=30))
         document = {"alarms": alarms, "more": len(alarms) == LISTED_MAX, "judged": is_alive}
         lists = {key: status.get(key, []) for key in ("rules", "failing_receivers")}
         return _encode_response({**document, **lists})
@@ -265,19 +265,19 @@ class ConsoleApp:
 
         document = self._poller.get_status()
         jobs = [] if document is None else list_jobs(document)
-        snapshot, now_us = self._get_snapshot(), int(datetime.now(UTC).timestamp() * 1e6)
+        snapshot, now_us = self.get_snapshot(), int(datetime.now(UTC).timestamp() * 1e6)
         tables = [table.to_json(now_us) for table in describe_tables(snapshot)]
         return JSONResponse({"jobs": jobs, "tables": tables, "letters": group_dead_letters(snapshot)})
 
     def _get_dead_letter(self, request: Request) -> Response:
         from .dead_letters import format_dead_letter
 
-        return JSONResponse({"text": format_dead_letter(self._get_snapshot(), request.query_params.get("id", ""))})
+        return JSONResponse({"text": format_dead_letter(self.get_snapshot(), request.query_params.get("id", ""))})
 
     def _get_tables(self, _: Request) -> Response:
         from .table_list import describe_tables_for_page
 
-        return JSONResponse(describe_tables_for_page(self._get_snapshot()))
+        return JSONResponse(describe_tables_for_page(self.get_snapshot()))
 
     async def _post_query(self, request: Request) -> Response:
         from .query_api import preview_query

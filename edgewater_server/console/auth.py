@@ -38,7 +38,7 @@ from edgewater_server.ca.rate_limit import FailureRateLimiter
 
 from .proxy import ProxyConfig, looks_forwarded
 from .sessions import LIFETIME_S, ConsoleSession, SessionStore
-from .users import ConsoleUsers, verify_password
+from .users import ConsoleUser, ConsoleUsers, verify_password
 
 __all__ = ["Authenticator", "get_required_role"]
 
@@ -152,9 +152,16 @@ class Authenticator:
             name, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
         except (binascii.Error, UnicodeDecodeError):
             return ""
-        return (await self._start_session(scope, "program", name, password, token)).user.role
+        return (await self._start_session("program", self.proxy.find_client(scope), name, password, token)).user.role
 
-    async def _start_session(self, scope: Message, kind: str, name: str, password: str, token: str) -> ConsoleSession:
+    async def sign_in_sql_client(self, address: str, name: str, password: str) -> ConsoleUser:
+        """Return the user of a connection to the PostgreSQL port. Raise as `_start_session`."""
+        token = hmac.new(self._secret, json.dumps(["sql", name, password]).encode(), hashlib.sha256).hexdigest()
+        # An address that is locked out must not be able to go on guessing against the sessions.
+        session = self._get_session(token) if self._attempts.is_allowed(f"SQL {address}", time.monotonic()) else None
+        return (session or await self._start_session("SQL", address, name, password, token)).user
+
+    async def _start_session(self, kind: str, address: str, name: str, password: str, token: str) -> ConsoleSession:
         """Verify the password and return a new session.
 
         Raises:
@@ -163,7 +170,7 @@ class Authenticator:
         """
         # Programs and browsers are counted separately, so a program with an old password cannot lock out the users at
         # its address.
-        client = f"{kind} {self.proxy.find_client(scope)}"
+        client = f"{kind} {address}"
         if self._waiting >= WAITING_MAX:
             raise RetryError("too many sign-ins are in progress; try again in a few seconds")
         self._waiting += 1
@@ -196,7 +203,8 @@ class Authenticator:
             await _send_json(send, 400, {"error": 'to sign in send JSON: {"name": ..., "password": ...}'})
             return
         new_token = secrets.token_urlsafe(32)
-        session = await self._start_session(scope, "browser", credentials.name, credentials.password, new_token)
+        address = self.proxy.find_client(scope)
+        session = await self._start_session("browser", address, credentials.name, credentials.password, new_token)
         self._sessions.end(token)
         cookie = self._format_cookie(scope, new_token, int(LIFETIME_S))
         await _send_json(send, 200, {"user": session.name, "role": session.user.role}, ("set-cookie", cookie))

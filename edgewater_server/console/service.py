@@ -1,7 +1,8 @@
 """Run the console's server until SIGTERM or SIGINT, on its own or as a service of `edgewater up`.
 
 As long as there is no user, it listens only on this machine, whatever `host` says. It serves other machines with
-TLS, unless it has trusted proxies, which then end TLS.
+TLS, unless it has trusted proxies, which then end TLS. The PostgreSQL port, if there is one, is at the same address
+and always does its own TLS.
 
 Guarantees: the console has no state of its own to lose.
 
@@ -40,11 +41,18 @@ _SHUTDOWN_TIMEOUT_S = 2
 
 
 def run_console(
-    directory: Path, host: str, port: int, run_dir: Path | None, ready: Callable[[str], None], proxy: ProxyConfig
+    directory: Path,
+    host: str,
+    port: int,
+    run_dir: Path | None,
+    ready: Callable[[str], None],
+    proxy: ProxyConfig,
+    *,
+    postgres_port: int = 0,
 ) -> int:
     """Serve in the foreground and return the exit code. `ready` is called with the console's URL.
 
-    Raise StopError if the port cannot be bound or the users file cannot be read.
+    Raise StopError if a port cannot be bound or the users file cannot be read.
     """
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_ADJUSTMENT)
@@ -53,8 +61,11 @@ def run_console(
     start_closing_idle_databases()
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]
-    with take_inherited_listener() or open_listener(host, port) as listener:
-        return asyncio.run(_serve(directory, host, listener, run_dir, ready, proxy))
+    with (
+        take_inherited_listener() or open_listener(host, port) as listener,
+        open_listener(host, postgres_port) if postgres_port else contextlib.nullcontext() as postgres_listener,
+    ):
+        return asyncio.run(_serve(directory, host, listener, postgres_listener, run_dir, ready, proxy))
 
 
 def _lower_cpu_priority() -> None:
@@ -69,6 +80,7 @@ async def _serve(
     directory: Path,
     host: str,
     listener: socket.socket,
+    postgres_listener: socket.socket | None,
     run_dir: Path | None,
     ready: Callable[[str], None],
     proxy: ProxyConfig,
@@ -78,13 +90,21 @@ async def _serve(
     public_names = [] if proxy.url is None else [proxy.url.hostname]
     console.app.names = tuple(dict.fromkeys([*LOOPBACK_NAMES, client_host(host), *public_names]))
     console.app.access = Authenticator(ConsoleUsers(directory), elsewhere=not is_loopback(host), proxy=proxy)
+    is_https = not is_loopback(host) and not proxy.networks
     remote = tls = None
-    if not is_loopback(host) and not proxy.networks:
+    if is_https or postgres_listener:
         from .remote_access import RemoteAccess
 
         remote = RemoteAccess(directory, host, public_names)
-        tls, console.app.names = remote.create_tls_context(), remote.names
-    server = WebServer(console.app, tls, _SHUTDOWN_TIMEOUT_S)
+        tls = remote.create_tls_context()
+        if is_https:
+            console.app.names = remote.names
+    server = WebServer(console.app, tls if is_https else None, _SHUTDOWN_TIMEOUT_S)
+    postgres: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
+    if postgres_listener and tls:
+        from .postgres_port import serve_postgres
+
+        postgres = serve_postgres(postgres_listener, tls, directory, console.app.access, console.get_snapshot)
 
     def stop() -> None:
         console.ending.set()
@@ -97,15 +117,17 @@ async def _serve(
     status = StatusFile(run_dir, "console")
     ready(
         f"https://{format_host_port(remote.names[0], port)}"
-        if remote
+        if remote and is_https
         else f"http://{format_host_port(client_host(host), port)}"
     )
-    while not serving.done():
-        status.write(host=host, port=port)
-        await asyncio.to_thread(poller.poll)
-        if remote is not None:
-            await asyncio.to_thread(remote.refresh)
-            console.app.names = remote.names
-        await asyncio.wait([serving], timeout=POLL_INTERVAL_S)
+    async with postgres:
+        while not serving.done():
+            status.write(host=host, port=port)
+            await asyncio.to_thread(poller.poll)
+            if remote is not None:
+                await asyncio.to_thread(remote.refresh)
+                if is_https:
+                    console.app.names = remote.names
+            await asyncio.wait([serving], timeout=POLL_INTERVAL_S)
     await serving
     return 0

@@ -26,3 +26,10 @@ class ConsoleSettings:
     admin_password_file: str = setting(
         "", help="file with a password for the user admin, who is created at a start if there has never been a user"
     )
+    postgres_port: int = setting(
+        0,
+        minimum=0,
+        maximum=65535,
+        help="port at which BI tools read the lake with PostgreSQL's protocol, such as 5432; it requires TLS and a "
+        "user of the console; 0: off",
+    )

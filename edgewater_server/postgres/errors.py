@@ -2,14 +2,45 @@
 
 from __future__ import annotations
 
-from edgewater.errors import RejectError
+from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
 
-__all__ = ["PostgresError"]
+__all__ = ["PostgresError", "add_sqlstate"]
+
+_CODES_BY_TEXT = {
+    "there is no table": "42P01",
+    "there is no column": "42703",
+    "there is no function": "42883",
+    "a query is one SELECT": "0A000",
+    "the query took longer": "57014",
+    "Parser Error": "42601",
+    "Permission Error": "42501",
+    "Out of Memory Error": "53200",
+    "Conversion Error": "22P02",
+    "Out of Range Error": "22003",
+    "Invalid Input Error": "22023",
+    "Not implemented Error": "0A000",
+}
+_CODES_BY_CLASS = {LimitError: "54000", RetryError: "53000", RejectError: "42000", EdgewaterError: "55000"}
 
 
 class PostgresError(RejectError):
-    """A request that is refused with the code `sqlstate`, from appendix A of PostgreSQL's manual."""
+    """A request that is refused with the code `sqlstate`, from appendix A of PostgreSQL's manual.
 
-    def __init__(self, sqlstate: str, message: str) -> None:
+    `routine` is the function in PostgreSQL's source that raises such an error, for drivers that look at it.
+    """
+
+    def __init__(self, sqlstate: str, message: str, routine: str = "") -> None:
         super().__init__(message)
         self.sqlstate = sqlstate
+        self.routine = routine
+
+
+def add_sqlstate(error: EdgewaterError) -> PostgresError:
+    """Return `error` with the code that PostgreSQL gives to the most similar error."""
+    if isinstance(error, PostgresError):
+        return error
+    # The cause is DuckDB's error, which starts with its kind.
+    texts = (str(error).removeprefix("the query failed: "), str(error.__cause__ or ""))
+    by_text = (code for start, code in _CODES_BY_TEXT.items() if any(text.startswith(start) for text in texts))
+    by_class = (code for kind, code in _CODES_BY_CLASS.items() if isinstance(error, kind))
+    return PostgresError(next(by_text, None) or next(by_class), str(error))

@@ -24,10 +24,12 @@ def encode_strings(*texts: str) -> bytes:
     return b"".join(text.replace("\0", "\ufffd").encode(errors="replace") + b"\0" for text in texts)
 
 
-def encode_error(severity: str, sqlstate: str, message: str) -> bytes:
+def encode_error(severity: str, error: PostgresError) -> bytes:
     """Return an ErrorResponse, or a NoticeResponse if `severity` is WARNING."""
-    fields = encode_strings(f"S{severity}", f"V{severity}", f"C{sqlstate}", f"M{message}", "")
-    return frame(b"N" if severity == "WARNING" else b"E", fields)
+    fields = [f"S{severity}", f"V{severity}", f"C{error.sqlstate}", f"M{error}"]
+    if error.routine:
+        fields.append(f"R{error.routine}")
+    return frame(b"N" if severity == "WARNING" else b"E", encode_strings(*fields, ""))
 
 
 class MessageReader:

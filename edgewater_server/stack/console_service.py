@@ -16,7 +16,12 @@ from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.container import is_container
 from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.system.own_command import edgewater_command
-from edgewater_server.console.addresses import format_public_url, format_remote_access_hint, list_reachable_addresses
+from edgewater_server.console.addresses import (
+    format_postgres_line,
+    format_public_url,
+    format_remote_access_hint,
+    list_reachable_addresses,
+)
 from edgewater_server.console.first_user import create_first_user
 from edgewater_server.console.proxy import parse_proxy_config
 from edgewater_server.console.settings import ConsoleSettings
@@ -53,7 +58,11 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
     )
     environment = {**get_allocator_variables(), **as_environment("console", asdict(settings))}
     service = Service("console", command, environment, group="services", needed=False)
-    start_on_demand(stack.supervisor, service, host, port, host=host, port=port)
+    if settings.postgres_port:
+        # Only a request to the web port would wake a console that waits for its first client.
+        stack.supervisor.start(service)
+    else:
+        start_on_demand(stack.supervisor, service, host, port, host=host, port=port)
     return port
 
 
@@ -61,7 +70,12 @@ def format_console_line(port: int, directory: Path, host: str, file: Path | None
     """Return the console's line in the startup banner, for a stack that listens on `host` with the settings `file`."""
     if not port:
         return "console not installed: pip install 'edgewater[console]'"
-    if url := parse_proxy_config(load_settings(ConsoleSettings, "console", file=file)).url:
+    settings = load_settings(ConsoleSettings, "console", file=file)
+    return _format_address(port, directory, host, settings) + format_postgres_line(settings.postgres_port, directory)
+
+
+def _format_address(port: int, directory: Path, host: str, settings: ConsoleSettings) -> str:
+    if url := parse_proxy_config(settings).url:
         return f"console {format_public_url(url, directory)}   (at port {port})"
     if is_loopback(host):
         return f"console http://{format_host_port(host, port)}"

@@ -1,0 +1,163 @@
+"""Run a session's queries on the lake or on the catalog, through the lake's guard and within the console's limits.
+
+Limits: each query has the console's time and memory. The time includes the client's reading. A query holds one of the
+server's slots until its last batch has been computed.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import pyarrow as pa
+
+from edgewater_server.console.query_api import MEMORY_BYTES, TIMEOUT_S
+from lake.query.errors import QueryCancelledError, QueryTimeoutError
+from lake.snapshot import Snapshot
+
+from .catalog import CatalogDatabase, is_catalog_query
+from .errors import PostgresError
+from .session_settings import SessionSettings
+
+__all__ = ["Cursor", "Query"]
+
+BATCH_ROWS = 8192
+_SLOT_POLL_S = 0.1
+
+
+class Cursor:
+    """A result that is read in pieces. It stays a batch ahead, so that a short result frees `resources` at once."""
+
+    def __init__(
+        self,
+        schema: pa.Schema,
+        batches: Iterable[pa.RecordBatch],
+        resources: ExitStack | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> None:
+        self.schema = schema
+        self.rows_fetched = 0
+        """The number of rows that the latest `fetch()` has yielded."""
+        self._batches: Iterator[pa.RecordBatch] | None = iter(batches)
+        self._ready: deque[pa.RecordBatch] = deque()
+        self._resources = resources or ExitStack()
+        self._timeout_s = timeout_s
+        self._deadline_s = time.monotonic() + timeout_s
+        self._is_expired = False
+
+    def fetch(self, rows_max: int = 0) -> Iterator[pa.RecordBatch]:
+        """Yield the next `rows_max` rows, or all remaining rows if it is 0."""
+        self.rows_fetched = 0
+        while not rows_max or self.rows_fetched < rows_max:
+            self.read_ahead()
+            if not self._ready:
+                return
+            batch = self._ready.popleft()
+            if rows_max and batch.num_rows > (wanted := rows_max - self.rows_fetched):
+                self._ready.appendleft(batch.slice(wanted))
+                batch = batch.slice(0, wanted)
+            self.rows_fetched += batch.num_rows
+            yield batch
+
+    def read_ahead(self) -> None:
+        if self._is_expired:
+            raise _build_timeout_error(self._timeout_s)
+        while self._batches is not None and len(self._ready) < 2:
+            with _translate_interruptions(self._timeout_s):
+                batch = next(self._batches, None)
+            if batch is None:
+                self.close()
+            elif batch.num_rows:
+                self._ready.append(batch)
+
+    def close_if_expired(self) -> None:
+        """End the query if it is still running after its time limit. The next `fetch()` then fails."""
+        if self._batches is not None and time.monotonic() > self._deadline_s:
+            self._is_expired = True
+            self.close()
+
+    def close(self) -> None:
+        self._batches = None
+        self._resources.close()
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A statement for DuckDB, and all that it needs to run. `slots` bounds how many queries run at once."""
+
+    sql: str
+    parameters: Mapping[str, object]
+    snapshot: Snapshot
+    settings: SessionSettings
+    slots: threading.Semaphore
+    cancel: threading.Event
+
+    @property
+    def _timeout_s(self) -> float:
+        return min(self.settings.statement_timeout_s or TIMEOUT_S, TIMEOUT_S)
+
+    def describe(self) -> pa.Schema:
+        """Return the schema of the result without running the query."""
+        with self._hold_slot(), _translate_interruptions(self._timeout_s):
+            return self._choose_source().describe(self.sql, self.parameters, **self._get_options())
+
+    def start(self) -> Cursor:
+        """Start the query. The caller must close the cursor."""
+        with ExitStack() as resources, _translate_interruptions(self._timeout_s):
+            resources.enter_context(self._hold_slot())
+            stream = self._choose_source().stream(
+                self.sql, self.parameters, batch_rows=BATCH_ROWS, **self._get_options()
+            )
+            result = resources.enter_context(stream)
+            return Cursor(result.schema, result, resources.pop_all(), self._timeout_s)
+
+    def _choose_source(self) -> Snapshot | CatalogDatabase:
+        if not is_catalog_query(self.sql):
+            return self.snapshot
+        values = self.settings.values
+        return CatalogDatabase(self.snapshot, user=values["session_authorization"], settings=values)
+
+    def _get_options(self) -> dict[str, Any]:
+        timezone = self.settings.timezone
+        return {"timeout_s": self._timeout_s, "memory_bytes": MEMORY_BYTES, "timezone": timezone, "cancel": self.cancel}
+
+    @contextmanager
+    def _hold_slot(self) -> Iterator[None]:
+        deadline_s = time.monotonic() + self._timeout_s
+        while not self.slots.acquire(timeout=_SLOT_POLL_S):
+            if self.cancel.is_set():
+                raise _build_cancel_error()
+            if time.monotonic() > deadline_s:
+                raise PostgresError("53000", "too many other queries are running; try again in a moment")
+        try:
+            yield
+        finally:
+            self.slots.release()
+
+
+@contextmanager
+def _translate_interruptions(timeout_s: float) -> Iterator[None]:
+    """Use PostgreSQL's messages, because the lake's recommend options that a client does not have."""
+    try:
+        yield
+    except QueryCancelledError:
+        raise _build_cancel_error() from None
+    except QueryTimeoutError:
+        raise _build_timeout_error(timeout_s) from None
+
+
+def _build_cancel_error() -> PostgresError:
+    return PostgresError("57014", "canceling statement due to user request")
+
+
+def _build_timeout_error(timeout_s: float) -> PostgresError:
+    return PostgresError(
+        "57014",
+        f"canceling statement due to statement timeout: running it and reading its rows took longer than "
+        f"{timeout_s:g} s; filter by device and time, or aggregate",
+    )

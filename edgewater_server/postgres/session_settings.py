@@ -1,0 +1,188 @@
+"""Keep the settings of one session, which SET changes and SHOW returns.
+
+A setting that would change results is either honored or refused, never ignored. As in PostgreSQL, a rollback also
+undoes SET.
+
+Limits: a session has at most SETTINGS_MAX settings, and names and values have at most CHARACTERS_MAX characters.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from edgewater.errors import LimitError, RejectError, quote_value
+from edgewater.system.time_zones import check_timezone
+
+from .errors import PostgresError
+
+__all__ = ["SessionSettings", "SettingChanges", "get_display_name"]
+
+SETTINGS_MAX = 100
+CHARACTERS_MAX = 1000
+
+_CONSTANTS = {
+    "integer_datetimes": "on",
+    "is_superuser": "off",
+    "max_identifier_length": "63",
+    "max_index_keys": "32",
+    "server_encoding": "UTF8",
+    "server_version": "14.0",
+    "server_version_num": "140000",
+    "lc_collate": "C",
+    "lc_ctype": "C",
+}
+_SINGLE_VALUES = {
+    "bytea_output": ("hex", "hex"),
+    # SQL_ASCII means that the client wants no conversion.
+    "client_encoding": ("UTF8", "'?(utf-?8|unicode|sql_ascii)'?"),
+    "datestyle": ("ISO, MDY", "iso(, *(mdy|dmy|ymd))?"),
+    "intervalstyle": ("postgres", "postgres"),
+    "role": ("none", "none"),
+    "standard_conforming_strings": ("on", "on|true"),
+    # Drivers switch these off when they take a connection for writing, which fails only once they write.
+    "default_transaction_read_only": ("on", "on|off|true|false"),
+    "transaction_read_only": ("on", "on|off|true|false"),
+}
+"""The only value of a setting, and a pattern of the values that a client may ask for."""
+_DEFAULTS = {
+    "timezone": "UTC",
+    "statement_timeout": "0",
+    "default_transaction_isolation": "repeatable read",
+    "transaction_isolation": "repeatable read",
+    # Clients set the following by habit. They have no effect here.
+    "application_name": "",
+    "client_min_messages": "notice",
+    "extra_float_digits": "1",
+    "idle_in_transaction_session_timeout": "0",
+    "jit": "off",
+    "lock_timeout": "0",
+    "search_path": "main",
+}
+_REPORTED = (
+    "application_name", "client_encoding", "datestyle", "integer_datetimes", "intervalstyle", "is_superuser",
+    "server_encoding", "server_version", "session_authorization", "standard_conforming_strings", "timezone",
+)  # fmt: skip
+"""`default_transaction_read_only` is left out, so that clients that look for a primary server accept this one."""
+_DISPLAY_NAMES = {name.lower(): name for name in ("DateStyle", "IntervalStyle", "TimeZone")}
+_DURATION = re.compile(r"([0-9]{1,10}) *(ms|s|min|h|d|)")
+_UNITS_S = {"": 0.001, "ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
+_OFFSET = re.compile(r"(gmt|utc|)([+-]?)([0-9]{1,2})(:00|)", re.IGNORECASE)
+
+
+def get_display_name(name: str) -> str:
+    """Return PostgreSQL's spelling of a lower-case setting name."""
+    return _DISPLAY_NAMES.get(name, name)
+
+
+@dataclass(frozen=True, slots=True)
+class SettingChanges:
+    """The values from SET, and those from SET LOCAL. The mappings are never modified, so a savepoint can keep them."""
+
+    session: Mapping[str, str]
+    local: Mapping[str, str]
+
+
+class SessionSettings:
+    """The settings of `user`, by lower-case name. Raises PostgresError if one from the `startup` message is invalid."""
+
+    def __init__(self, user: str, startup: Mapping[str, str]) -> None:
+        self.changes = self._committed = SettingChanges({}, {})
+        self._reported: dict[str, str] = {}
+        self._initial = _CONSTANTS | _DEFAULTS | {name: value for name, (value, _) in _SINGLE_VALUES.items()}
+        self._initial["session_authorization"] = user
+        for name, value in startup.items():
+            self._initial[name.lower()] = self._check(name.lower(), value)
+
+    @property
+    def values(self) -> dict[str, str]:
+        values = {**self._initial, **self.changes.session}
+        values["transaction_isolation"] = values["default_transaction_isolation"]
+        return {**values, **self.changes.local}
+
+    @property
+    def timezone(self) -> str:
+        return self.values["timezone"]
+
+    @property
+    def statement_timeout_s(self) -> float:
+        """The client's own time limit, or 0 if it has none."""
+        return _parse_duration_s(self.values["statement_timeout"])
+
+    def get(self, name: str) -> str:
+        if name not in self.values:
+            raise _build_unknown_error(name)
+        return self.values[name]
+
+    def set(self, name: str, value: str | None, *, is_local: bool = False) -> None:
+        """Change a setting. None restores the value that the session started with."""
+        if value is None and name not in self._initial:
+            value = ""
+        value = self._initial[name] if value is None else self._check(name, value)
+        session, local = self.changes.session, self.changes.local
+        if is_local or name == "transaction_isolation":
+            self.changes = SettingChanges(session, {**local, name: value})
+        else:
+            self.changes = SettingChanges({**session, name: value}, {key: local[key] for key in local if key != name})
+
+    def reset_all(self) -> None:
+        self.changes = SettingChanges({}, {})
+
+    def end_transaction(self, *, commit: bool) -> None:
+        self.changes = self._committed = SettingChanges(self.changes.session, {}) if commit else self._committed
+
+    def take_unreported(self) -> dict[str, str]:
+        """Return the values that the client must be told and does not know yet."""
+        values = self.values
+        changed = {name: values[name] for name in _REPORTED if self._reported.get(name) != values[name]}
+        self._reported |= changed
+        return {get_display_name(name): value for name, value in changed.items()}
+
+    def _check(self, name: str, value: str) -> str:
+        """Return the value that the setting gets if a client asks for `value`."""
+        if (length := max(len(name), len(value))) > CHARACTERS_MAX:
+            raise LimitError("a setting's length", length, CHARACTERS_MAX, "shorten it")
+        if name in _CONSTANTS or name == "session_authorization":
+            raise PostgresError("55P02", f'parameter "{name}" cannot be changed')
+        if name in _SINGLE_VALUES:
+            only, pattern = _SINGLE_VALUES[name]
+            if re.fullmatch(pattern, value, re.IGNORECASE) is None:
+                raise PostgresError("0A000", f"{name} cannot be {quote_value(value)}; only {only} is supported")
+            return only
+        if name not in self.values:
+            # A name with a dot is the application's own.
+            if "." not in name:
+                raise _build_unknown_error(name)
+            if len(self.values) >= SETTINGS_MAX:
+                raise LimitError("the number of settings", SETTINGS_MAX + 1, SETTINGS_MAX, "run RESET ALL")
+        if name == "statement_timeout":
+            _parse_duration_s(value)
+        return _parse_timezone(value) if name == "timezone" else value
+
+
+def _build_unknown_error(name: str) -> PostgresError:
+    return PostgresError("42704", f"unrecognized configuration parameter {quote_value(name)}")
+
+
+def _parse_duration_s(text: str) -> float:
+    match = _DURATION.fullmatch(text)
+    if match is None:
+        raise PostgresError("22023", f"invalid statement_timeout {quote_value(text)}; write it like 5000 or '5s'")
+    return int(match[1]) * _UNITS_S[match[2]]
+
+
+def _parse_timezone(text: str) -> str:
+    """Return the IANA name of a zone, which may also be given as an offset of whole hours."""
+    name = text
+    if match := _OFFSET.fullmatch(text):
+        prefix, sign, hours, minutes = match.groups()
+        # A plain number counts east of Greenwich. The other forms are POSIX's, which count west, as Etc/GMT does.
+        is_west = (sign != "-") == bool(prefix or minutes)
+        name = f"Etc/GMT{'+' if is_west else '-'}{int(hours)}" if int(hours) else "UTC"
+    try:
+        return check_timezone(name)
+    except RejectError:
+        raise PostgresError(
+            "22023", f"invalid TimeZone {quote_value(text)}; use a name such as 'Europe/Berlin'"
+        ) from None
