@@ -32,6 +32,8 @@ Every request that changes something is a POST below /api/do/:
     POST /api/do/plan/ID        preview it again with {"device": ..., "options": {...}}
     POST /api/do/import/ID      import it with the options of the last preview
 
+The routes of dashboards are listed in `dashboards/routes.py`.
+
 Errors are returned as `{"error": ...}`, with the same messages as on the command line. Modules that need the lake's
 libraries are imported on first use, because those take 100 MB of memory.
 """
@@ -58,6 +60,7 @@ from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
 from edgewater_server.status.reader import get_lake_location, observe_stack, read_service_status
 
 from .arrow_api import ArrowApi
+from .dashboards.routes import build_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
 from .device_list import DeviceListCache, DeviceSearchResult
 from .import_api import ImportManager
@@ -122,6 +125,7 @@ class ConsoleApp:
             Route("/api/xlsx", self._post_excel_query, methods=["POST"]),
             Route("/api/arrow", ArrowApi(self._get_lake), methods=["POST"]),
             *build_monitoring_routes(self._poller, self._devices, self.get_snapshot),
+            *build_dashboard_routes(watch.directory, self._get_local_snapshot),
             Route("/api/import/{id}", self._get_import_progress),
             Route("/api/do/file", self._create_upload, methods=["POST"]),
             Route("/api/do/file/{id}", self._receive_upload, methods=["POST"]),

@@ -1,0 +1,98 @@
+"""The dashboard document, which is both stored in the lake and exported as a file (docs/internals/dashboards.md)."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from edgewater.errors import RejectError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
+
+__all__ = [
+    "LINES_MAX",
+    "PANELS_MAX",
+    "VERSION",
+    "AlarmsPanel",
+    "ChartPanel",
+    "Dashboard",
+    "Panel",
+    "SqlPanel",
+    "ValuePanel",
+    "decode_dashboard",
+]
+
+VERSION = 1
+PANELS_MAX = 24
+LINES_MAX = 12
+
+_Name = Annotated[str, Meta(max_length=500)]
+_Reading = Annotated[str, Meta(min_length=1, max_length=500)]
+
+
+class _Panel(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="kind"):
+    title: Annotated[str, Meta(max_length=100)] = ""
+    width: Annotated[int, Meta(ge=1, le=12)] = 6
+    height: Annotated[int, Meta(ge=1, le=4)] = 2
+
+
+class ChartPanel(_Panel, frozen=True, tag="chart"):
+    """A line for each reading of each selected device, or of `device` if it is set."""
+
+    readings: Annotated[tuple[_Reading, ...], Meta(min_length=1, max_length=LINES_MAX)]
+    device: _Name = ""
+
+
+class ValuePanel(_Panel, frozen=True, tag="value"):
+    """The current value of a reading for each selected device, or for `device` if it is set."""
+
+    reading: _Reading
+    device: _Name = ""
+
+
+class SqlPanel(_Panel, frozen=True, tag="sql"):
+    """The result of a SELECT, which may use the parameters `$from`, `$to`, `$step` and `$devices`."""
+
+    sql: Annotated[str, Meta(min_length=1, max_length=10_000)]
+    show: Literal["table", "chart"] = "table"
+
+
+class AlarmsPanel(_Panel, frozen=True, tag="alarms"):
+    """The open alarms of the selected devices."""
+
+
+Panel = ChartPanel | ValuePanel | SqlPanel | AlarmsPanel
+
+
+class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A page of panels, and the time range and selection with which it opens."""
+
+    version: Literal[1]
+    name: Annotated[str, Meta(max_length=100)]
+    last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
+    device: _Name = ""
+    site: _Name = ""
+    panels: Annotated[tuple[Panel, ...], Meta(max_length=PANELS_MAX)] = ()
+
+    def __post_init__(self) -> None:
+        if not self.name.strip():
+            raise ValueError("it needs a name")
+        if self.device and self.site:
+            raise ValueError("it selects both a device and a site; leave one out")
+
+
+class _Versioned(msgspec.Struct):
+    version: int
+
+
+def decode_dashboard(text: bytes | str) -> Dashboard:
+    """Decode a document. Raise RejectError if it is invalid, or if a newer release wrote it."""
+    try:
+        version = msgspec.json.decode(text, type=prepare_type(_Versioned)).version
+        if version <= VERSION:
+            return msgspec.json.decode(text, type=prepare_type(Dashboard))
+    except DECODE_ERRORS as error:
+        raise RejectError(f"this is not a valid dashboard: {error}") from None
+    raise RejectError(f"the dashboard has version {version}, and this release reads up to {VERSION}; upgrade Edgewater")

@@ -1,0 +1,206 @@
+"""The routes of dashboards. Viewers may use the GET routes, and each POST needs an editor.
+
+    GET  /api/dashboards           the names and ids of all dashboards
+    GET  /api/dashboard            one document and its revision; ?id=
+    GET  /api/dashboard-export     the document as a file; ?id=
+    GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to= &device= or &site=
+    POST /api/dashboard-preview    the same for the unsaved {"dashboard": ...}
+    POST /api/do/save-dashboard    create or import {"dashboard": ...}, or replace it if "id" and "revision" are given
+    POST /api/do/delete-dashboard  delete {"id": ..., "revision": ...}
+
+An unknown id has the status 404, and a revision that is not the current one 409. The modules that need the lake's
+libraries are imported on first use.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import UTC, datetime
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from starlette.concurrency import run_in_threadpool
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from edgewater.errors import LimitError, RejectError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
+from edgewater_server.status.reader import open_stack_lake
+
+from .document import Dashboard, decode_dashboard
+from .errors import StaleRevisionError, UnknownDashboardError
+from .pacing import RefreshPacer
+from .view import parse_view
+
+if TYPE_CHECKING:
+    from lake.snapshot import Snapshot
+
+    from .fleet import FleetReader
+    from .store import DashboardCache, StoredDashboard
+
+__all__ = ["build_dashboard_routes"]
+
+BODY_BYTES_MAX = 1_000_000
+
+_Handler = Callable[[Request], Awaitable[Response]]
+
+
+class _Change(msgspec.Struct, forbid_unknown_fields=True):
+    dashboard: msgspec.Raw = msgspec.Raw(b"null")
+    id: str | None = None
+    revision: int = 0
+
+
+def build_dashboard_routes(directory: Path, newest: Callable[[], Snapshot]) -> list[Route]:
+    """Return the routes for the stack in `directory`. SQL panels use the time zone of the `newest` snapshot."""
+    api = _DashboardApi(directory, newest)
+    return [
+        Route("/api/dashboards", _with_statuses(api.get_list)),
+        Route("/api/dashboard", _with_statuses(api.get_document)),
+        Route("/api/dashboard-export", _with_statuses(api.get_file)),
+        Route("/api/dashboard-data", _with_statuses(api.get_data)),
+        Route("/api/dashboard-preview", _with_statuses(api.post_preview), methods=["POST"]),
+        Route("/api/do/save-dashboard", _with_statuses(api.post_save), methods=["POST"]),
+        Route("/api/do/delete-dashboard", _with_statuses(api.post_delete), methods=["POST"]),
+    ]
+
+
+class _DashboardApi:
+    def __init__(self, directory: Path, newest: Callable[[], Snapshot]) -> None:
+        self._directory = directory
+        self._newest = newest
+        self._pacer = RefreshPacer()
+
+    @cached_property
+    def _cache(self) -> DashboardCache:
+        from .store import DashboardCache
+
+        return DashboardCache()
+
+    @cached_property
+    def _fleet_reader(self) -> FleetReader:
+        from .fleet import FleetReader
+
+        return FleetReader()
+
+    def _read_all(self) -> Mapping[str, StoredDashboard]:
+        snapshot = self._newest()
+        return self._cache.read(snapshot)
+
+    def _read_one(self, request: Request) -> StoredDashboard:
+        dashboards = self._read_all()
+        from .store import get_dashboard
+
+        return get_dashboard(dashboards, request.query_params.get("id", ""))
+
+    async def get_list(self, _: Request) -> Response:
+        rows = sorted((await run_in_threadpool(self._read_all)).values(), key=lambda row: (row.name.casefold(), row.id))
+        return _respond({"dashboards": [*map(_summarize, rows)]})
+
+    async def get_document(self, request: Request) -> Response:
+        stored = await run_in_threadpool(self._read_one, request)
+        return _respond({**_describe_revision(stored), "dashboard": decode_dashboard(stored.document)})
+
+    async def get_file(self, request: Request) -> Response:
+        stored = await run_in_threadpool(self._read_one, request)
+        name = "-".join(re.findall("[a-z0-9]+", stored.name.lower())) or "dashboard"
+        headers = {"content-disposition": f'attachment; filename="{name}.json"'}
+        return Response(msgspec.json.format(stored.document) + "\n", media_type="application/json", headers=headers)
+
+    async def get_data(self, request: Request) -> Response:
+        stored = await run_in_threadpool(self._read_one, request)
+        answer = await self._query(request, stored.id, decode_dashboard(stored.document))
+        return _respond({**_describe_revision(stored), **answer})
+
+    async def post_preview(self, request: Request) -> Response:
+        return _respond(
+            await self._query(request, "", decode_dashboard(bytes((await _read_change(request)).dashboard)))
+        )
+
+    async def _query(self, request: Request, dashboard_id: str, dashboard: Dashboard) -> dict[str, Any]:
+        view = parse_view(request.query_params, dashboard)
+
+        def compute() -> dict[str, Any]:
+            snapshot = self._newest()
+            from .panels import query_dashboard
+
+            data = query_dashboard(snapshot, self._fleet_reader.read(snapshot), dashboard, view, time.time())
+            return {"dashboard": dashboard, **data}
+
+        return await self._pacer.get_answer(dashboard_id, (dashboard, view), compute)
+
+    async def post_save(self, request: Request) -> Response:
+        change = await _read_change(request)
+        dashboard, user = decode_dashboard(bytes(change.dashboard)), request.scope["user"]
+
+        def save() -> StoredDashboard:
+            with open_stack_lake(self._directory) as lake:
+                from .store import create_dashboard, replace_dashboard
+
+                if change.id is None:
+                    return create_dashboard(lake, dashboard, user, datetime.now(UTC))
+                return replace_dashboard(lake, change.id, change.revision, dashboard, user, datetime.now(UTC))
+
+        return _respond({**_describe_revision(await run_in_threadpool(save)), "dashboard": dashboard})
+
+    async def post_delete(self, request: Request) -> Response:
+        change = await _read_change(request)
+
+        def delete() -> None:
+            with open_stack_lake(self._directory) as lake:
+                from .store import delete_dashboard
+
+                delete_dashboard(lake, change.id or "", change.revision)
+
+        await run_in_threadpool(delete)
+        return _respond({})
+
+
+def _describe_revision(stored: StoredDashboard) -> dict[str, Any]:
+    changed = {"changed_at": stored.changed_at.timestamp(), "changed_by": stored.changed_by}
+    return {"id": stored.id, "revision": stored.revision, **changed}
+
+
+def _summarize(stored: StoredDashboard) -> dict[str, Any]:
+    try:
+        panels, problem = len(decode_dashboard(stored.document).panels), ""
+    except RejectError as error:
+        panels, problem = 0, str(error)
+    return {**_describe_revision(stored), "name": stored.name, "panels": panels, "error": problem}
+
+
+async def _read_change(request: Request) -> _Change:
+    body = b""
+    async for chunk in request.stream():
+        body += chunk
+        if len(body) > BODY_BYTES_MAX:
+            raise LimitError("the dashboard's size in bytes", len(body), BODY_BYTES_MAX, "shorten its SQL")
+    try:
+        change = msgspec.json.decode(body, type=prepare_type(_Change))
+    except DECODE_ERRORS as error:
+        raise RejectError(f"invalid dashboard request: {error}") from None
+    if (change.id is None) != (change.revision == 0):
+        raise RejectError("invalid dashboard request: give both `id` and `revision`, or neither")
+    return change
+
+
+def _with_statuses(handler: _Handler) -> _Handler:
+    async def handle(request: Request) -> Response:
+        try:
+            return await handler(request)
+        except UnknownDashboardError as error:
+            return _respond({"error": str(error)}, 404)
+        except StaleRevisionError as error:
+            return _respond({"error": str(error)}, 409)
+
+    return handle
+
+
+def _respond(document: object, status: int = 200) -> Response:
+    return Response(msgspec.json.encode(document), status, media_type="application/json")

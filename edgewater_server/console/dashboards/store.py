@@ -1,0 +1,156 @@
+"""Store dashboards in the lake's table `edgewater_dashboards`, which has one row for each.
+
+Guarantees: a change is one transaction, and is visible when it returns. It names the revision that it replaces. Of two
+changes to one revision only the first is committed, also across machines, because both remove the same file.
+
+Limits: there are at most DASHBOARDS_MAX dashboards. A change retries conflicts with other writers for TIMEOUT_S.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from datetime import datetime
+
+import msgspec
+import pyarrow as pa
+
+from edgewater.errors import LimitError, quote_value
+from lake.commits import Commits
+from lake.query.engine import read_small_table
+from lake.snapshot import Snapshot
+from lake.user_transactions.transaction import Transaction, transact
+
+from .document import Dashboard, decode_dashboard
+from .errors import StaleRevisionError, UnknownDashboardError
+
+__all__ = [
+    "DASHBOARDS",
+    "DASHBOARDS_MAX",
+    "SCHEMA",
+    "DashboardCache",
+    "StoredDashboard",
+    "create_dashboard",
+    "delete_dashboard",
+    "get_dashboard",
+    "replace_dashboard",
+]
+
+DASHBOARDS = "edgewater_dashboards"
+DASHBOARDS_MAX = 200
+TIMEOUT_S = 30.0
+SCHEMA = pa.schema(
+    [
+        ("id", pa.string()),
+        ("revision", pa.int64()),
+        ("changed_at", pa.timestamp("us", tz="UTC")),
+        ("changed_by", pa.string()),
+        ("name", pa.string()),
+        ("document", pa.string()),
+    ]
+)
+
+
+@dataclass(frozen=True, slots=True)
+class StoredDashboard:
+    """A row of the table. `name` repeats that of the JSON `document`, which a newer release may have written."""
+
+    id: str
+    revision: int
+    changed_at: datetime
+    changed_by: str
+    name: str
+    document: str
+
+
+class DashboardCache:
+    """Reads the table again only when its files have changed. It is thread-safe."""
+
+    def __init__(self) -> None:
+        self._cached: tuple[list[str], Mapping[str, StoredDashboard]] = [], {}
+
+    def read(self, snapshot: Snapshot) -> Mapping[str, StoredDashboard]:
+        """Return the snapshot's dashboards by id."""
+        files = snapshot.files(DASHBOARDS) if DASHBOARDS in snapshot.tables else []
+        cached_files, dashboards = self._cached
+        if files != cached_files:
+            dashboards = _index_rows(read_small_table(snapshot.relation_with_files(DASHBOARDS, files))) if files else {}
+            self._cached = files, dashboards
+        return dashboards
+
+
+def get_dashboard(dashboards: Mapping[str, StoredDashboard], dashboard_id: str) -> StoredDashboard:
+    """Return one of `dashboards`, or raise UnknownDashboardError."""
+    if dashboard_id not in dashboards:
+        raise UnknownDashboardError(f"there is no dashboard {quote_value(dashboard_id)}; it may have been deleted")
+    return dashboards[dashboard_id]
+
+
+def create_dashboard(lake: Commits, dashboard: Dashboard, user: str, now: datetime) -> StoredDashboard:
+    """Store a dashboard under a new id. Raise LimitError if there are too many."""
+    row = _build_row(secrets.token_hex(6), 1, dashboard, user, now)
+    snapshot = lake.snapshot(held=False)
+    count = snapshot.rows(DASHBOARDS) if DASHBOARDS in snapshot.tables else 0
+    if count >= DASHBOARDS_MAX:
+        raise LimitError("the number of dashboards", count + 1, DASHBOARDS_MAX, "delete one first")
+    transact(lake, lambda transaction: transaction.append(DASHBOARDS, _to_table(row)), TIMEOUT_S)
+    return row
+
+
+def replace_dashboard(
+    lake: Commits, dashboard_id: str, revision: int, dashboard: Dashboard, user: str, now: datetime
+) -> StoredDashboard:
+    """Store `dashboard` as the successor of `revision`.
+
+    Raises:
+        UnknownDashboardError: The dashboard does not exist.
+        StaleRevisionError: Its current revision is another one.
+        RejectError: A newer release has written it.
+    """
+    row = _build_row(dashboard_id, revision + 1, dashboard, user, now)
+
+    def replace(transaction: Transaction) -> None:
+        decode_dashboard(_check_revision(transaction, dashboard_id, revision).document)
+        transaction.overwrite(DASHBOARDS, _to_table(row), "id = ?", [dashboard_id])
+
+    _require_table(lake, dashboard_id)
+    transact(lake, replace, TIMEOUT_S)
+    return row
+
+
+def delete_dashboard(lake: Commits, dashboard_id: str, revision: int) -> None:
+    """Delete a dashboard. Raise UnknownDashboardError or StaleRevisionError as `replace_dashboard()` does."""
+
+    def delete(transaction: Transaction) -> None:
+        _check_revision(transaction, dashboard_id, revision)
+        transaction.delete(DASHBOARDS, "id = ?", [dashboard_id])
+
+    _require_table(lake, dashboard_id)
+    transact(lake, delete, TIMEOUT_S)
+
+
+def _require_table(lake: Commits, dashboard_id: str) -> None:
+    if DASHBOARDS not in lake.snapshot(held=False).tables:
+        get_dashboard({}, dashboard_id)
+
+
+def _check_revision(transaction: Transaction, dashboard_id: str, revision: int) -> StoredDashboard:
+    stored = get_dashboard(_index_rows(transaction.table(DASHBOARDS).scan().arrow()), dashboard_id)
+    if stored.revision != revision:
+        raise StaleRevisionError(
+            f"{stored.changed_by} has saved this dashboard since you opened it; reload it, or save yours as a copy"
+        )
+    return stored
+
+
+def _index_rows(rows: pa.Table) -> dict[str, StoredDashboard]:
+    return {row["id"]: StoredDashboard(**row) for row in rows.select(SCHEMA.names).to_pylist()}
+
+
+def _build_row(dashboard_id: str, revision: int, dashboard: Dashboard, user: str, now: datetime) -> StoredDashboard:
+    return StoredDashboard(dashboard_id, revision, now, user, dashboard.name, msgspec.json.encode(dashboard).decode())
+
+
+def _to_table(row: StoredDashboard) -> pa.Table:
+    return pa.Table.from_pylist([asdict(row)], SCHEMA)

@@ -1,0 +1,49 @@
+"""Decoding of the dashboard document."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from edgewater.errors import RejectError
+from edgewater_server.console.dashboards.document import decode_dashboard
+from tests.house.sources import ROOT
+
+SAMPLE = Path(ROOT, "tests/golden/dashboards/version-1.json")
+
+
+def test_sample_of_version_1_is_read_and_written_unchanged() -> None:
+    assert json.loads(msgspec.json.encode(decode_dashboard(SAMPLE.read_bytes()))) == json.loads(SAMPLE.read_bytes())
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"version": 2, "theme": "dark"}, "has version 2, and this release reads up to 1; upgrade"),
+        ({"version": 0}, "version"),
+        ({"name": " "}, "needs a name"),
+        ({"last_s": 0}, "last_s"),
+        ({"device": "pump", "site": "north"}, "both a device and a site"),
+        ({"theme": "dark"}, "unknown field `theme`"),
+        ({"panels": [{"kind": "gauge"}]}, r"panels\[0\].kind"),
+        ({"panels": [{"kind": "chart", "readings": []}]}, r"panels\[0\].readings"),
+        ({"panels": [{"kind": "alarms", "width": 13}]}, r"panels\[0\].width"),
+        ({"panels": [{"kind": "alarms", "sql": "FROM wide"}]}, "unknown field `sql`"),
+        ({"panels": [{"kind": "alarms"}] * 25}, "length <= 24"),
+    ],
+)
+def test_invalid_or_newer_document_is_rejected_with_the_reason(change: dict[str, Any], message: str) -> None:
+    with pytest.raises(RejectError, match=message):
+        decode_dashboard(json.dumps({"version": 1, "name": "Boilers", **change}))
+
+
+@pytest.mark.parametrize(
+    "text", [b"", b"null", b"{}", b'{"version": 1, "name": "\xff"}', b'{"x":' + b"[" * 100_000], ids=range(5)
+)
+def test_other_files_are_rejected(text: bytes) -> None:
+    with pytest.raises(RejectError, match="not a valid dashboard"):
+        decode_dashboard(text)
