@@ -155,7 +155,9 @@ class Merger:
         select = recomputed = cast_results(slicer.select(changed), columns)
         if exists and changed != EVERYTHING:
             names = ", ".join(quote_identifier(column.name) for column in columns if column.name in stored)
-            is_changed = region_condition(changed, plan.time, plan.device if plan.device in stored else None)
+            device = plan.device if plan.device in stored else None
+            is_date = plan.time in stored and stored[plan.time].type == "date"
+            is_changed = region_condition(changed, plan.time, device, is_date=is_date)
             select += f" UNION ALL BY NAME SELECT {names} FROM {quote_identifier(_name_stored_rows(entry.name))}"  # noqa: S608
             select += f" WHERE ({is_changed}) IS NOT TRUE"
         return MergedTable(

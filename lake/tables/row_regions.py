@@ -45,28 +45,31 @@ def format_time(time_us: int) -> str:
     return to_datetime(time_us).replace(tzinfo=None).isoformat(" ", "seconds") + "Z"
 
 
-def time_literal(time_us: int) -> str:
+def time_literal(time_us: int, *, for_date: bool = False) -> str:
+    """Return a time in SQL. A date is compared with a time without a zone, or it would begin in the reader's zone."""
+    if for_date:
+        return f"'{to_datetime(time_us).replace(tzinfo=None).isoformat()}'::TIMESTAMP"
     return f"'{to_datetime(time_us).isoformat()}'::TIMESTAMPTZ"
 
 
-def span_condition(span: Span, time: str | None, device: str | None) -> str:
+def span_condition(span: Span, time: str | None, device: str | None, *, is_date: bool = False) -> str:
     """Return SQL that is true for the rows in `span`, given the names of their columns. None leaves out a column."""
     conditions = []
     if time is not None:
         column = quote_identifier(time)
         if span.start > BEFORE_ALL:
-            from_start = f"{column} >= {time_literal(span.start)}"
+            from_start = f"{column} >= {time_literal(span.start, for_date=is_date)}"
             conditions.append(from_start if span.end < AFTER_ALL else f"({from_start} OR {column} IS NULL)")
         if span.end < AFTER_ALL:
-            conditions.append(f"{column} < {time_literal(span.end)}")
+            conditions.append(f"{column} < {time_literal(span.end, for_date=is_date)}")
     if device is not None and span.devices is not None:
         conditions.append(f"{quote_identifier(device)} IN ({', '.join(map(quote_literal, span.devices))})")
     return " AND ".join(conditions) or "true"
 
 
-def region_condition(region: Region, time: str | None, device: str | None) -> str:
+def region_condition(region: Region, time: str | None, device: str | None, *, is_date: bool = False) -> str:
     """Return SQL that is true for the rows in `region`. For other rows it is false or NULL."""
-    return " OR ".join(f"({span_condition(span, time, device)})" for span in region) or "false"
+    return " OR ".join(f"({span_condition(span, time, device, is_date=is_date)})" for span in region) or "false"
 
 
 def find_changed_region(rows: pa.Table, columns: Sequence[Column]) -> Region:

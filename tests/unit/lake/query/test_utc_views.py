@@ -68,10 +68,10 @@ def _open_with_readings(folder: Path) -> Commits:
     return commits
 
 
-def _assert_same_as_in_utc(snapshot: lake.Snapshot, sql: str) -> None:
+def _assert_same_as_in_utc(snapshot: lake.Snapshot, sql: str, timezone: str = "Europe/Berlin") -> None:
     # Calling time_bucket() installs the reader's version of it.
     sql = f"SELECT *, time_bucket('1 day', DATE '2026-01-01') AS unrelated FROM ({sql})"
-    local, utc = (to_answer(snapshot.query(sql, timezone=zone).arrow()) for zone in ("Europe/Berlin", "UTC"))
+    local, utc = (to_answer(snapshot.query(sql, timezone=zone).arrow()) for zone in (timezone, "UTC"))
     assert utc.rows
     assert describe_difference(local, utc) is None
 
@@ -124,11 +124,13 @@ def test_the_hourly_rollup_keeps_utc_hours(snapshot: lake.Snapshot) -> None:
     assert snapshot.query(sql, timezone="Asia/Kolkata").dicts() == [{"a": 30, "b": 0}]
 
 
-def test_the_rows_of_a_stored_table_that_are_merged_on_read_are_in_utc(tmp_path: Path) -> None:
+@pytest.mark.parametrize("day", [pytest.param("date_trunc('day', ts)", marks=pytest.mark.long), "ts::DATE"])
+def test_the_rows_of_a_stored_table_that_are_merged_on_read_are_in_utc(tmp_path: Path, day: str) -> None:
     commits = _open_with_readings(tmp_path)
-    register_job(commits, build_job(days=_ZONE_DEPENDENT["days"]))
+    register_job(commits, build_job(days=f"SELECT {day} AS start, sum(value) AS total FROM readings GROUP BY ALL"))
     refresh(commits)
-    commits.write({"readings": readings(9, seq=2, step_us=_STEP_US)})
+    commits.write({"readings": readings(30, seq=2, step_us=_STEP_US).slice(20)})
     assert _list_materialized(commits.snapshot(), "FROM days") == ["days recomputed"]
-    _assert_same_as_in_utc(commits.snapshot(), "FROM days")
+    for timezone in ("Asia/Kolkata", "America/Lima"):
+        _assert_same_as_in_utc(commits.snapshot(), "FROM days", timezone)
     commits.close()
