@@ -14,6 +14,7 @@ from typing import Any
 from edgewater.cli.error_messages import make_printable
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
+from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
 from edgewater_server.console.proxy import parse_proxy_config
@@ -33,6 +34,7 @@ def load_sections(file: Path | None) -> dict[str, Any]:
     settings = {section: load_settings(import_settings_class(section), section, file=file) for section in _SECTIONS}
     parse_retention(settings["worker"].retention)
     parse_proxy_config(settings["console"])
+    load_timezone(file)
     return settings
 
 

@@ -9,13 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from lake import Snapshot
 from lake.maintenance import summary_writer
 from lake.query import wide_range
 from tests.kit.moto_server import Moto
 from tests.kit.oracle import checks
-from tests.kit.oracle.answers import Answer, to_answer
+from tests.kit.oracle.answers import Answer, describe_difference, to_answer
 from tests.kit.oracle.mirrored_lake import MirroredLake
 from tests.kit.oracle.queries import TABLES, QueryGenerator
+from tests.kit.oracle.reference import Reference
 from tests.kit.oracle.rows import RowGenerator
 from tests.kit.oracle.states import STATES
 
@@ -35,19 +37,19 @@ def _treat_lakes_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(summary_writer, "SHRINKAGE_MIN", 1)
 
 
-def _find_wrong_answers(location: str, state: str, seed: str, *, is_quick: bool) -> list[str]:
+def _find_wrong_answers(location: str, state: str, seed: str, *, is_quick: bool, timezone: str = "UTC") -> list[str]:
     rng = random.Random(f"{state} {seed}")
     wrong = []
     with MirroredLake(location) as mirror:
         for stage in STATES[state](mirror, RowGenerator(rng), rng):
-            prepared = _prepare_checks(mirror, stage.at, rng, queries_per_table=3 if is_quick else 12)
+            prepared = _prepare_checks(mirror, stage.at, timezone, rng, queries_per_table=3 if is_quick else 12)
             for name in stage.focus.split() if is_quick else prepared:
                 wrong += [f"{stage.name}: {message}" for message in prepared[name]]
     return wrong
 
 
 def _prepare_checks(
-    mirror: MirroredLake, at: int | None, rng: random.Random, queries_per_table: int
+    mirror: MirroredLake, at: int | None, timezone: str, rng: random.Random, queries_per_table: int
 ) -> dict[str, Iterator[str]]:
     """Return the checks by name. Each runs when it is iterated."""
     is_folder = "://" not in mirror.location
@@ -55,7 +57,7 @@ def _prepare_checks(
         # DuckDB does not trust its cached metadata of a file that is only seconds old.
         for path in Path(mirror.location).glob("tables/*/*.parquet"):
             os.utime(path, (1e9, 1e9))
-    reference, snapshot = mirror.reference, mirror.lake.snapshot(at)
+    reference, snapshot = mirror.reference, mirror.lake.snapshot(at).with_timezone(timezone)
     reference.refresh_views()
     queries = QueryGenerator(reference, rng)
 
@@ -64,12 +66,28 @@ def _prepare_checks(
 
     prepared = {table: checks.check_sql(run_sql, reference, queries, table, queries_per_table) for table in TABLES}
     prepared["first_rows"] = checks.check_first_rows(run_sql, reference, queries, queries_per_table)
+    if timezone == "Asia/Kolkata":
+        prepared["days"] = _check_days(snapshot, reference)
     prepared["scan"] = checks.check_scans(snapshot, reference, queries, rng)
     prepared["summaries"] = checks.check_summaries(snapshot, reference)
     prepared["console"] = checks.check_console(snapshot, reference, queries, rng)
     if is_folder and at is None and not snapshot.has_uncommitted_rows:  # Delta readers do not see held rows
         prepared["deltalake"] = checks.check_delta_readers(mirror.location, reference, queries, queries_per_table // 3)
     return prepared
+
+
+def _check_days(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
+    """Check counts by local day and hour. The reference finds them by arithmetic, as Kolkata has no summer time."""
+    offset_us = 19_800_000_000
+    for table, time in (("readings", "ts"), ("readings_1m", "minute"), ("wide", "ts")):
+        rows = f"count(*) AS n FROM {table} WHERE epoch({time}) BETWEEN 0 AND 4e9 GROUP BY ALL"
+        for unit, length_us in (("day", 86_400_000_000), ("hour", 3_600_000_000)):
+            start = f"epoch_us({time}) - (epoch_us({time}) + {offset_us}) % {length_us}"
+            expected = reference.query(f"SELECT {start} AS start, {rows}")
+            for bucket in (f"date_trunc('{unit}', {time})", f"time_bucket(INTERVAL 1 {unit}, {time})"):
+                sql = f"SELECT {bucket} AS start, {rows}"
+                if difference := describe_difference(to_answer(snapshot.query(sql).arrow()), expected):
+                    yield f"{sql}: {difference}"
 
 
 @pytest.mark.parametrize("state", STATES)
@@ -83,6 +101,13 @@ def test_random_queries_match_plain_duckdb(tmp_path: Path, seed: int, state: str
 @pytest.mark.parametrize("state", STATES)
 def test_random_queries_match_plain_duckdb_with_more_seeds(tmp_path: Path, seed: int, state: str, variant: int) -> None:
     wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} {variant}", is_quick=False)
+    assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("state", STATES)
+def test_random_queries_in_kolkata_match_plain_duckdb(tmp_path: Path, seed: int, state: str) -> None:
+    wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} Kolkata", is_quick=False, timezone="Asia/Kolkata")
     assert not wrong, "\n".join(wrong)
 
 

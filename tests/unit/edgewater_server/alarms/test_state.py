@@ -98,6 +98,14 @@ class Plant:
 
 
 class TestTime:
+    @pytest.mark.parametrize(("own", "since"), [("", "03 Mar 03:20"), ('timezone = "Europe/Vienna"', "02 Mar 22:50")])
+    def test_messages_are_in_the_display_zone_unless_alarms_have_their_own(self, tmp_path, own, since) -> None:
+        plant = Plant(tmp_path, "")
+        rule = f'[[alarms]]\nname = "rule"\nto = []\ntext = "since {{since}}"\n{HOT}'
+        (tmp_path / "edgewater.toml").write_text(f'[display]\ntimezone = "Asia/Kolkata"\n[alarm]\n{own}\n{rule}')
+        assert plant.restart() + plant.send(95) == ["raised"]
+        assert [alarm["text"] for alarm in list_alarms(plant.lake.snapshot(), START)] == [f"since {since}"]
+
     @pytest.mark.long
     def test_held_value_raises_an_alarm_each_night_until_it_changes(self, tmp_path) -> None:
         plant = Plant(tmp_path, HELD + NIGHT + 'for = "1m"\n')

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -17,11 +18,12 @@ import lake
 from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
 from lake.query.engine import QueryLimits, Relation, _create_views_and_lock_down, run_query
+from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import BUILTIN_TABLES
 from lake.transaction_log.records import Column
 from tests.kit.lake_rows import START_US, readings
-from tests.kit.wait import DEADLINE_S
+from tests.kit.wait import DEADLINE_S, until
 
 _ENDLESS = "SELECT count(*) FROM range(1000000) a, range(1000000) b WHERE hash(a.range) % 7 = hash(b.range) % 11 + 1"
 
@@ -385,3 +387,30 @@ def test_query_leaves_a_custom_sigint_handler_in_place(snapshot: lake.Snapshot) 
         assert signal.getsignal(signal.SIGINT) is signal.SIG_IGN
     finally:
         signal.signal(signal.SIGINT, before)
+
+
+def test_another_thread_cancels_a_running_query(snapshot: lake.Snapshot) -> None:
+    cancel = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(snapshot.query, _ENDLESS, cancel=cancel)
+        try:
+            until(lambda: any(thread.name == "lake-query-deadline" for thread in threading.enumerate()))
+        finally:
+            cancel.set()
+        assert isinstance(running.exception(DEADLINE_S), QueryCancelledError)
+    with pytest.raises(QueryCancelledError):
+        snapshot.query("SELECT 1", cancel=cancel)
+
+
+def test_a_query_that_can_be_cancelled_keeps_its_time_limit(snapshot: lake.Snapshot) -> None:
+    with pytest.raises(QueryTimeoutError):
+        snapshot.query(_ENDLESS, timeout_s=0.05, cancel=threading.Event())
+
+
+def test_describe_gives_the_schema_of_the_result_without_running_the_query(snapshot: lake.Snapshot) -> None:
+    sql = "SELECT ts, $1 AS a, 'ä;' AS a, sum(seq) OVER () FROM readings; -- the end;"
+    schema = snapshot.query(sql, [2.5], timezone="Asia/Kolkata").schema
+    assert snapshot.describe(sql, [2.5], timezone="Asia/Kolkata") == schema
+    assert snapshot.describe(_ENDLESS, timeout_s=DEADLINE_S).types == [pa.int64()]
+    with pytest.raises(RejectError, match="a query is one SELECT statement"):
+        snapshot.describe("SELECT 1; SELECT 2")
