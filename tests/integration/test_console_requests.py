@@ -1,19 +1,28 @@
-"""Test in a real browser what the console's pages show while requests are slow, and after they fail."""
+"""Test in a real browser what the console's pages show while requests are slow or failing, and in a time zone."""
 
 import asyncio
+from datetime import UTC, datetime
 
+import pyarrow as pa
 import pytest
+from python_calamine import CalamineWorkbook
 from starlette.responses import JSONResponse
 
+import lake
+from edgewater.system.status_file import StatusFile
+from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.auth import Authenticator
+from lake.commits import open_commits
 from tests.kit.browser import Browser
 from tests.kit.landed_lake import landed_lake
 from tests.kit.played_stack import PlayedStack
 from tests.kit.required import requires
+from tests.kit.wait import until
 
 pytestmark = pytest.mark.long
 
 PAGES = ["", "devices", "device", "alarms", "charts", "ask", "deployments", "jobs", "calls", "import"]
+ALARM = {"alarm": 1, "changed_at": datetime(2026, 1, 1, tzinfo=UTC), "state": "raised", "device": "cellar"}
 FAILURE = "The disk has gone"
 LOADING = "document.querySelector('.loading')?.textContent"
 
@@ -43,6 +52,8 @@ def browser(tmp_path_factory):
 def stack(tmp_path_factory):
     directory = tmp_path_factory.mktemp("stack")
     landed_lake(directory / "lake")
+    with open_commits(directory / "lake") as commits:
+        commits.write({ALARMS: pa.Table.from_pylist([ALARM | {"state": "ended"}], SCHEMA)})
     with PlayedStack(directory) as played:
         played.devices = [played.device("cellar")]
         played.write()
@@ -102,3 +113,56 @@ def test_failed_refresh_keeps_the_list_and_says_that_it_is_old_until_one_succeed
     assert browser.value(shows("cellar"))
     gate.failing = ()
     browser.until(f"!{shows(FAILURE)}")
+
+
+def test_pages_and_chart_axes_use_the_configured_zone_and_otherwise_that_of_the_browser(
+    browser, stack, gate, monkeypatch
+):
+    browser.ask("Emulation.setTimezoneOverride", timezoneId="America/New_York")
+    start_s = 1_772_395_800  # 2026-03-01 20:10 UTC
+    first_label = f"""(() => {{
+        const lines = [{{ x: [], mean: [], color: '#000000' }}], from = {start_s}e3;
+        const chart = plot($('#plots'), {{ lines, from, to: from + 600e3 }}), axis = chart.axes[0];
+        return axis.values(chart, [{start_s}], 0, 80, 60)[0];
+    }})()"""
+    for timezone, zone, day, time in (
+        (None, "America/New_York", "1 Mar", "15:10"),
+        ("Asia/Kolkata", "Asia/Kolkata", "2 Mar", "01:40"),
+    ):
+        monkeypatch.setattr(stack.console, "timezone", timezone)
+        browser.open(f"{stack.url}/charts.html?from={start_s}&to={start_s + 600}", width=1280, height=720)
+        browser.until(shows(f"{day}, {time} to "))
+        assert browser.value("$('#span').textContent").endswith(zone)
+        assert browser.value(first_label) == f"{time}\n{day} 2026"
+
+
+def test_sql_page_inserts_names_folds_internal_tables_and_downloads_the_shown_result(browser, stack, gate, tmp_path):
+    browser.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    open_page(browser, stack, "ask")
+    browser.until(f"{shows('readings_1m')} && {shows('Excel')}")
+    assert not browser.value(shows(ALARMS))
+    assert ALARMS in browser.value("$('#tables details').textContent")
+    click = "[...document.querySelectorAll('main button')].find((button) => button.textContent === {!r}).click()"
+    browser.value(f"$('textarea').value = 'FROM'; {click.format('wide')}")
+    assert browser.value("$('textarea').value") == "FROM wide"
+    browser.value(click.format("Excel"))
+    until((tmp_path / "result.xlsx").exists, what="the download")
+    rows = CalamineWorkbook.from_path(tmp_path / "result.xlsx").get_sheet_by_index(0).to_python()
+    assert rows[0] == ["ts", "device", "name", "value"]
+    gate.failing = ("/api/xlsx",)
+    browser.until("$('#answer button:disabled') === null")
+    browser.value(click.format("Excel"))
+    browser.until(f"{shows(FAILURE)} && $('#answer .bar') !== null")
+
+
+def test_overview_counts_a_device_with_an_open_alarm_as_needing_attention(browser, tmp_path):
+    lake.open(tmp_path / "lake", create=True).close()
+    with open_commits(tmp_path / "lake") as commits:
+        commits.write({ALARMS: pa.Table.from_pylist([ALARM], SCHEMA)})
+    StatusFile(tmp_path / "run", "alarms").write(alarms_open=1)
+    with PlayedStack(tmp_path) as played:
+        played.devices = [played.device("cellar"), played.device("attic")]
+        played.write()
+        open_page(browser, played, "")
+        browser.until(shows("1 of 2 devices needs attention"))
+        browser.open("about:blank", width=1280, height=720)
