@@ -18,7 +18,7 @@ from lake.snapshot import Snapshot
 __all__ = ["query_latest_values"]
 
 ROWS_READ_MAX = 2_000_000
-TEXT_CHARACTERS_MAX = 80
+TEXT_CHARACTERS_MAX = 40
 _LIMITS = QueryLimits(5.0, 250_000_000)
 
 

@@ -153,7 +153,7 @@ const submit = (what, body) => data("do/" + what, {}, { method: "POST", body: JS
 /** A promise of the signed-in user and role. */
 const me = data("me");
 /** Show an error in place of the content that failed to load, with a button if `retry` is given. */
-const errorNotice = (error, retry) => h("div.notice.bad", { role: "alert" }, h("pre", {}, error.message), retry && h("p", {}, h("button", { type: "button", onclick: () => retry() }, "Try again")));
+const errorNotice = (error, retry) => h("div.notice.bad", { role: "alert" }, retry && h("h3", {}, "This could not be loaded."), h("pre", {}, error.message), retry && h("p", {}, h("button", { type: "button", onclick: () => retry() }, "Try again")));
 
 // Each page has one event stream. A hidden tab closes it, because browsers allow only six connections per server.
 const listeners = [];

@@ -14,7 +14,8 @@ async function upload(files) {
     ({ id } = await change("file", { name: item.name, bytes: item.size }));
     history.replaceState(null, "", location.pathname + "?" + new URLSearchParams({ id }));
     pollProgress();
-    await data("do/file/" + id, {}, { method: "POST", headers: { "content-type": "application/octet-stream" }, body: item });
+    // An upload has its own progress bar, so it does not count as loading.
+    await sendRequest("do/file/" + id, {}, { method: "POST", headers: { "content-type": "application/octet-stream" }, body: item }, (response) => response.json());
   } catch (error) { failed(error); }
 }
 /** Poll and show the file's progress until the current step has finished. */

@@ -21,6 +21,7 @@
   // After a link from another site, the browser withholds the SameSite cookie once, so the user may be signed in already.
   const me = await request("api/me");
   if (!me.error && (target || !me.user)) { location.replace(nextUrl()); return; }
+  document.querySelector("#wait").remove();
   form.hidden = !me.error;
   out.hidden = !form.hidden;
   if (me.user) {
