@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from edgewater.errors import SettingsError, StopError
+from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system.container import prepare_volume
 from edgewater.system.durable_folders import make_folder
@@ -93,7 +94,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
     flags = flags_from(arguments, ConsoleSettings)
     settings = load_settings(ConsoleSettings, "console", file=arguments.config, flags=flags)
-    proxy = parse_proxy_config(settings)
+    proxy, timezone = parse_proxy_config(settings), load_timezone(arguments.config)
     if settings.postgres_port and importlib.util.find_spec("cryptography") is None:
         raise StopError("[console] postgres_port needs cryptography for its certificate: pip install 'edgewater[ca]'")
     for line in create_first_user(arguments.dir, arguments.host, settings):
@@ -123,6 +124,7 @@ def _run(arguments: argparse.Namespace) -> int:
             ready,
             proxy,
             postgres_port=settings.postgres_port,
+            timezone=timezone,
         )
 
 

@@ -23,7 +23,7 @@ __all__ = ["MEDIA_TYPE", "query_to_excel"]
 
 MEDIA_TYPE = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 CELLS_MAX = 5_000_000
-"""Writing this many takes about a minute, during which the browser and any proxy wait for the first byte."""
+"""Writing this many takes a minute or two, during which the browser and any proxy wait for the first byte."""
 
 _excel_slot = threading.Lock()
 

@@ -49,6 +49,7 @@ def run_console(
     proxy: ProxyConfig,
     *,
     postgres_port: int = 0,
+    timezone: str | None = None,
 ) -> int:
     """Serve in the foreground and return the exit code. `ready` is called with the console's URL.
 
@@ -65,7 +66,7 @@ def run_console(
         take_inherited_listener() or open_listener(host, port) as listener,
         open_listener(host, postgres_port) if postgres_port else contextlib.nullcontext() as postgres_listener,
     ):
-        return asyncio.run(_serve(directory, host, listener, postgres_listener, run_dir, ready, proxy))
+        return asyncio.run(_serve(directory, host, listener, postgres_listener, run_dir, ready, proxy, timezone))
 
 
 def _lower_cpu_priority() -> None:
@@ -84,9 +85,10 @@ async def _serve(
     run_dir: Path | None,
     ready: Callable[[str], None],
     proxy: ProxyConfig,
+    timezone: str | None,
 ) -> int:
     poller = StatusPoller(directory)
-    console = ConsoleApp(poller)
+    console = ConsoleApp(poller, timezone)
     public_names = [] if proxy.url is None else [proxy.url.hostname]
     console.app.names = tuple(dict.fromkeys([*LOOPBACK_NAMES, client_host(host), *public_names]))
     console.app.access = Authenticator(ConsoleUsers(directory), elsewhere=not is_loopback(host), proxy=proxy)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from pathlib import Path
 
+from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import load_settings
 from edgewater.system.allocators import get_allocator_variables
 from edgewater.system.container import is_container
@@ -57,6 +58,8 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
         "console", "--dir", stack.directory, "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
     )
     environment = {**get_allocator_variables(), **as_environment("console", asdict(settings))}
+    if timezone := load_timezone(stack.configuration.file):
+        environment |= as_environment("display", {"timezone": timezone})
     service = Service("console", command, environment, group="services", needed=False)
     if settings.postgres_port:
         # Only a request to the web port would wake a console that waits for its first client.

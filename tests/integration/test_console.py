@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import io
 import json
 import re
 import subprocess
 import urllib.request
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
+from python_calamine import CalamineWorkbook
 
 from tests.kit.browser import Browser
 from tests.kit.forked import run
@@ -46,7 +49,7 @@ def console(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Start a stack, wait for rows to land, and yield the console's URL."""
     directory = tmp_path_factory.mktemp("console")
     (directory / "boiler.py").write_text(FUNCTION)
-    (directory / "edgewater.toml").write_text(ALARM)
+    (directory / "edgewater.toml").write_text(ALARM + '[display]\ntimezone = "Asia/Kolkata"\n')
     files = directory / "boiler.py", "--config", directory / "edgewater.toml"
     up = Running(directory / "data", *files, "--device", "cellar", "--mqtt-port", "0")
     try:
@@ -84,6 +87,15 @@ def test_console_api_and_event_stream_report_running_services_and_readings(conso
         for _ in range(2):
             assert json.loads(events.readline().removeprefix(b"data: "))["state"] == "running"
             assert events.readline() == b"\n"
+
+
+@pytest.mark.story
+@pytest.mark.long
+def test_console_of_a_stack_downloads_a_workbook_in_the_zone_of_its_settings(console: str) -> None:
+    sql = "SELECT TIMESTAMPTZ '2026-03-01 20:10:00Z' AS noted, value FROM latest WHERE name = 'pressure'"
+    with urllib.request.urlopen(f"{console}/api/xlsx", json.dumps({"sql": sql}).encode(), DEADLINE_S) as answer:  # noqa: S310 - of the console
+        rows = CalamineWorkbook.from_filelike(io.BytesIO(answer.read())).get_sheet_by_index(0).to_python()
+    assert rows == [["noted", "value"], [datetime.fromisoformat("2026-03-02 01:40"), 1.8]]
 
 
 @pytest.mark.story
