@@ -68,7 +68,7 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         read-only lake (see docs/remote.md).
         create: Create an empty lake if there is none.
         timezone: The zone in which queries return times and begin calendar days, such as "Europe/Berlin". The default
-        is UTC.
+        is UTC. Transactions always use UTC.
         user: A console user. The default is the variable EDGEWATER_USER.
         password: That user's password. The default is EDGEWATER_PASSWORD.
         ca: A file with the CA of the console's certificate. The default is EDGEWATER_CA, or else this machine's CAs.
