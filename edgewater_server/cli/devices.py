@@ -39,7 +39,8 @@ def add_devices_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater devices` to its parser."""
     parser.description = (
         "Lists every device, including those from mappings and imported files, with its last-seen time, row count, "
-        "readings and problems. Silent devices, which have missed four of their usual intervals, come first."
+        "readings, problems and open alarms. Silent devices, which have missed four of their usual intervals, come "
+        "first."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES

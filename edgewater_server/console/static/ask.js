@@ -1,13 +1,13 @@
 "use strict";
 // The SQL page: an editor with name completion, the list of tables, and the result as a table, a chart or a download.
 const sqlZone = globalThis.consoleSettings?.timezone;
-// Days of 24 hours are faster, but only right in UTC. Hourly rollups do not add up to the days of a zone such as India's.
-const DAY = sqlZone ? "1 DAY" : "24 HOUR", [ROLLUP, ROLLUP_TIME] = sqlZone && /:(30|45)$/.test(timeFormat({ timeZoneName: "longOffset" }).format()) ? ["readings_1m", "minute"] : ["readings_1h", "hour"];
+// Hourly rollups do not add up to the days of a zone such as India's.
+const [ROLLUP, ROLLUP_TIME] = sqlZone && /:(30|45)$/.test(timeFormat({ timeZoneName: "longOffset" }).format()) ? ["readings_1m", "minute"] : ["readings_1h", "hour"];
 const EXAMPLES = [
   ["Newest", "SELECT ts, device, name, value\nFROM readings\nORDER BY ts DESC\nLIMIT 100"],
   ["Side by side", "FROM wide\nORDER BY ts DESC\nLIMIT 100"],
   ["Summary", "SELECT device, name, sum(count) AS rows, min(min) AS lowest, sum(sum) / sum(count) AS mean, max(max) AS highest\nFROM readings_1m\nWHERE minute > now() - INTERVAL 1 DAY\nGROUP BY ALL\nORDER BY ALL"],
-  ["Daily means", `SELECT time_bucket(INTERVAL ${DAY}, ${ROLLUP_TIME}) AS day, device, name, sum(sum) / sum(count) AS mean\nFROM ${ROLLUP}\nWHERE ${ROLLUP_TIME} >= current_date - 30\nGROUP BY ALL\nORDER BY ALL`],
+  ["Daily means", `SELECT time_bucket(INTERVAL 24 HOUR, ${ROLLUP_TIME}) AS day, device, name, sum(sum) / sum(count) AS mean\nFROM ${ROLLUP}\nWHERE ${ROLLUP_TIME} >= current_date - 30\nGROUP BY ALL\nORDER BY ALL`],
   ["Dead letters", "SELECT received_at, device, reason\nFROM dead_letters\nORDER BY received_at DESC\nLIMIT 100"],
 ];
 const COLUMNS_SHOWN = 12, DOWNLOADS = [["CSV", "csv"], ["Excel", "xlsx"]];

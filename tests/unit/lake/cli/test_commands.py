@@ -136,7 +136,7 @@ def test_output_to_a_symlink_replaces_its_target(directory: str, tmp_path: Path)
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--output", "x"], "the name 'x' implies no format; give --format table, csv, json or parquet"),
+        (["--output", "x"], "the name 'x' implies no format; give --format table, csv, json, xlsx or parquet"),
         (["--output", "x.csv", "--chart"], "--chart draws on the terminal"),
         (["--format", "csv", "--chart"], "--chart draws on the terminal"),
         (["--format", "json", "--spreadsheet"], "--spreadsheet is about CSV, this is json"),
