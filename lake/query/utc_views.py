@@ -97,7 +97,7 @@ def _depends_on_zone(node: Node) -> bool:
         return False
     name, arguments = node["qname"]["path"][-1], node["children"]
     if name in _SAME_IN_EVERY_ZONE or not any(map(_has_zone, [node, *arguments])):
-        return name == "current_setting"
+        return bool(name == "current_setting")
     if name == "__cast":
         return not _is_exact_cast(arguments[0], node["return_type"])
     if name in ("+", "-", "generate_series"):

@@ -39,6 +39,7 @@ _ZONE_DEPENDENT = {
     "nested": "SELECT list_transform([ts], lambda t: hour(t)) AS hours FROM readings",
     "series": "FROM range(TIMESTAMPTZ '2026-10-24T00:00Z', TIMESTAMPTZ '2026-10-28T00:00Z', INTERVAL 1 DAY)",
     "weeks": "SELECT window_start, value FROM hop(readings, INTERVAL '1 day', INTERVAL '7 days')",
+    "macro": "FROM time_weighted_avg(readings, '1 day')",
     "chained": "SELECT start FROM days",
 }
 _SLOW = "SELECT max(hour(to_timestamp(i))) AS hour FROM range(1000000000000) AS numbers(i)"
