@@ -80,7 +80,7 @@ def query_series(
     """
     start, end = round_range(start_s, end_s)
     step = choose_step(end - start, max(1, min(points, POINTS_MAX)))
-    step, lines = query_lines(snapshot, [device], names, start, end, step)
+    step, lines = query_lines(snapshot, ([device], start, end), step, names)
     readings = [{"name": name, **lines[device, name]} for _, name in sorted(lines)]
     return {
         "from": start,
@@ -92,22 +92,30 @@ def query_series(
 
 
 def query_lines(
-    snapshot: Snapshot, devices: Sequence[str], names: Sequence[str], start: int, end: int, step: int
+    snapshot: Snapshot,
+    device_range: tuple[Sequence[str], int, int],
+    step: int,
+    names: Sequence[str],
+    only: Sequence[tuple[str, str]] = (),
 ) -> tuple[int, dict[tuple[str, str], dict[str, list[Any]]]]:
     """Return the step that was used, and the lists of `query_series()` by device and reading name.
 
-    `start` and `end` are whole minutes. The step is a minute if a shorter one was requested but is not available.
+    `device_range` has the devices, and a start and an end that are whole minutes. `only` limits the result to some
+    pairs of a device and a name. The step is a minute if a shorter one was requested but is not available.
     """
     if step < _HOUR_S:
-        steps = _query_buckets(snapshot, _MINUTES, (devices, start, end), max(step, _MINUTE_S), names)
+        steps = _query_buckets(snapshot, _MINUTES, device_range, max(step, _MINUTE_S), names)
     else:
-        steps = _query_long_buckets(snapshot, (devices, start, end), step, names)
+        steps = _query_long_buckets(snapshot, device_range, step, names)
     if step < _MINUTE_S:
-        fine = _query_buckets(snapshot, _ROWS, (devices, start, end), step, names)
+        fine = _query_buckets(snapshot, _ROWS, device_range, step, names)
         if pc.sum(fine["count"]) == pc.sum(steps["count"]):
             steps = fine
         else:
             step = _MINUTE_S  # The raw rows do not match the minute table: some were deleted, or predate it.
+    if only:  # Rows are expensive in Python, and there may be many more combinations than lines.
+        pairs = pc.binary_join_element_wise(steps["device"], steps["name"], "\0")
+        steps = steps.filter(pc.is_in(pairs, pa.array(map("\0".join, only), pa.string())))
     lines: dict[tuple[str, str], dict[str, list[Any]]] = {}
     for row in steps.to_pylist():
         line = lines.setdefault(

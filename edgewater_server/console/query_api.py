@@ -20,7 +20,7 @@ from edgewater.errors import LimitError, RejectError, RetryError
 from lake.query.output_formats import format_cells, is_number, write_csv
 from lake.snapshot import Snapshot
 
-from .query_chart import QueryChart
+from .query_chart import ROWS_MAX, QueryChart
 
 if TYPE_CHECKING:
     from lake.query.engine import ResultStream
@@ -63,11 +63,11 @@ def preview_query(snapshot: Snapshot, sql: str) -> dict[str, Any]:
     return {**preview, "seconds": time.monotonic() - started_s, "transaction": snapshot.transaction}
 
 
-def preview_result(result: ResultStream) -> dict[str, Any]:
+def preview_result(result: ResultStream, chart_rows_max: int = ROWS_MAX) -> dict[str, Any]:
     """Read a result, and return its first rows as strings, its row count, and its chart."""
     first_batches: list[pa.RecordBatch] = []
     rows = 0
-    chart = QueryChart(result.schema)
+    chart = QueryChart(result.schema, chart_rows_max)
     for batch in result:
         if rows < ROWS_SHOWN:
             first_batches.append(batch.slice(0, ROWS_SHOWN - rows))

@@ -2,7 +2,7 @@
 
 Each numeric column becomes a plot, with one line for each combination of values in the string columns.
 
-Limits: the first ROWS_MAX rows, PLOTS_MAX plots, and LINES_MAX lines per plot.
+Limits: the first `rows_max` rows, PLOTS_MAX plots, and LINES_MAX lines per plot.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pyarrow as pa
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from lake.query.output_formats import is_number
 
-__all__ = ["QueryChart"]
+__all__ = ["ROWS_MAX", "QueryChart"]
 
 ROWS_MAX = 2000
 PLOTS_MAX = 6
@@ -28,7 +28,7 @@ _PROVENANCE_COLUMNS = {"epoch", "seq", "row"}
 class QueryChart:
     """Builds the chart of a query result incrementally, batch by batch."""
 
-    def __init__(self, schema: pa.Schema) -> None:
+    def __init__(self, schema: pa.Schema, rows_max: int) -> None:
         times = [
             index
             for index, field in enumerate(schema)
@@ -45,12 +45,13 @@ class QueryChart:
         self._lines: dict[int, dict[str, list[tuple[float, float]]]] = {index: {} for index in self._numbers}
         self._left_out: set[str] = set()
         self._rows = 0
+        self._rows_max = rows_max
 
     def add(self, batch: pa.RecordBatch) -> None:
-        """Add a batch of rows, up to ROWS_MAX in total."""
-        if self._time is None or not self._numbers or self._rows >= ROWS_MAX:
+        """Add a batch of rows, up to `rows_max` in total."""
+        if self._time is None or not self._numbers or self._rows >= self._rows_max:
             return
-        batch = batch.slice(0, ROWS_MAX - self._rows)
+        batch = batch.slice(0, self._rows_max - self._rows)
         self._rows += batch.num_rows
         column = batch.column(self._time)
         zone = column.type.tz if pa.types.is_timestamp(column.type) else None

@@ -34,6 +34,8 @@ __all__ = ["query_dashboard"]
 POINTS_MAX = 400
 VALUES_MAX = 12
 ALARMS_MAX = 50
+SQL_CHART_ROWS_MAX = 5000
+"""Enough for LINES_MAX lines with a point at every `$step`."""
 SQL_TIMEOUT_S = 10.0
 SQL_TOTAL_S = 20.0
 _LIMITS = QueryLimits(20.0, MEMORY_BYTES)
@@ -135,7 +137,8 @@ class _PanelReader:
         readings = [reading for candidates in self._candidates.values() for reading in candidates[:LINES_MAX]]
         if readings:
             devices, names = sorted({device for device, _ in readings}), sorted({name for _, name in readings})
-            self.step, self._lines = query_lines(self._snapshot, devices, names, self._start, self._end, self.step)
+            device_range = devices, self._start, self._end
+            self.step, self._lines = query_lines(self._snapshot, device_range, self.step, names, only=readings)
 
     def _list_candidates(self, panel: ChartPanel) -> list[_Reading]:
         """Return the readings that may have a line. Of too many, return those that were sent since the range began."""
@@ -177,7 +180,10 @@ class _PanelReader:
             "step": timedelta(seconds=self.step),
             "devices": self._devices,
         }
-        used = sorted(list_parameters(panel.sql))
+        try:
+            used = sorted(list_parameters(panel.sql))
+        except RecursionError:
+            raise RejectError("the query is nested too deeply; simplify it") from None
         if unknown := [name for name in used if name not in offered]:
             raise RejectError(f"there is no parameter ${unknown[0]}; a panel has $from, $to, $step and $devices")
         timeout_s, started_s = min(SQL_TIMEOUT_S, self._sql_left_s), time.monotonic()
@@ -192,7 +198,7 @@ class _PanelReader:
             with self._snapshot.stream(
                 panel.sql, parameters, timeout_s=timeout_s, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS
             ) as result:
-                return {**preview_result(result), "parameters": used}
+                return {**preview_result(result, SQL_CHART_ROWS_MAX), "parameters": used}
         except QueryTimeoutError:
             raise too_slow from None
         finally:

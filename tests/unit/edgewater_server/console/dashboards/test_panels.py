@@ -140,6 +140,7 @@ def test_alarms_are_the_open_ones_of_the_selection(snapshot: Snapshot, params: A
 def test_failing_sql_affects_only_its_own_panel_and_cannot_write_or_read_files(snapshot: Snapshot) -> None:
     failures = {
         "SELEC 1": "syntax error",
+        "SELECT 1" + "+1" * 900: "nested too deeply",
         "SELECT $site": "no parameter $site",
         "DELETE FROM readings": "one SELECT statement",
         f"FROM read_text('{__file__}')": "read",
@@ -148,6 +149,12 @@ def test_failing_sql_affects_only_its_own_panel_and_cannot_write_or_read_files(s
     for panel, message in zip(failed, failures.values(), strict=True):
         assert message in panel["error"]
     assert get_devices(value["values"]) == ["d01"]
+
+
+def test_sql_chart_has_room_for_twelve_complete_lines(snapshot: Snapshot) -> None:
+    sql = "SELECT time, line::TEXT, 1 FROM range($from, $to, $step) t(time), range(12) l(line)"
+    (panel,) = query(snapshot, {"kind": "sql", "sql": sql}, last=365 * 86_400)["panels"]
+    assert panel["chart"]["rows"] == panel["count"] >= 12 * 365
 
 
 def test_sql_panels_share_a_time_limit_and_need_no_slot_of_the_sql_page(snapshot: Snapshot, monkeypatch) -> None:
@@ -162,7 +169,7 @@ def test_sql_panels_share_a_time_limit_and_need_no_slot_of_the_sql_page(snapshot
 
 
 def test_failure_of_the_charts_query_leaves_the_other_panels(snapshot: Snapshot, monkeypatch) -> None:
-    def fail(*_: object) -> None:
+    def fail(*_: object, **__: object) -> None:
         raise RejectError("out of memory")
 
     monkeypatch.setattr(panels, "query_lines", fail)

@@ -114,10 +114,10 @@ def test_panels_read_one_snapshot_while_rows_arrive_and_the_next_refresh_has_the
     write_readings(tmp_path, 10, 1)
     dashboard_id, query_lines = save(page, DOCUMENT).json()["id"], panels.query_lines
 
-    def write_and_query(*arguments):
+    def write_and_query(*arguments, **options):
         monkeypatch.setattr(panels, "query_lines", query_lines)
         write_readings(tmp_path, 20, 2)
-        return query_lines(*arguments)
+        return query_lines(*arguments, **options)
 
     monkeypatch.setattr(panels, "query_lines", write_and_query)
     assert get_figures(page, dashboard_id) == (10, 10, 9.0)
