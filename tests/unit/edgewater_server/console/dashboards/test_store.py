@@ -1,0 +1,127 @@
+"""Dashboards in the lake: concurrent edits, maintenance, backups, object stores and earlier releases."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+import lake
+from edgewater.errors import LimitError
+from edgewater_server.console.dashboards import store
+from edgewater_server.console.dashboards.document import Dashboard
+from edgewater_server.console.dashboards.errors import StaleRevisionError, UnknownDashboardError
+from edgewater_server.console.dashboards.store import (
+    DashboardCache,
+    StoredDashboard,
+    create_dashboard,
+    delete_dashboard,
+    replace_dashboard,
+)
+from lake.commits import Commits, open_commits
+from tests.kit.backups import make_stack, run_command
+from tests.kit.released import released_environment, released_program
+from tests.kit.released_wheels import RELEASES
+from tests.kit.wait import DEADLINE_S
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+BOILERS, PUMPS = Dashboard(1, "Boilers"), Dashboard(1, "Pumps")
+
+
+@pytest.fixture(params=["disk", pytest.param("s3", marks=pytest.mark.real)])
+def commits(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Commits]:
+    location = str(tmp_path / "lake")
+    if request.param == "s3":
+        moto = request.getfixturevalue("moto")
+        for name, value in moto.environment().items():
+            monkeypatch.setenv(name, value)
+        bucket = f"dashboards-{os.urandom(4).hex()}"
+        moto.make_bucket(bucket)
+        location = f"s3://{bucket}/lake"
+    with open_commits(location, create=True) as opened:
+        yield opened
+
+
+def read_all(commits: Commits) -> set[StoredDashboard]:
+    snapshot = commits.snapshot()
+    dashboards = DashboardCache().read(snapshot)
+    assert snapshot.rows(store.DASHBOARDS) == len(dashboards)
+    return set(dashboards.values())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rival", ["replaces it", "deletes it", "replaces another"])
+def test_change_that_is_overtaken_after_its_check_never_undoes_the_other(
+    commits: Commits, rival: str, monkeypatch
+) -> None:
+    first, second = (create_dashboard(commits, BOILERS, "anna", NOW) for _ in range(2))
+    check_revision, expected = store._check_revision, {first, second}
+
+    def check_and_overtake(*arguments):
+        stored = check_revision(*arguments)
+        monkeypatch.setattr(store, "_check_revision", check_revision)
+        target = second if rival == "replaces another" else first
+        expected.remove(target)
+        if rival == "deletes it":
+            delete_dashboard(commits, target.id, 1)
+        else:
+            expected.add(replace_dashboard(commits, target.id, 1, BOILERS, "ben", NOW))
+        return stored
+
+    monkeypatch.setattr(store, "_check_revision", check_and_overtake)
+    if rival == "replaces another":
+        replaced = replace_dashboard(commits, first.id, 1, PUMPS, "anna", NOW)
+        expected = expected - {first} | {replaced}
+    else:
+        with pytest.raises(StaleRevisionError if rival == "replaces it" else UnknownDashboardError):
+            replace_dashboard(commits, first.id, 1, PUMPS, "anna", NOW)
+    assert read_all(commits) == expected
+
+
+@pytest.mark.long
+def test_dashboards_are_limited_in_number_and_survive_compaction(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(store, "DASHBOARDS_MAX", 20)
+    with open_commits(tmp_path, create=True) as commits:
+        with pytest.raises(UnknownDashboardError):
+            delete_dashboard(commits, "a", 1)
+        first, *others = (create_dashboard(commits, BOILERS, "anna", NOW) for _ in range(20))
+        with pytest.raises(LimitError, match="delete one first"):
+            create_dashboard(commits, BOILERS, "anna", NOW)
+    with lake.open(tmp_path) as opened:
+        opened.maintain()
+        assert len(opened.snapshot().files(store.DASHBOARDS)) == 1
+    with open_commits(tmp_path) as commits:
+        replaced = replace_dashboard(commits, first.id, 1, PUMPS, "ben", NOW)
+        assert read_all(commits) == {replaced, *others}
+
+
+@pytest.mark.long
+def test_restored_backup_has_the_dashboards(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with open_commits(make_stack(tmp_path / "old") / "lake") as commits:
+        stored = create_dashboard(commits, BOILERS, "anna", NOW)
+    backup = run_command(capsys, "backup", tmp_path / "copies", "--dir", tmp_path / "old").out.partition(": ")[0]
+    run_command(capsys, "restore", backup, "--dir", tmp_path / "new")
+    with open_commits(tmp_path / "new" / "lake") as commits:
+        assert read_all(commits) == {stored}
+        assert replace_dashboard(commits, stored.id, 1, PUMPS, "ben", NOW).revision == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES)
+def test_earlier_release_maintains_checks_and_queries_a_lake_with_dashboards(tmp_path: Path, release: str) -> None:
+    with open_commits(tmp_path, create=True) as commits:
+        first, second, *others = (create_dashboard(commits, BOILERS, "anna", NOW) for _ in range(20))
+        replaced = replace_dashboard(commits, first.id, 1, PUMPS, "ben", NOW)
+        delete_dashboard(commits, second.id, 1)
+    environment = os.environ | released_environment(released_program(release))
+    for words in (["maintain", "--once"], ["doctor"], ["query", "FROM edgewater_dashboards"]):
+        command = [sys.executable, "-P", "-m", "edgewater.cli.main", "lake", *words, "--dir", str(tmp_path)]
+        subprocess.run(command, env=environment, check=True, timeout=DEADLINE_S)
+    with open_commits(tmp_path) as commits:
+        assert read_all(commits) == {replaced, *others}
+        assert len(commits.snapshot().files(store.DASHBOARDS)) == 1
