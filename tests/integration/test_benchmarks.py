@@ -35,6 +35,7 @@ from tests.kit.wait import DEADLINE_S
         ("lake_soak.py", [], "each row committed is there once, and the aggregates agree"),
         ("compaction.py", [], "both have the same rows"),
         ("queries.py", [], "both answer the same"),
+        ("dashboard.py", [], "every chart has the readings that were written"),
         ("console.py", [], "every chart has the readings that were written"),
         ("remote_lake.py", [], "each result equals the local lake's"),
         ("lake_store.py", [], "each row is in both places once"),
