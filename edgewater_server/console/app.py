@@ -45,6 +45,7 @@ import json
 import threading
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, AnyStr
 
@@ -60,7 +61,7 @@ from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
 from edgewater_server.status.reader import get_lake_location, observe_stack, read_service_status
 
 from .arrow_api import ArrowApi
-from .dashboards.routes import build_dashboard_routes
+from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
 from .device_list import DeviceListCache, DeviceSearchResult
 from .import_api import ImportManager
@@ -125,7 +126,10 @@ class ConsoleApp:
             Route("/api/xlsx", self._post_excel_query, methods=["POST"]),
             Route("/api/arrow", ArrowApi(self._get_lake), methods=["POST"]),
             *build_monitoring_routes(self._poller, self._devices, self.get_snapshot),
-            *build_dashboard_routes(watch.directory, self._get_local_snapshot),
+            *(
+                Route(path, partial(_serve_dashboard_request, handler), methods=[method])
+                for method, path, handler in list_dashboard_routes(watch.directory, self._get_local_snapshot)
+            ),
             Route("/api/import/{id}", self._get_import_progress),
             Route("/api/do/file", self._create_upload, methods=["POST"]),
             Route("/api/do/file/{id}", self._receive_upload, methods=["POST"]),
@@ -323,6 +327,11 @@ class ConsoleApp:
     async def _start_import(self, request: Request) -> Response:
         self._imports.start_import(request.path_params["id"], await _read_body(request))
         return JSONResponse({})
+
+
+async def _serve_dashboard_request(handler: DashboardHandler, request: Request) -> Response:
+    response = await handler(DashboardRequest(request.query_params, request.stream(), request.scope["user"]))
+    return Response(response.body, response.status, response.headers, "application/json")
 
 
 def _encode_response(document: object) -> Response:

@@ -14,19 +14,17 @@ libraries are imported on first use.
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
-from starlette.concurrency import run_in_threadpool
-from starlette.requests import Request
-from starlette.responses import Response
-from starlette.routing import Route
 
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
@@ -44,11 +42,31 @@ if TYPE_CHECKING:
     from .fleet import FleetReader
     from .store import DashboardCache, StoredDashboard
 
-__all__ = ["build_dashboard_routes"]
+__all__ = ["DashboardHandler", "DashboardRequest", "DashboardResponse", "list_dashboard_routes"]
 
 BODY_BYTES_MAX = 1_000_000
+THREADS_MAX = 4
 
-_Handler = Callable[[Request], Awaitable[Response]]
+T = TypeVar("T")
+
+
+class DashboardRequest(NamedTuple):
+    """The query parameters of a request, the chunks of its body, and the name of its user."""
+
+    params: Mapping[str, str]
+    body: AsyncIterable[bytes]
+    user: str
+
+
+class DashboardResponse(NamedTuple):
+    """A JSON body, its HTTP status, and additional headers."""
+
+    body: bytes
+    status: int
+    headers: Mapping[str, str]
+
+
+DashboardHandler = Callable[[DashboardRequest], Awaitable[DashboardResponse]]
 
 
 class _Change(msgspec.Struct, forbid_unknown_fields=True):
@@ -57,18 +75,19 @@ class _Change(msgspec.Struct, forbid_unknown_fields=True):
     revision: int = 0
 
 
-def build_dashboard_routes(directory: Path, newest: Callable[[], Snapshot]) -> list[Route]:
-    """Return the routes for the stack in `directory`. SQL panels use the time zone of the `newest` snapshot."""
+def list_dashboard_routes(directory: Path, newest: Callable[[], Snapshot]) -> list[tuple[str, str, DashboardHandler]]:
+    """Return the method, path and handler of each route. SQL panels use the time zone of the `newest` snapshot."""
     api = _DashboardApi(directory, newest)
-    return [
-        Route("/api/dashboards", _with_statuses(api.get_list)),
-        Route("/api/dashboard", _with_statuses(api.get_document)),
-        Route("/api/dashboard-export", _with_statuses(api.get_file)),
-        Route("/api/dashboard-data", _with_statuses(api.get_data)),
-        Route("/api/dashboard-preview", _with_statuses(api.post_preview), methods=["POST"]),
-        Route("/api/do/save-dashboard", _with_statuses(api.post_save), methods=["POST"]),
-        Route("/api/do/delete-dashboard", _with_statuses(api.post_delete), methods=["POST"]),
+    routes: list[tuple[str, str, DashboardHandler]] = [
+        ("GET", "/api/dashboards", api.get_list),
+        ("GET", "/api/dashboard", api.get_document),
+        ("GET", "/api/dashboard-export", api.get_file),
+        ("GET", "/api/dashboard-data", api.get_data),
+        ("POST", "/api/dashboard-preview", api.post_preview),
+        ("POST", "/api/do/save-dashboard", api.post_save),
+        ("POST", "/api/do/delete-dashboard", api.post_delete),
     ]
+    return [(method, path, _with_statuses(handler)) for method, path, handler in routes]
 
 
 class _DashboardApi:
@@ -76,6 +95,11 @@ class _DashboardApi:
         self._directory = directory
         self._newest = newest
         self._pacer = RefreshPacer()
+        # While the lake is slow, displays must not take the threads of the other routes.
+        self._threads = ThreadPoolExecutor(THREADS_MAX, "dashboards")
+
+    async def _run_in_thread(self, work: Callable[[], T]) -> T:
+        return await asyncio.wrap_future(self._threads.submit(work))
 
     @cached_property
     def _cache(self) -> DashboardCache:
@@ -93,38 +117,40 @@ class _DashboardApi:
         snapshot = self._newest()
         return self._cache.read(snapshot)
 
-    def _read_one(self, request: Request) -> StoredDashboard:
+    def _read_one(self, request: DashboardRequest) -> StoredDashboard:
         dashboards = self._read_all()
         from .store import get_dashboard
 
-        return get_dashboard(dashboards, request.query_params.get("id", ""))
+        return get_dashboard(dashboards, request.params.get("id", ""))
 
-    async def get_list(self, _: Request) -> Response:
-        rows = sorted((await run_in_threadpool(self._read_all)).values(), key=lambda row: (row.name.casefold(), row.id))
+    async def get_list(self, _: DashboardRequest) -> DashboardResponse:
+        rows = sorted(
+            (await self._run_in_thread(self._read_all)).values(), key=lambda row: (row.name.casefold(), row.id)
+        )
         return _respond({"dashboards": [*map(_summarize, rows)]})
 
-    async def get_document(self, request: Request) -> Response:
-        stored = await run_in_threadpool(self._read_one, request)
+    async def get_document(self, request: DashboardRequest) -> DashboardResponse:
+        stored = await self._run_in_thread(lambda: self._read_one(request))
         return _respond({**_describe_revision(stored), "dashboard": decode_dashboard(stored.document)})
 
-    async def get_file(self, request: Request) -> Response:
-        stored = await run_in_threadpool(self._read_one, request)
+    async def get_file(self, request: DashboardRequest) -> DashboardResponse:
+        stored = await self._run_in_thread(lambda: self._read_one(request))
         name = "-".join(re.findall("[a-z0-9]+", stored.name.lower())) or "dashboard"
         headers = {"content-disposition": f'attachment; filename="{name}.json"'}
-        return Response(msgspec.json.format(stored.document) + "\n", media_type="application/json", headers=headers)
+        return DashboardResponse(msgspec.json.format(stored.document.encode()) + b"\n", 200, headers)
 
-    async def get_data(self, request: Request) -> Response:
-        stored = await run_in_threadpool(self._read_one, request)
+    async def get_data(self, request: DashboardRequest) -> DashboardResponse:
+        stored = await self._run_in_thread(lambda: self._read_one(request))
         answer = await self._query(request, stored.id, decode_dashboard(stored.document))
         return _respond({**_describe_revision(stored), **answer})
 
-    async def post_preview(self, request: Request) -> Response:
+    async def post_preview(self, request: DashboardRequest) -> DashboardResponse:
         return _respond(
             await self._query(request, "", decode_dashboard(bytes((await _read_change(request)).dashboard)))
         )
 
-    async def _query(self, request: Request, dashboard_id: str, dashboard: Dashboard) -> dict[str, Any]:
-        view = parse_view(request.query_params, dashboard)
+    async def _query(self, request: DashboardRequest, dashboard_id: str, dashboard: Dashboard) -> dict[str, Any]:
+        view = parse_view(request.params, dashboard)
 
         def compute() -> dict[str, Any]:
             snapshot = self._newest()
@@ -135,9 +161,9 @@ class _DashboardApi:
 
         return await self._pacer.get_answer(dashboard_id, (dashboard, view), compute)
 
-    async def post_save(self, request: Request) -> Response:
+    async def post_save(self, request: DashboardRequest) -> DashboardResponse:
         change = await _read_change(request)
-        dashboard, user = decode_dashboard(bytes(change.dashboard)), request.scope["user"]
+        dashboard, user = decode_dashboard(bytes(change.dashboard)), request.user
 
         def save() -> StoredDashboard:
             with open_stack_lake(self._directory) as lake:
@@ -147,9 +173,9 @@ class _DashboardApi:
                     return create_dashboard(lake, dashboard, user, datetime.now(UTC))
                 return replace_dashboard(lake, change.id, change.revision, dashboard, user, datetime.now(UTC))
 
-        return _respond({**_describe_revision(await run_in_threadpool(save)), "dashboard": dashboard})
+        return _respond({**_describe_revision(await self._run_in_thread(save)), "dashboard": dashboard})
 
-    async def post_delete(self, request: Request) -> Response:
+    async def post_delete(self, request: DashboardRequest) -> DashboardResponse:
         change = await _read_change(request)
 
         def delete() -> None:
@@ -158,7 +184,7 @@ class _DashboardApi:
 
                 delete_dashboard(lake, change.id or "", change.revision)
 
-        await run_in_threadpool(delete)
+        await self._run_in_thread(delete)
         return _respond({})
 
 
@@ -175,9 +201,9 @@ def _summarize(stored: StoredDashboard) -> dict[str, Any]:
     return {**_describe_revision(stored), "name": stored.name, "panels": panels, "error": problem}
 
 
-async def _read_change(request: Request) -> _Change:
+async def _read_change(request: DashboardRequest) -> _Change:
     body = b""
-    async for chunk in request.stream():
+    async for chunk in request.body:
         body += chunk
         if len(body) > BODY_BYTES_MAX:
             raise LimitError("the dashboard's size in bytes", len(body), BODY_BYTES_MAX, "shorten its SQL")
@@ -190,8 +216,8 @@ async def _read_change(request: Request) -> _Change:
     return change
 
 
-def _with_statuses(handler: _Handler) -> _Handler:
-    async def handle(request: Request) -> Response:
+def _with_statuses(handler: DashboardHandler) -> DashboardHandler:
+    async def handle(request: DashboardRequest) -> DashboardResponse:
         try:
             return await handler(request)
         except UnknownDashboardError as error:
@@ -202,5 +228,5 @@ def _with_statuses(handler: _Handler) -> _Handler:
     return handle
 
 
-def _respond(document: object, status: int = 200) -> Response:
-    return Response(msgspec.json.encode(document), status, media_type="application/json")
+def _respond(document: object, status: int = 200) -> DashboardResponse:
+    return DashboardResponse(msgspec.json.encode(document), status, {})

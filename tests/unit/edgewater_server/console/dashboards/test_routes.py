@@ -17,7 +17,7 @@ from edgewater_server import password_files
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.auth import Authenticator, get_required_role
 from edgewater_server.console.dashboards import pacing, panels, store
-from edgewater_server.console.dashboards.routes import build_dashboard_routes
+from edgewater_server.console.dashboards.routes import list_dashboard_routes
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.users import ConsoleUsers, set_password
 from lake.tables.aggregate import partials_from
@@ -103,9 +103,8 @@ def test_editor_saves_renames_exports_imports_and_deletes_and_a_viewer_only_look
 
 
 def test_every_route_needs_a_user_and_every_post_an_editor(tmp_path: Path) -> None:
-    for route in build_dashboard_routes(tmp_path, lambda: lake.open(tmp_path).snapshot()):
-        for method in route.methods or ():
-            assert get_required_role(method, route.path) == ("change" if method == "POST" else "look")
+    for method, path, _ in list_dashboard_routes(tmp_path, lambda: lake.open(tmp_path).snapshot()):
+        assert get_required_role(method, path) == ("change" if method == "POST" else "look")
 
 
 @pytest.mark.long
