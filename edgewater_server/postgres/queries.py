@@ -1,7 +1,7 @@
 """Run a session's queries on the lake or on the catalog, through the lake's guard and within the console's limits.
 
 Limits: each query has the console's time and memory. The time includes the client's reading. A query holds one of the
-server's slots until its last batch has been computed.
+server's slots until its last batch has been computed, and that batch is sent or has at most SHORT_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from .session_settings import SessionSettings
 __all__ = ["Cursor", "Query"]
 
 BATCH_ROWS = 8192
+SHORT_BYTES_MAX = 1_000_000
 _SLOT_POLL_S = 0.1
 
 
@@ -65,9 +66,10 @@ class Cursor:
             yield batch
 
     def read_ahead(self) -> None:
+        """Compute the next rows, so that an error in them is raised now."""
         if self._is_expired:
             raise _build_timeout_error(self._timeout_s)
-        while self._batches is not None and len(self._ready) < 2:
+        while self._batches is not None and self._needs_batch():
             with _translate_interruptions(self._timeout_s):
                 batch = next(self._batches, None)
             if batch is None:
@@ -75,10 +77,15 @@ class Cursor:
             elif batch.num_rows:
                 self._ready.append(batch)
 
+    def _needs_batch(self) -> bool:
+        # A large batch has to keep its slot and its time limit, because they bound the memory of open cursors.
+        return not self._ready or (len(self._ready) == 1 and self._ready[0].get_total_buffer_size() <= SHORT_BYTES_MAX)
+
     def close_if_expired(self) -> None:
         """End the query if it is still running after its time limit. The next `fetch()` then fails."""
         if self._batches is not None and time.monotonic() > self._deadline_s:
             self._is_expired = True
+            self._ready.clear()
             self.close()
 
     def close(self) -> None:

@@ -63,8 +63,9 @@ _DEFAULTS = {
 _REPORTED = (
     "application_name", "client_encoding", "datestyle", "integer_datetimes", "intervalstyle", "is_superuser",
     "server_encoding", "server_version", "session_authorization", "standard_conforming_strings", "timezone",
+    "default_transaction_read_only",
 )  # fmt: skip
-"""`default_transaction_read_only` is left out, so that clients that look for a primary server accept this one."""
+"""The settings that a client is told at the start and after each change."""
 _DISPLAY_NAMES = {name.lower(): name for name in ("DateStyle", "IntervalStyle", "TimeZone")}
 _DURATION = re.compile(r"([0-9]{1,10}) *(ms|s|min|h|d|)")
 _UNITS_S = {"": 0.001, "ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}

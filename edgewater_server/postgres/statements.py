@@ -131,6 +131,10 @@ class _Parser:
     def is_at_end(self) -> bool:
         return self._position == len(self._tokens)
 
+    @property
+    def next_kind(self) -> str | None:
+        return None if self.is_at_end else self._tokens[self._position].kind
+
     def accept(self, *words: str) -> bool:
         """Consume `words` if they come next, and return whether they did."""
         following = self._tokens[self._position : self._position + len(words)]
@@ -140,7 +144,7 @@ class _Parser:
 
     def take(self, *kinds: str) -> str:
         """Consume a token of one of the `kinds`, and return its value."""
-        if self.is_at_end or self._tokens[self._position].kind not in kinds:
+        if self.next_kind not in kinds:
             raise self.build_error()
         kind, text, _ = self._tokens[self._position]
         self._position += 1
@@ -288,9 +292,11 @@ def _parse_setting_value(parser: _Parser) -> str | None:
 
 def _parse_set_config(parser: _Parser) -> Statement:
     arguments = []
-    for closing in ",,)":
-        arguments.append(parser.take("string", "word"))
-        if not parser.accept(closing):
-            raise parser.build_error()
+    for kind, closing in (("string", ","), ("string", ","), ("word", ")")):
+        if parser.next_kind == kind:
+            argument = parser.take(kind)
+            arguments += [argument] if parser.accept(closing) else []
+    if len(arguments) < 3 or not parser.is_at_end:
+        raise PostgresError("0A000", "set_config() is supported only on its own and with constants; use SET")
     name, value, is_local = arguments
-    return Statement("set_config", name=name.lower(), value=value, is_local=is_local in ("true", "t", "on"))
+    return Statement("set_config", name=name.lower(), value=value, is_local=is_local == "true")

@@ -1,11 +1,14 @@
-"""Test the PostgreSQL port of a real console process, alone and as part of `edgewater up`."""
+"""Test the PostgreSQL port of a console, alone and as part of `edgewater up`, and the sessions of real drivers."""
 
 from __future__ import annotations
 
+import asyncio
 import re
+import ssl
 import subprocess
 import urllib.request
 
+import asyncpg
 import psycopg
 import pytest
 
@@ -13,7 +16,7 @@ import lake
 from edgewater_server.console.users import set_password
 from tests.kit.lake_rows import readings
 from tests.kit.ports import free_port
-from tests.kit.postgres_port import PostgresPort
+from tests.kit.postgres_port import PostgresPort, serve_postgres
 from tests.kit.processes import edgewater
 from tests.kit.running_stack import Running
 from tests.kit.wait import DEADLINE_S, until
@@ -74,3 +77,28 @@ def test_up_opens_the_port_without_a_visit_to_the_console(tmp_path):
         assert up.interrupt() == 0
     finally:
         up.product.kill()
+
+
+@pytest.mark.long
+def test_asyncpg_pools_cancels_and_prepares_again_after_a_new_column(tmp_path):
+    async def check(port: PostgresPort, here: lake.Lake) -> None:
+        tls = ssl.create_default_context(cafile=port.ca)
+        async with asyncpg.create_pool(port.uri.partition("?")[0], ssl=tls, min_size=1, max_size=1) as pool:
+            assert tuple(await pool.fetchrow("SELECT 1 AS a, 2 AS a, $1::int + 1, $2", 2, "x")) == (1, 2, 3, "x")
+            assert tuple(await pool.fetchrow("SELECT 1 AS a, 2 AS a, count(*) FROM readings")) == (1, 2, 10)
+            with pytest.raises(TimeoutError):
+                await pool.fetch("SELECT sum(hash(range)) FROM range(1000000000000)", timeout=0.5)
+            assert len(await pool.fetchrow("FROM wide")) == 4
+            here.commit({"readings": readings(1, seq=2, names=["c"])})
+            assert len(await pool.fetchrow("FROM wide")) == 5
+            async with pool.acquire() as connection, connection.transaction():
+                with pytest.raises(asyncpg.UndefinedTableError):
+                    async with connection.transaction():
+                        await connection.execute("FROM nothing")
+                rows = [row[0] async for row in connection.cursor("FROM range(20000)", prefetch=3000)]
+                assert rows == list(range(20000))
+
+    with lake.open(tmp_path / "lake", create=True) as here:
+        here.commit({"readings": readings(10)})
+        with serve_postgres(tmp_path) as port:
+            asyncio.run(check(port, here))

@@ -186,6 +186,7 @@ def test_flush_delivers_answers_without_ending_the_transaction(client):
         ("SET DateStyle = German", "0A000"),
         ("SET client_encoding = LATIN1", "0A000"),
         ("SET TIME ZONE '+05:30'", "22023"),
+        ("SELECT set_config('timezone', upper('utc'), false)", "0A000"),
         ("EXPLAIN SELECT 1", "0A000"),
     ],
 )
@@ -235,9 +236,10 @@ def test_short_result_frees_its_slot_while_its_portal_stays_open(client):
 
 
 @pytest.mark.long
-def test_idle_cursors_hold_the_slots_only_until_their_time_is_up(port, client, monkeypatch):
+@pytest.mark.parametrize("sql", [LONG, "SELECT if(range = 0, '0', repeat('x', 1000000)) FROM range(3)"])
+def test_idle_cursors_hold_the_slots_only_until_their_time_is_up(port, client, monkeypatch, sql):
     monkeypatch.setattr(queries, "TIMEOUT_S", 4.0)
-    client.ask(run("BEGIN"), parse(LONG, "s"), SYNC)
+    client.ask(run("BEGIN"), parse(sql, "s"), SYNC)
     for name in map(str, range(server.QUERIES_MAX)):
         assert client.ask(bind("s", name), execute(name, 1), SYNC) == ["2", "D 0", "s", "Z T"]
     monkeypatch.undo()
