@@ -31,6 +31,7 @@ _SERVER_MACROS = {
     "version()": f"'PostgreSQL ' || {_VERSION} || ' on Edgewater, read-only, with the SQL dialect of DuckDB'",
     "current_schemas(implicit)": "CASE WHEN implicit THEN ['pg_catalog', 'main'] ELSE ['main'] END",
     "pg_is_in_recovery()": "false",
+    "pg_advisory_unlock_all()": "''",  # asyncpg's pool calls this whenever a connection is returned.
     "pg_client_encoding()": "'UTF8'",
     "pg_encoding_to_char(x)": "'UTF8'",
     "pg_get_userbyid(x)": "'edgewater'",
