@@ -6,7 +6,7 @@ tables of `contents.py`, whose column names contain a space.
 
 from __future__ import annotations
 
-__all__ = ["MACROS", "OBJECT_TYPES", "SERVER_FUNCTIONS", "USER_KEYWORDS"]
+__all__ = ["MACROS", "MACRO_NAMES", "OBJECT_TYPES", "SERVER_FUNCTIONS", "USER_KEYWORDS"]
 
 USER_KEYWORDS = ("current_user", "session_user", "current_role", "user")
 OBJECT_TYPES = ("regclass", "regnamespace", "regproc", "regtype")
@@ -24,6 +24,15 @@ def _find_oid(kind: str, name_columns: str) -> str:
 
 # Every user may read everything and change nothing.
 _PRIVILEGE = "regexp_matches(coalesce(c, b), 'select|usage|connect', 'i')"
+_RESERVED_WORDS = (
+    "all analyse analyze and anti any array as asc asof asymmetric at authorization binary both by case cast check "
+    "collate collation column columns concurrently constraint create cross default deferrable desc describe distinct "
+    "do else end except false fetch for foreign freeze from full generated glob group having ilike in initially inner "
+    "intersect into is isnull join lambda lateral leading left like limit map natural not notnull null offset on only "
+    "or order outer overlaps pivot pivot_longer pivot_wider placing positional primary qualify references returning "
+    "right select semi show similar some struct summarize symmetric table tablesample then to trailing true try_cast "
+    "tuple union unique unpack unpivot using variadic verbose when where window with "
+)
 _NO_TEXT = "NULL::VARCHAR"
 _VERSION = _look_up("setting", "value", "\"setting name\" = 'server_version'")
 
@@ -35,9 +44,8 @@ _SERVER_MACROS = {
     "pg_client_encoding()": "'UTF8'",
     "pg_encoding_to_char(x)": "'UTF8'",
     "pg_get_userbyid(x)": "'edgewater'",
-    "quote_ident(x)": """CASE WHEN regexp_full_match(x, '[a-z_][a-z0-9_]*') AND NOT list_contains(
-        (SELECT list(keyword_name) FROM duckdb_keywords() WHERE keyword_category IN ('reserved', 'type_function')), x)
-        THEN x ELSE '"' || replace(x, '"', '""') || '"' END""",
+    "quote_ident(x)": f"""CASE WHEN regexp_full_match(x, '[a-z_][a-z0-9_]*')
+        AND NOT contains(' {_RESERVED_WORDS}', ' ' || x || ' ') THEN x ELSE '"' || replace(x, '"', '""') || '"' END""",
     "parse_ident(x)": """[CASE WHEN part[1] = '"' THEN replace(part[2:-2], '""', '"') ELSE lower(trim(part)) END
         FOR part IN regexp_extract_all(x, '"(?:[^"]|"")*"|[^."]+')]""",
     "to_regclass(x)": _find_oid("table", '"table name"'),
@@ -50,7 +58,7 @@ _SERVER_MACROS = {
     "has_any_column_privilege(a, b, c := NULL)": _PRIVILEGE,
     "has_schema_privilege(a, b, c := NULL)": _PRIVILEGE,
     "has_database_privilege(a, b, c := NULL)": _PRIVILEGE,
-    # There are no comments, defaults, indexes, constraints or partitions to describe, and sizes are not reported.
+    # There are no comments, defaults, indexes, constraints, functions or partitions to describe. Sizes are unknown.
     "obj_description(a, b := NULL)": _NO_TEXT,
     "col_description(a, b)": _NO_TEXT,
     "shobj_description(a, b)": _NO_TEXT,
@@ -59,9 +67,11 @@ _SERVER_MACROS = {
     "pg_get_constraintdef(a, b := NULL)": _NO_TEXT,
     "pg_get_viewdef(a, b := NULL)": _NO_TEXT,
     "pg_get_ruledef(a, b := NULL)": _NO_TEXT,
+    "pg_get_function_result(a)": _NO_TEXT,
     "pg_get_partkeydef(a)": _NO_TEXT,
     "pg_get_serial_sequence(a, b)": _NO_TEXT,
     "pg_tablespace_location(a)": _NO_TEXT,
+    "pg_table_size(a)": "NULL::BIGINT",
     "pg_relation_size(a)": "NULL::BIGINT",
     "pg_total_relation_size(a)": "NULL::BIGINT",
     "pg_stat_get_numscans(a)": "NULL::BIGINT",
@@ -89,4 +99,5 @@ _OTHER_MACROS = {
 
 SERVER_FUNCTIONS = ("current_setting", *(signature.partition("(")[0] for signature in _SERVER_MACROS))
 """The functions that make a query without tables a catalog query."""
+MACRO_NAMES = frozenset(signature.partition("(")[0] for signature in _SERVER_MACROS | _OTHER_MACROS)
 MACROS = tuple(f"CREATE MACRO {signature} AS {body}" for signature, body in (_SERVER_MACROS | _OTHER_MACROS).items())

@@ -8,10 +8,13 @@ from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
-from .functions import OBJECT_TYPES, USER_KEYWORDS
+from .functions import MACRO_NAMES, OBJECT_TYPES, USER_KEYWORDS
 from .routing import find_catalog_name, find_tables, is_user_keyword
 
 __all__ = ["rewrite_query"]
+
+NESTED_MACROS_MAX = 4
+"""A macro repeats its arguments, so nested calls grow exponentially, in memory that DuckDB does not count."""
 
 _RENAMED_FUNCTIONS = {
     "~": "regexp_matches",
@@ -29,7 +32,7 @@ _SCALAR_FUNCTIONS_IN_FROM = ("string_to_array", "current_schema", "current_schem
 def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str]) -> str:
     """Return DuckDB's SQL for `query`, which is the syntax tree of `sql` and is changed in place.
 
-    Raise PostgresError if the query also reads a table of the lake.
+    Raise PostgresError if the query also reads a table of the lake, or nests too many functions.
     """
     for table in find_tables(query):
         _rewrite_table(table)
@@ -47,9 +50,23 @@ def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str])
             _replace(node, _make_call("find_setting", names, values, *_get_arguments(node)))
         elif node.get("type") == "TABLE_FUNCTION":
             _rewrite_table_function(node)
+        elif node.get("type") == "SELECT_NODE":
+            _unnest_series(node)
         elif node.get("class") in _REWRITES:
             _REWRITES[node["class"]](node)
+    _check_nesting(query, NESTED_MACROS_MAX)
     return format_query(query)
+
+
+def _check_nesting(tree: object, levels: int) -> None:
+    if isinstance(tree, dict):
+        levels -= _get_function_name(tree) in MACRO_NAMES
+        tree = list(tree.values())
+    if levels < 0:
+        raise PostgresError("54001", f"more than {NESTED_MACROS_MAX} catalog functions are nested; simplify the query")
+    if isinstance(tree, list):
+        for child in tree:
+            _check_nesting(child, levels)
 
 
 def _rewrite_table(table: Node) -> None:
@@ -81,6 +98,13 @@ def _derive_name(expression: Node) -> str:
     if expression["class"] == "FUNCTION" and not expression["is_operator"]:
         return _get_function_name(expression).replace("count_star", "count")
     return "?column?"
+
+
+def _unnest_series(select: Node) -> None:
+    """Make `SELECT generate_series(...)` return rows instead of a list."""
+    for item in select["select_list"]:
+        if _get_function_name(item) == "generate_series":
+            _replace(item, _make_call("unnest", item | {"alias": ""}))
 
 
 def _rewrite_table_function(node: Node) -> None:

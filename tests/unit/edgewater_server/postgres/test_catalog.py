@@ -81,6 +81,7 @@ def test_query_of_both_catalog_and_lake_is_refused(catalog: CatalogDatabase) -> 
     assert refused.value.sqlstate == "0A000"
 
 
+@pytest.mark.long
 def test_tables_views_and_columns_are_listed_with_postgresql_types(catalog: CatalogDatabase) -> None:
     listed = ask(
         catalog, "SELECT table_type, list(table_name ORDER BY table_name) FROM information_schema.tables GROUP BY 1"
@@ -117,6 +118,7 @@ def test_tables_views_and_columns_are_listed_with_postgresql_types(catalog: Cata
         ('\'"main"."wide"\'::regclass::oid::regclass::text', "wide"),
         ("['int8'::regtype::oid, to_regtype('double precision'), to_regtype('hstore')]", [20, 701, None]),
         ("1184::regtype::text", "timestamp with time zone"),
+        ("(SELECT max(n) FROM (SELECT generate_series(1, 3) AS n))", 3),
         ("'main'::regnamespace::oid", 2200),
         ("(SELECT typname FROM pg_type WHERE typreceive = 'pg_catalog.date_recv'::regproc AND typsend != 0)", "date"),
         ("[has_table_privilege(user, 'wide', 'SELECT'), has_table_privilege('wide', 'insert')]", [True, False]),
@@ -124,6 +126,17 @@ def test_tables_views_and_columns_are_listed_with_postgresql_types(catalog: Cata
 )
 def test_postgresql_expression_has_its_meaning(catalog: CatalogDatabase, expression: str, expected: object) -> None:
     assert ask(catalog, f"SELECT {expression} FROM pg_database") == [(expected,)]
+
+
+def test_quote_ident_quotes_the_words_that_duckdb_reserves(catalog: CatalogDatabase) -> None:
+    sql = "SELECT DISTINCT quote_ident(keyword_name)[1] FROM pg_user, duckdb_keywords() WHERE keyword_category IN $1"
+    assert ask(catalog, sql, ["reserved", "type_function"]) == [('"',)]
+
+
+def test_deeply_nested_functions_are_refused_before_they_are_expanded(catalog: CatalogDatabase) -> None:
+    assert ask(catalog, f"SELECT {'quote_ident(' * 4}'a'{')' * 4}") == [("a",)]
+    with pytest.raises(PostgresError, match="more than 4 catalog functions are nested"):
+        ask(catalog, f"SELECT {'quote_ident(' * 5}'a'{')' * 5}")
 
 
 def test_unknown_setting_is_an_error(catalog: CatalogDatabase) -> None:
