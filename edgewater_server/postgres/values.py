@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
 
 import pyarrow as pa
 
@@ -45,18 +46,20 @@ def conform_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """
     if batch.num_columns != len(schema):
         raise PostgresError("0A000", "cached plan must not change result type")
-    columns = []
-    for column, field in zip(batch.columns, schema, strict=True):
-        wanted = find_type(field.type)
-        if find_type(column.type).oid == wanted.oid:
-            columns.append(column)
-            continue
-        try:
-            columns.append(column.cast(pa.string() if wanted.name == "text" else field.type))
-        except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
-            message = f"column {field.name} was described as {wanted.name}, which its values do not fit"
-            raise PostgresError("42804", f"{message}; give each parameter a type, as in $1::float8") from None
+    columns = [_conform_column(column, field) for column, field in zip(batch.columns, schema, strict=True)]
     return pa.RecordBatch.from_arrays(columns, batch.schema.names)
+
+
+def _conform_column(column: pa.Array, field: pa.Field) -> pa.Array:
+    wanted = find_type(field.type)
+    if find_type(column.type).oid == wanted.oid:
+        return column
+    # Arrow refuses to change an integer in a cast, but it would round a float or cut off a time of day.
+    if pa.types.is_null(column.type) or pa.types.is_integer(column.type) or wanted.name == "text":
+        with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):
+            return column.cast(pa.string() if wanted.name == "text" else field.type)
+    message = f"column {field.name} was described as {wanted.name}, which its values do not fit"
+    raise PostgresError("42804", f"{message}; give each parameter a type, as in $1::float8")
 
 
 def _join(*parts: bytes | pa.Array) -> pa.Array:

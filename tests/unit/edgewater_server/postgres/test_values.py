@@ -164,5 +164,7 @@ def test_batch_is_cast_to_the_described_types_unless_a_value_would_change() -> N
     assert encode(batch, binary=True) == [[bytes(7) + b"\1", b"x"]]
     with pytest.raises(PostgresError, match="column a was described as int8"):
         conform_batch(pa.record_batch({"a": [1.5], "b": ["x"]}), schema)
+    with pytest.raises(PostgresError, match="column a was described as numeric"):
+        conform_batch(pa.record_batch({"a": [0.25]}), pa.schema({"a": pa.decimal128(2, 1)}))
     with pytest.raises(PostgresError, match="must not change result type"):
         conform_batch(pa.record_batch({"a": [1]}), schema)
