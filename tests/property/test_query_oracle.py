@@ -9,15 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from lake import Snapshot
 from lake.maintenance import summary_writer
 from lake.query import wide_range
 from tests.kit.moto_server import Moto
 from tests.kit.oracle import checks
-from tests.kit.oracle.answers import Answer, describe_difference, to_answer
+from tests.kit.oracle.answers import Answer, to_answer
 from tests.kit.oracle.mirrored_lake import MirroredLake
 from tests.kit.oracle.queries import TABLES, QueryGenerator
-from tests.kit.oracle.reference import Reference
 from tests.kit.oracle.rows import RowGenerator
 from tests.kit.oracle.states import STATES
 
@@ -67,27 +65,13 @@ def _prepare_checks(
     prepared = {table: checks.check_sql(run_sql, reference, queries, table, queries_per_table) for table in TABLES}
     prepared["first_rows"] = checks.check_first_rows(run_sql, reference, queries, queries_per_table)
     if timezone == "Asia/Kolkata":
-        prepared["days"] = _check_days(snapshot, reference)
+        prepared["days"] = checks.check_kolkata_days(run_sql, reference)
     prepared["scan"] = checks.check_scans(snapshot, reference, queries, rng)
     prepared["summaries"] = checks.check_summaries(snapshot, reference)
     prepared["console"] = checks.check_console(snapshot, reference, queries, rng)
     if is_folder and at is None and not snapshot.has_uncommitted_rows:  # Delta readers do not see held rows
         prepared["deltalake"] = checks.check_delta_readers(mirror.location, reference, queries, queries_per_table // 3)
     return prepared
-
-
-def _check_days(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
-    """Check counts by local day and hour. The reference finds them by arithmetic, as Kolkata has no summer time."""
-    offset_us = 19_800_000_000
-    for table, time in (("readings", "ts"), ("readings_1m", "minute"), ("wide", "ts")):
-        rows = f"count(*) AS n FROM {table} WHERE epoch({time}) BETWEEN 0 AND 4e9 GROUP BY ALL"
-        for unit, length_us in (("day", 86_400_000_000), ("hour", 3_600_000_000)):
-            start = f"epoch_us({time}) - (epoch_us({time}) + {offset_us}) % {length_us}"
-            expected = reference.query(f"SELECT {start} AS start, {rows}")
-            for bucket in (f"date_trunc('{unit}', {time})", f"time_bucket(INTERVAL 1 {unit}, {time})"):
-                sql = f"SELECT {bucket} AS start, {rows}"
-                if difference := describe_difference(to_answer(snapshot.query(sql).arrow()), expected):
-                    yield f"{sql}: {difference}"
 
 
 @pytest.mark.parametrize("state", STATES)

@@ -26,7 +26,15 @@ from .queries import Comparison, QueryGenerator
 from .reference import Reference, quote
 from .rows import START_US
 
-__all__ = ["check_console", "check_delta_readers", "check_first_rows", "check_scans", "check_sql", "check_summaries"]
+__all__ = [
+    "check_console",
+    "check_delta_readers",
+    "check_first_rows",
+    "check_kolkata_days",
+    "check_scans",
+    "check_sql",
+    "check_summaries",
+]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _OPERATORS = {
@@ -55,6 +63,20 @@ def check_first_rows(
     for query in (queries.first_rows_of_wide() for _ in range(count)):
         if difference := describe_difference(run_sql(query.sql), reference.query(query.sql), is_ordered=True):
             yield f"{query.sql:.400}: {difference}"
+
+
+def check_kolkata_days(run_sql: Callable[[str], Answer], reference: Reference) -> Iterator[str]:
+    """Check counts by local day and hour. The reference finds them by arithmetic, as Kolkata has no summer time."""
+    offset_us = 19_800_000_000
+    for table, time in (("readings", "ts"), ("readings_1m", "minute"), ("wide", "ts")):
+        rows = f"count(*) AS n FROM {table} WHERE epoch({time}) BETWEEN 0 AND 4e9 GROUP BY ALL"
+        for unit, length_us in (("day", 86_400_000_000), ("hour", 3_600_000_000)):
+            start = f"epoch_us({time}) - (epoch_us({time}) + {offset_us}) % {length_us}"
+            expected = reference.query(f"SELECT {start} AS start, {rows}")
+            for bucket in (f"date_trunc('{unit}', {time})", f"time_bucket(INTERVAL 1 {unit}, {time})"):
+                sql = f"SELECT {bucket} AS start, {rows}"
+                if difference := describe_difference(run_sql(sql), expected):
+                    yield f"{sql}: {difference}"
 
 
 def check_scans(snapshot: Snapshot, reference: Reference, queries: QueryGenerator, rng: random.Random) -> Iterator[str]:
