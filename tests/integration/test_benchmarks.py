@@ -38,6 +38,7 @@ from tests.kit.wait import DEADLINE_S
         ("dashboard.py", [], "every chart has the readings that were written"),
         ("console.py", [], "every chart has the readings that were written"),
         ("remote_lake.py", [], "each result equals the local lake's"),
+        ("postgres_port.py", [], "both servers gave the same answers"),
         ("lake_store.py", [], "each row is in both places once"),
         ("guarantee.py", [], "with the guarantee every row accepted landed, none twice, in each run"),
         ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
@@ -48,6 +49,8 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
 ) -> None:
     if script in ("gateway.py", "deployments.py"):
         requires("mosquitto")
+    if script == "postgres_port.py":
+        requires("postgresql")
     done = run(
         [sys.executable, ROOT / "benchmarks" / script, "--quick", *options], cwd=tmp_path, timeout=4 * DEADLINE_S
     )
