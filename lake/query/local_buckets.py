@@ -1,39 +1,41 @@
 """Make `time_bucket()` follow the reader's time zone, as `date_trunc()` and casts do. DuckDB's own counts in UTC.
 
-Buckets of more than an hour follow the local clock, so `INTERVAL 24 HOUR` is a calendar day in summer as well. Shorter
-ones keep their length, so that the hour which repeats in autumn is not merged.
-
 A macro of that name in a schema of its own comes first in the reader's search path. A view looks in the schema `main`
 first, where a second macro leads to DuckDB's function. So rollups and the views of jobs keep their buckets.
 """
 
 from __future__ import annotations
 
+from lake.query.local_clock import DUCKDB_BUCKET, SESSION_ZONE, follows_clock, short_window_offset, window_start
 from lake.query.macros import uses_macros
 
 __all__ = ["CREATE_LOCAL_BUCKETS", "USE_LOCAL_BUCKETS", "needs_local_buckets"]
 
-_BUCKET = "system.main.time_bucket"
-_ZONE = "current_setting('TimeZone')"
-_HAS_ZONE = "typeof(t) = 'TIMESTAMP WITH TIME ZONE'"
-_IS_LONG = "::INTERVAL > INTERVAL 1 HOUR"
+_HAS_ZONE = "typeof({}) = 'TIMESTAMP WITH TIME ZONE'".format
+
+
+def _local_bucket(offset: str) -> str:
+    return f"""cast_to_type(CASE WHEN {follows_clock("width")}
+        THEN {window_start(f"{DUCKDB_BUCKET}(width, t::TIMESTAMP, {offset})", SESSION_ZONE)}
+        ELSE {DUCKDB_BUCKET}(width, t::TIMESTAMPTZ, {short_window_offset(SESSION_ZONE)} + {offset}) END, t)"""
+
 
 # Typed overloads cannot be used, because DuckDB does not resolve them for an argument such as max(ts). Every branch of
 # a CASE must be valid for all types, hence the casts. The optimizer removes the branches that do not apply.
 CREATE_LOCAL_BUCKETS = f"""
-    CREATE MACRO main.time_bucket(width, t) AS {_BUCKET}(width, t), (width, t, origin) AS {_BUCKET}(width, t, origin);
+    CREATE MACRO main.time_bucket(width, t) AS {DUCKDB_BUCKET}(width, t),
+        (width, t, origin) AS {DUCKDB_BUCKET}(width, t, origin);
     CREATE SCHEMA local_time;
     CREATE MACRO local_time.time_bucket(width, t) AS CASE
-        WHEN NOT {_HAS_ZONE} THEN {_BUCKET}(width, t)
-        WHEN width{_IS_LONG} THEN cast_to_type({_BUCKET}(width, t::TIMESTAMP), t)
-        ELSE cast_to_type({_BUCKET}(width, t::TIMESTAMPTZ, {_ZONE}), t) END,
+        WHEN {_HAS_ZONE("t")} THEN {_local_bucket("INTERVAL 0 HOUR")} ELSE {DUCKDB_BUCKET}(width, t) END,
     (width, t, origin) AS CASE
-        WHEN NOT ({_HAS_ZONE} AND typeof(origin) = 'INTERVAL') THEN {_BUCKET}(width, t, origin)
-        WHEN width{_IS_LONG} THEN cast_to_type({_BUCKET}(width, t::TIMESTAMP, origin::INTERVAL), t)
-        ELSE cast_to_type({_BUCKET}(width, t::TIMESTAMPTZ - origin::INTERVAL, {_ZONE}) + origin::INTERVAL, t) END;
+        WHEN {_HAS_ZONE("t")} AND typeof(origin) = 'INTERVAL' THEN {_local_bucket("origin::INTERVAL")}
+        ELSE {DUCKDB_BUCKET}(width, t, origin) END;
     CREATE MACRO local_time.hop(rows, every, length) AS TABLE SELECT *, unnest(CASE
-        WHEN every{_IS_LONG} THEN cast_to_type(generate_series(
-            {_BUCKET}(every, ts::TIMESTAMP - length) + every, {_BUCKET}(every, ts::TIMESTAMP), every), [ts + every])
+        WHEN {_HAS_ZONE("ts")} AND {follows_clock("every")} THEN cast_to_type([
+            {window_start("edgewater_step", SESSION_ZONE)} FOR edgewater_step IN generate_series(
+                {DUCKDB_BUCKET}(every, ts::TIMESTAMP - length) + every, {DUCKDB_BUCKET}(every, ts::TIMESTAMP), every)
+            ], [ts + every])
         ELSE generate_series(time_bucket(every, ts - length) + every, time_bucket(every, ts), every)
         END) AS window_start FROM query_table(rows)
 """  # noqa: S608 - constants

@@ -15,14 +15,14 @@ import json
 import math
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, BinaryIO, TextIO
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
-from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.text.tables import escape_text
 
 __all__ = [
@@ -43,6 +43,8 @@ _PLAIN_NUMBER = r"^[+-][0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?$"
 """A signed number in a text column needs no escaping, because as a formula it evaluates to itself."""
 _DIGITS = 10
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the zone is appended as text
+_UTC_EPOCH = _EPOCH.replace(tzinfo=UTC)
+_OFFSET_START = len("2026-01-01 00:00:00.000000")
 _FEW_ROWS = 1000
 """Up to this many rows, formatting timestamps in Python is faster than importing pyarrow.compute for `cast`."""
 
@@ -230,19 +232,24 @@ def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
 
 def _format_local_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
     """Format times with their zone's offset. Those outside the years 1 to 9999 have none, and stay in UTC."""
-    unit = column.type.unit
-    times_us = column.cast(pa.timestamp("us"), safe=False).cast(pa.int64())
-    has_offset = pc.and_(pc.greater_equal(times_us, TIME_US_MIN), pc.less_equal(times_us, TIME_US_MAX))
-    times = pc.if_else(has_offset, column, None)
-    local = pc.local_timestamp(times)
-    offsets = pc.subtract(local, times.cast(pa.timestamp(unit))).cast(pa.duration("s"))
-    distinct = pc.unique(offsets).drop_null()
-    names = [_EPOCH.replace(tzinfo=timezone(offset)).isoformat()[19:] for offset in distinct.to_pylist()]
-    suffixes = pa.array(names, pa.string()).take(pc.index_in(offsets, distinct))
-    texts = pc.binary_join_element_wise(local.cast(pa.string()), suffixes, "")
+    unit, zone = "ns" if column.type.unit == "ns" else "us", ZoneInfo(column.type.tz)
+    numbers = column.cast(pa.timestamp(unit)).cast(pa.int64()).to_pylist()
+    texts = pa.chunked_array([[_format_local_time(number, unit, zone) for number in numbers]], pa.string())
     if texts.null_count == column.null_count:
         return texts
     return pc.coalesce(texts, _format_timestamps(column.cast(pa.timestamp(unit, "UTC"))))
+
+
+def _format_local_time(number: int | None, unit: str, zone: ZoneInfo) -> str | None:
+    # Arrow is faster, but knows no summer time after the last change that a zone's file lists, in 2037 at the latest.
+    if number is None:
+        return None
+    time_us, nanoseconds = (number // 1000, f"{number % 1000:03}") if unit == "ns" else (number, "")
+    try:
+        text = (_UTC_EPOCH + timedelta(microseconds=time_us)).astimezone(zone).isoformat(" ", "microseconds")
+    except OverflowError:
+        return None
+    return text[:_OFFSET_START] + nanoseconds + text[_OFFSET_START:]
 
 
 def _needs_json_in_csv(type: pa.DataType) -> bool:

@@ -9,6 +9,8 @@ beyond the last reading. So a result depends only on the readings within `max_ga
 
 from __future__ import annotations
 
+from lake.query.local_clock import DUCKDB_BUCKET, SESSION_ZONE, follows_clock, short_window_offset, window_start
+
 __all__ = ["SERIES_COLUMNS", "SERIES_MACROS"]
 
 SERIES_COLUMNS = {
@@ -18,11 +20,10 @@ SERIES_COLUMNS = {
 }
 """The columns of each macro's result that follow `device` and `name`. The first is the time."""
 
-_ZONE = "coalesce(timezone, current_setting('TimeZone'))"
-
-
-def _window_of(time: str) -> str:
-    return f"time_bucket(every::INTERVAL, {time}, {_ZONE})"
+_ZONE = f"coalesce(timezone, {SESSION_ZONE})"
+_CLOCK = f"CASE WHEN {follows_clock('every')} THEN {_ZONE} ELSE 'UTC' END"
+"""The zone on whose clock the windows are equally long. A *step* is a window's start on that clock."""
+_OFFSET = f"CASE WHEN {follows_clock('every')} THEN INTERVAL 0 HOUR ELSE {short_window_offset(_ZONE)} END"
 
 
 def _select_pieces(merge: str) -> str:
@@ -36,18 +37,20 @@ def _select_pieces(merge: str) -> str:
         SELECT device, name, ts::TIMESTAMPTZ AS ts, {merge}(value::DOUBLE) AS value
         FROM (FROM query_table(rows) UNION ALL BY NAME SELECT NULL AS unset_clock WHERE false)
         WHERE ts IS NOT NULL AND isfinite(value::DOUBLE) AND unset_clock IS NULL GROUP BY ALL"""
+    steps = f"SELECT *, {DUCKDB_BUCKET}(every::INTERVAL, timezone({_CLOCK}, ts), {_OFFSET}) AS step FROM ({readings})"
+    # A step within an hour that is skipped or repeated can begin after a reading with a later local time.
+    begins_later = f"{follows_clock('every')} AND {window_start('step', _CLOCK)} > ts"
+    first_step = f"CASE WHEN {begins_later} THEN step - every::INTERVAL ELSE step END"
     spans = f"""
-        SELECT *, lead(value) OVER series AS next_value, lead(first_window) OVER series AS last_window,
+        SELECT *, lead(value) OVER series AS next_value, lead(first_step) OVER series AS last_step,
             CASE WHEN max_gap IS NULL OR epoch_us(lead(ts) OVER series) - epoch_us(ts) <= epoch_us(max_gap::INTERVAL)
                 THEN lead(ts) OVER series END AS next_ts
-        FROM (SELECT *, {_window_of("ts")} AS first_window FROM ({readings}))
+        FROM (SELECT *, {first_step} AS first_step FROM ({steps}))
         WINDOW series AS (PARTITION BY device, name ORDER BY ts)"""
-    # Steps of `every` drift from the windows' starts when clocks change, so each is looked up by its middle.
-    half = "every::INTERVAL / 2"
     windows = f"""
-        CASE WHEN next_ts IS NULL OR first_window = last_window THEN [[first_window, NULL]]
-        ELSE [[{_window_of(f"step + {half}")}, {_window_of(f"step + every::INTERVAL + {half}")}]
-            FOR step IN generate_series(first_window, last_window + {half}, every::INTERVAL)] END"""
+        CASE WHEN next_ts IS NULL OR first_step = last_step THEN [[{window_start("first_step", _CLOCK)}, NULL]]
+        ELSE [[{window_start("start", _CLOCK)}, {window_start("(start + every::INTERVAL)", _CLOCK)}]
+            FOR start IN generate_series(first_step, last_step, every::INTERVAL)] END"""
     return f"""
         SELECT *, bounds[1] AS window_start, epoch_us(greatest(ts, bounds[1])) AS from_us,
             epoch_us(least(next_ts, bounds[2])) AS to_us, epoch_us(next_ts) - epoch_us(ts) AS span_us

@@ -22,8 +22,11 @@ PERIODS = {
     "hours in Kolkata": ("2026-01-01", "Asia/Kolkata", "1 hour", "1h", "30s"),
     "a day of 23 hours": ("2026-03-24", "Europe/Berlin", "1 day", "D", "5min"),
     "a day of 25 hours": ("2026-10-20", "Europe/Berlin", "1 day", "D", "5min"),
+    "24 hours in summer": ("2026-03-24", "Europe/Berlin", "24 hours", "D", "5min"),
+    "hours in Colombo": ("2026-01-01", "Asia/Colombo", "1 hour", "1h", "30s"),
     "months": ("2025-12-20", "Pacific/Auckland", "1 month", "MS", "3h"),
 }
+LONG_PERIODS = ("24 hours in summer", "hours in Colombo")
 SERIES = [("a", "x"), ("a", "y"), ("b", "x")]
 
 
@@ -82,7 +85,14 @@ def create_lake(folder, rows):
     return opened
 
 
-@pytest.fixture(params=[(period, has_max_gap) for period in PERIODS for has_max_gap in (False, True)], ids=str)
+@pytest.fixture(
+    params=[
+        pytest.param((period, has_max_gap), marks=[pytest.mark.long] * (period in LONG_PERIODS))
+        for period in PERIODS
+        for has_max_gap in (False, True)
+    ],
+    ids=str,
+)
 def case(request, tmp_path, seed):
     made = Case(tmp_path, *request.param, seed)
     with made.lake:
@@ -117,6 +127,46 @@ def test_macros_agree_with_pandas(case):
     case.compare(case.run("counter_increase"), increase)
 
 
+@pytest.mark.parametrize(
+    ("zone", "every", "day"),
+    [
+        ("Europe/Berlin", "2 hours", "2026-10-25"),
+        *(
+            pytest.param(*row, marks=pytest.mark.long)
+            for row in [
+                ("Europe/Berlin", "8 hours", "2026-03-29"),
+                ("Europe/Berlin", "3 hours", "2026-03-29"),
+                ("Europe/Berlin", "30 min", "2026-10-25"),
+                ("Atlantic/Azores", "1 day", "2026-10-25"),
+                ("America/Santiago", "1 day", "2026-09-06"),
+            ]
+        ),
+    ],
+)
+def test_windows_are_those_of_time_bucket_when_clocks_change(tmp_path, zone, every, day):
+    with _create_clock_lake(tmp_path, day) as opened:
+        buckets = f"""SELECT time_bucket('{every}', ts), count(*) FROM samples
+            WHERE value < (SELECT max(value) FROM samples) GROUP BY ALL ORDER BY ALL"""
+        windows = f"SELECT window_start, increase::BIGINT FROM counter_increase(samples, '{every}') ORDER BY ALL"
+        expected, found = (opened.query(sql, timezone=zone).arrow().columns for sql in (buckets, windows))
+        assert found == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("day", ["2026-04-05", "2026-09-27"])
+def test_no_time_is_lost_if_a_window_begins_while_clocks_change(tmp_path, day):
+    # Chatham's clocks change between 02:45 and 03:45.
+    sql = "SELECT sum(increase) AS total FROM counter_increase(samples, '3 hours', timezone := 'Pacific/Chatham')"
+    with _create_clock_lake(tmp_path, day) as opened:
+        assert opened.query(sql).dicts() == [{"total": pytest.approx(432)}]
+
+
+def _create_clock_lake(folder, day):
+    """Return a lake with a counter that rises by one every ten minutes, for three days around `day`."""
+    times = pd.date_range(pd.Timestamp(day, tz="UTC") - pd.Timedelta("1D"), periods=433, freq="10min")
+    return create_lake(folder, [("a", "x", at, number) for number, at in enumerate(times)])
+
+
 def test_job_can_store_and_view_the_results():
     job = Job("meters")
     job.sql("stored", "FROM counter_increase(readings, '1 day', max_gap := '1 hour')", stored=True)
@@ -146,7 +196,7 @@ def test_equal_times_unset_clocks_and_subqueries(tmp_path):
     ("call", "message"),
     [
         ("resample(samples, '1 min', fill := 'next')", "fill is 'previous' or 'linear', not next"),
-        ("time_weighted_avg(samples, '0 min')", "zero"),
+        ("time_weighted_avg(samples, '0 min')", "must be greater than 0"),
         ("counter_increase(samples, '1 day', timezone := 'Mars/Base')", "Mars/Base"),
         ("counter_increase((SELECT device, ts, value FROM samples), '1 day')", "name"),
     ],

@@ -35,7 +35,7 @@ def _count(here: lake.Lake, sql: str, timezone: str | None = None) -> Counter[da
 
 def _floor(at: datetime, zone: ZoneInfo, hours: int = 24, offset_h: int = 0) -> datetime:
     local = at.astimezone(zone) - timedelta(hours=offset_h)
-    start = local.replace(hour=local.hour // hours * hours, minute=0) + timedelta(hours=offset_h)
+    start = local.replace(hour=local.hour // hours * hours, minute=0, fold=0) + timedelta(hours=offset_h)
     return start.astimezone(UTC)
 
 
@@ -51,7 +51,7 @@ def test_every_way_to_write_a_day_gives_the_local_day(here: lake.Lake, zone: str
         assert _count(here, f"SELECT {day} FROM times GROUP BY ts", zone) == expected, day
 
 
-@pytest.mark.parametrize(("hours", "offset_h"), [(8, 0), (8, 6), (24, 6)])
+@pytest.mark.parametrize(("hours", "offset_h"), [(8, 0), (8, 6), (24, 6), (2, 0), (3, 0)])
 def test_shifts_follow_the_clock_in_summer_and_winter(here: lake.Lake, hours: int, offset_h: int) -> None:
     offset = f", INTERVAL {offset_h} HOUR" if offset_h else ""
     actual = _count(here, f"SELECT time_bucket(INTERVAL {hours} HOUR, ts{offset}) FROM times")
@@ -61,7 +61,8 @@ def test_shifts_follow_the_clock_in_summer_and_winter(here: lake.Lake, hours: in
 def test_hours_begin_at_local_hours_and_the_repeated_one_is_not_merged(here: lake.Lake) -> None:
     sql = "SELECT time_bucket(INTERVAL 1 HOUR, ts) FROM times"
     assert _count(here, sql) == Counter(at.replace(minute=0) for at in TIMES)
-    assert _count(here, sql, "Asia/Kolkata") == Counter(_floor(at, ZoneInfo("Asia/Kolkata"), 1) for at in TIMES)
+    for zone in ("Asia/Kolkata", "Asia/Colombo"):  # Colombo was six hours ahead in 2000, where DuckDB's buckets begin.
+        assert _count(here, sql, zone) == Counter(_floor(at, ZoneInfo(zone), 1) for at in TIMES)
     shifted = _count(here, "SELECT time_bucket(INTERVAL 1 HOUR, ts, INTERVAL 10 MINUTE) FROM times", "Asia/Kolkata")
     assert {at.minute for at in shifted} == {40}
 
@@ -71,6 +72,11 @@ def test_hop_has_windows_of_local_days(here: lake.Lake, every: str) -> None:
     days = [at.astimezone(BERLIN).date() - timedelta(back) for at in TIMES for back in range(3)]
     actual = _count(here, f"SELECT window_start FROM hop(times, INTERVAL '{every}', INTERVAL '3 days')")
     assert actual == Counter(datetime.combine(day, time(), BERLIN).astimezone(UTC) for day in days)
+
+
+def test_hop_begins_its_windows_where_time_bucket_does(here: lake.Lake) -> None:
+    actual = _count(here, "SELECT window_start FROM hop(times, INTERVAL '2 hours', INTERVAL '2 hours')")
+    assert actual == Counter(_floor(at, BERLIN, 2) for at in TIMES)
 
 
 def test_times_without_a_zone_and_explicit_zones_and_origins_are_left_alone(here: lake.Lake) -> None:
@@ -102,15 +108,18 @@ def test_scan_and_stream_return_times_in_the_zone(here: lake.Lake) -> None:
 
 
 def test_text_formats_have_local_times_with_their_offsets(here: lake.Lake) -> None:
-    times = "['2026-10-25 00:30Z', '2026-10-25 01:30Z', NULL, '12000-01-01 00:00Z']::TIMESTAMPTZ[]"
+    times = "['2026-10-25 00:30Z', '2026-10-25 01:30Z', NULL, '2050-07-01 12:00', '12000-01-01 00:00Z']::TIMESTAMPTZ[]"
     result = here.query(f"SELECT unnest({times}) AS t")
     assert result.csv().splitlines()[1:] == [
         '"2026-10-25 02:30:00.000000+02:00"',
         '"2026-10-25 02:30:00.000000+01:00"',
         "",
+        '"2050-07-01 12:00:00.000000+02:00"',
         '"12000-01-01 00:00:00.000000Z"',
     ]
     assert result.dicts()[-1]["t"].year == 9999
+    exact = here.query("SELECT '2026-01-01 00:00:00.123456089'::TIMESTAMPTZ_NS AS t")
+    assert exact.csv().splitlines()[1] == '"2026-01-01 00:00:00.123456089+01:00"'
 
 
 @pytest.mark.parametrize(
