@@ -228,7 +228,8 @@ def test_zone_of_open_applies_to_queries_snapshots_and_scans(console: ServedCons
     [
         [], ["--format", "csv"], ["--format", "csv", "--spreadsheet"], ["--format", "json"], ["--chart"],
         ["--at", "1"], ["--at", "99"], ["--timezone", "Asia/Kolkata"], ["--memory", "1MB"],
-        *(["--output", f"out.{kind}", "--timezone", "Europe/Berlin"] for kind in ("txt", "csv", "json", "parquet")),
+        *(["--output", f"out.{kind}", "--timezone", "Europe/Berlin"] for kind in ("txt", "csv", "json", "xlsx")),
+        ["--output", "out.parquet"],
     ],
     ids=" ".join,
 )  # fmt: skip
