@@ -62,7 +62,7 @@ class QueryDeadline:
         self.interrupted_by_user = False
         """Whether the user pressed Ctrl-C."""
         self._connection = connection
-        self._timeout_s = timeout_s
+        self._timeout_s = None if timeout_s is None else min(timeout_s, threading.TIMEOUT_MAX)
         self._cancel = cancel
         self._woken = threading.Event()
         self._finished = threading.Event()

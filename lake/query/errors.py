@@ -34,6 +34,8 @@ _UNKNOWN_FUNCTION = re.compile(
     r"(?:Scalar|Aggregate|Table|Macro)? ?Function with name \"?(.+?)\"? (?:does not exist|is not in)"
 )
 _MISSING_FILE = re.compile(r"No files found that match the pattern \"(.+?)\"")
+_MISSING_ALLOWED_FILE = re.compile(r"Permission Error: Cannot access file \"(.+\.parquet)/\*\*/\*\.parquet\"")
+"""DuckDB tries a file that it cannot find as a folder, which a query may not read."""
 _ERROR_PREFIX = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Range|Not implemented) Error: ")
 
 
@@ -67,7 +69,9 @@ def explain_query_error(
     for columns. `memory_option` names the setting that limits the memory, if it is not the query's own option.
     """
     reason = reason.strip()
-    if reason.startswith("Permission Error"):
+    if (match := _MISSING_ALLOWED_FILE.match(reason)) and match[1] not in sql:
+        text = "the query failed: " + _explain_missing_file(match[1])
+    elif reason.startswith("Permission Error"):
         text = "a query reads the lake's tables and nothing else: " + reason.removeprefix("Permission Error: ")
     elif is_out_of_memory(reason):
         text = _explain_out_of_memory(reason, memory_option or "--memory, memory_bytes=")
@@ -104,8 +108,7 @@ def _explain_failure(
     if match := _UNKNOWN_COLUMN.search(reason):
         return _explain_unknown_column(match[1], _find_relevant_columns(sql, relations), position, names)
     if match := _MISSING_FILE.search(reason):
-        hint = "take a newer snapshot, or see `edgewater lake doctor`"
-        return f"the file {match[1]} is not there any more; {hint}"
+        return _explain_missing_file(match[1])
     if match := _UNKNOWN_FUNCTION.search(reason):
         # DuckDB often suggests installing an extension, which is not possible here.
         suggestion = re.search(r"^Did you mean \"(.+?)\"", reason, re.MULTILINE)
@@ -113,6 +116,10 @@ def _explain_failure(
             f"there is no function {match[1]}" + (f"; did you mean {suggestion[1]}?" if suggestion else "") + position
         )
     return _ERROR_PREFIX.sub("", reason, count=1)
+
+
+def _explain_missing_file(location: str) -> str:
+    return f"the file {location} is not there any more; take a newer snapshot, or see `edgewater lake doctor`"
 
 
 def _explain_unknown_column(

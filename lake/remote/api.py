@@ -6,8 +6,8 @@ Limits: the console's limits on time and memory apply, whatever the caller allow
 from __future__ import annotations
 
 import weakref
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from datetime import datetime
 from queue import SimpleQueue
 from threading import Event, Lock
@@ -83,7 +83,7 @@ class RemoteLake(Lake):
 
 
 class RemoteSnapshot:
-    """A consistent view of a remote lake's tables. Its attributes and methods are those of `Snapshot`."""
+    """A consistent view of a remote lake's tables. Its methods behave like those of `Snapshot`."""
 
     def __init__(
         self, address: ConsoleAddress, snapshot_id: str, transaction: int, versions: Mapping[str, int], timezone: str
@@ -145,7 +145,13 @@ class RemoteSnapshot:
             raise RejectError(f"batch_rows={batch_rows} is negative; give a number above 0, or none")
         timezone = _choose_timezone(timezone, self.timezone)
         command = _build_query(self._id, sql, parameters, timeout_s, memory_bytes, timezone)
-        return send_command(self._address, command, batch_rows, cancel)
+        return self._open_stream(command, batch_rows, cancel)
+
+    @contextmanager
+    def _open_stream(self, command: Query, batch_rows: int | None, cancel: Event | None) -> Iterator[RemoteStream]:
+        # The context refers to `self`, so the snapshot is not released before the command is sent.
+        with send_command(self._address, command, batch_rows, cancel) as result:
+            yield result
 
     def describe(
         self,

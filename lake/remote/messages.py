@@ -8,6 +8,8 @@ the stream begins is the JSON body of a response with status 400 or 503.
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError
@@ -114,9 +116,17 @@ class _Error(msgspec.Struct, omit_defaults=True):
 def encode_request(command: Command) -> bytes:
     """Return the body of a request. Raise RejectError if an argument cannot be sent."""
     try:
-        return msgspec.json.encode({"version": VERSION, "command": command})
+        return msgspec.json.encode({"version": VERSION, "command": command}, enc_hook=_convert_numpy_scalar)
     except (TypeError, ValueError) as error:
         raise RejectError(f"an argument cannot be sent to the console: {error}") from None
+
+
+def _convert_numpy_scalar(value: Any) -> object:
+    """Return the Python value of an argument that was taken from an array or a data frame."""
+    # numpy need not be installed, so its types are recognized by name.
+    if type(value).__module__ != "numpy" or value.ndim:
+        raise TypeError(f"it has the type {type(value).__name__}")
+    return value.item()
 
 
 def decode_request(body: bytes) -> Command:

@@ -133,6 +133,9 @@ def test_viewer_gets_the_local_results_over_tls_and_cannot_write(local: lake.Lak
 
 RESULTS: dict[str, Callable[[Any], Any]] = {
     "no rows": lambda here: here.query(f"{TYPES} LIMIT 0"),
+    "rare types": lambda here: here.query(
+        "SELECT '101'::BIT, 5::UHUGEINT, '01:00:00+02'::TIMETZ, '2026-01-01'::TIMESTAMP_NS, [union_value(u := 1)]"
+    ),
     "views": lambda here: here.query("FROM wide ORDER BY ALL LIMIT 5"),
     "named parameters": lambda here: here.query("SELECT $b, $a", {"a": 1, "b": "x"}),
     "generous limits": lambda here: here.query("SELECT 1", timeout_s=1e6, memory_bytes=2e10),
@@ -146,6 +149,9 @@ RESULTS: dict[str, Callable[[Any], Any]] = {
     ),
     "scan without rows": lambda here: scan_sorted(here, device=""),
     "scan of a mergeable table": lambda here: here.snapshot().scan("readings_1m", device="cellar").sort_by("minute"),
+    "scan with numpy's strings": lambda here: scan_sorted(here, [*np.array(["device", "ts"])], np.str_("cellar")),
+    "numpy's numbers": lambda here: here.snapshot(np.int64(1)).query(ORDERED, timeout_s=np.float64(99)),
+    "infinite time limit": lambda here: here.query("SELECT 1", timeout_s=float("inf")),
     "at a number": lambda here: here.snapshot(1).query(ORDERED),
     "at a number as text": lambda here: here.snapshot("2").query(ORDERED),
     "at a time": lambda here: here.snapshot(datetime.now(ZoneInfo("Asia/Kolkata"))).query(ORDERED),
@@ -305,18 +311,47 @@ def test_snapshot_and_table_do_not_see_later_transactions(local: lake.Lake, remo
 
 
 @pytest.mark.long
+def test_stream_keeps_its_snapshot_until_it_is_read(remote: lake.Lake) -> None:
+    streams = [remote.snapshot().stream("SELECT ? AS n", [number]) for number in range(3)]
+    for number, stream in enumerate(streams):
+        with stream as result:
+            assert [batch.to_pylist() for batch in result] == [[{"n": number}]]
+
+
+@pytest.mark.long
+def test_snapshot_survives_compaction_and_says_when_its_files_are_gone(tmp_path: Path) -> None:
+    with lake.open(tmp_path / "lake", create=True) as local, serve_console(tmp_path, secured=False) as console:
+        for number in range(12):
+            local.commit({"readings": readings(5, device=f"d{number}")})
+        snapshots, files = [local.snapshot(), lake.open(console.url).snapshot()], local.snapshot().files("readings")
+        local.commit({"readings": readings(5, device="late")})
+        local.maintain()
+        assert not {*files} & {*local.snapshot().files("readings")}
+        assert [len(snapshot.query(ORDERED)) for snapshot in snapshots] == [60, 60]
+        Path(files[0]).unlink()
+        for snapshot in snapshots:
+            with pytest.raises(RejectError, match="not there any more; take a newer snapshot"):
+                snapshot.query(ORDERED)
+            with pytest.raises(RejectError, match="not there any more; take a newer snapshot"):
+                snapshot.scan("readings")
+
+
+@pytest.mark.long
 def test_snapshot_in_use_survives_many_discarded_ones_but_not_many_kept_ones(
-    remote: lake.Lake, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kept_snapshots, "SNAPSHOTS_MAX", 4)
-    first = remote.snapshot()
-    for _ in range(kept_snapshots.SNAPSHOTS_MAX + 1):
-        remote.snapshot()
-    assert len(first.query("SELECT 1")) == 1
-    kept = [remote.snapshot() for _ in range(kept_snapshots.SNAPSHOTS_MAX)]
-    with pytest.raises(RejectError, match="the snapshot has expired"):
-        first.query("SELECT 1")
-    assert len(kept[0].query("SELECT 1")) == 1
+    # The shared console still keeps the snapshots of other tests.
+    with lake.open(tmp_path / "lake", create=True), serve_console(tmp_path, secured=False) as console:
+        remote = lake.open(console.url)
+        first = remote.snapshot()
+        for _ in range(kept_snapshots.SNAPSHOTS_MAX + 1):
+            remote.snapshot()
+        assert len(first.query("SELECT 1")) == 1
+        kept = [remote.snapshot() for _ in range(kept_snapshots.SNAPSHOTS_MAX)]
+        with pytest.raises(RejectError, match="the snapshot has expired"):
+            first.query("SELECT 1")
+        assert len(kept[0].query("SELECT 1")) == 1
 
 
 @pytest.mark.long
