@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from lake.query.engine import list_reserved_words
 from lake.query.limits import QueryLimits
 from lake.query.table_listing import list_tables
 from lake.snapshot import Snapshot
@@ -34,5 +35,6 @@ def describe_tables_for_page(snapshot: Snapshot) -> dict[str, Any]:
             }
             for table in tables
         ],
+        "reserved_words": list_reserved_words(),
         "is_empty": not snapshot.tables,
     }

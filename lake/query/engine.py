@@ -52,6 +52,7 @@ __all__ = [
     "build_select",
     "evaluate_interval",
     "format_sql_from_json",
+    "list_reserved_words",
     "open_in_memory_session",
     "parse_sql_to_json",
     "read_all",
@@ -291,6 +292,12 @@ def open_in_memory_session(
 def parse_sql_to_json(sql: str) -> str:
     """Return DuckDB's syntax tree of the SELECTs in `sql` as JSON. For other statements, its member `error` is true."""
     return str(_ask_parser("SELECT json_serialize_sql(?)", [sql])[0])
+
+
+def list_reserved_words() -> list[str]:
+    """Return the words, in lower case, that need quotes to be the name of a table or a column."""
+    sql = "SELECT list(keyword_name) FROM duckdb_keywords() WHERE keyword_category IN ('reserved', 'type_function')"
+    return list(_ask_parser(sql, [])[0])
 
 
 def format_sql_from_json(tree: str) -> str:

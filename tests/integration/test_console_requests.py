@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import UTC, datetime
+from types import MappingProxyType
 
 import pyarrow as pa
 import pytest
@@ -28,15 +29,21 @@ LOADING = "document.querySelector('.loading')?.textContent"
 
 
 class Gate(Authenticator):
-    """Delays the requests whose path starts with `held`, and fails those whose path starts with `failing`."""
+    """Delays the requests whose path starts with `held`, and fails those whose path starts with `failing`.
+
+    `answers` replaces the JSON of some paths.
+    """
 
     held = failing = ()
+    answers = MappingProxyType({})
 
     async def __call__(self, app, scope, receive, send):
         while scope["path"].startswith(self.held):  # noqa: ASYNC110 - another thread changes it
             await asyncio.sleep(0.02)
         if scope["path"].startswith(self.failing):
             await JSONResponse({"error": FAILURE}, 503)(scope, receive, send)
+        elif scope["path"] in self.answers:
+            await JSONResponse(self.answers[scope["path"]])(scope, receive, send)
         else:
             await super().__call__(app, scope, receive, send)
 
@@ -83,6 +90,40 @@ def test_page_shows_that_it_is_loading_and_then_that_its_requests_failed(browser
     gate.held = ()
     browser.until(shows(FAILURE if page else "has not sent its status"))
     browser.until(f"{LOADING} === ''")
+
+
+@pytest.mark.parametrize(
+    ("page", "failing", "content"),
+    [("alarms", "me", "is not running"), ("import", "me", "Choose a file"), ("charts", "devices", "Each point is")],
+)
+def test_page_recovers_when_its_first_request_is_tried_again(browser, stack, gate, page, failing, content):
+    gate.failing = (f"/api/{failing}",)
+    open_page(browser, stack, page)
+    browser.until(f"{shows(FAILURE)} && {shows('Try again')}")
+    gate.failing = ()
+    browser.value("$('.notice.bad button').click()")
+    browser.until(f"{shows(content)} && !{shows(FAILURE)}")
+
+
+def test_sign_in_page_shows_that_it_is_waiting_and_that_requests_failed(browser, stack, gate):
+    gate.held = gate.failing = ("/api/",)
+    open_page(browser, stack, "signin")
+    browser.until(shows("Loading"))
+    gate.held = ()
+    browser.until(shows(FAILURE))
+    gate.held = ("/api/",)
+    browser.value("document.querySelector('form').dispatchEvent(new Event('submit', { cancelable: true }))")
+    browser.until(f"{shows('Signing in')} && !{shows(FAILURE)}")
+    gate.held = ()
+    browser.until(f"{shows(FAILURE)} && !{shows('Signing in')}")
+
+
+def test_failed_sign_out_says_that_the_user_is_still_signed_in(browser, stack, gate):
+    gate.answers, gate.failing = {"/api/me": {"user": "anna", "role": "look"}}, ("/api/session",)
+    open_page(browser, stack, "signin")
+    browser.until(shows("Signed in as anna"))
+    browser.value("document.querySelector('#out button').click()")
+    browser.until(shows(f"You are still signed in. {FAILURE}"))
 
 
 def test_page_shows_that_a_script_is_loading_and_then_that_it_failed(browser, stack, gate):
@@ -145,6 +186,8 @@ def test_sql_page_inserts_names_folds_internal_tables_and_downloads_the_shown_re
     click = "[...document.querySelectorAll('main button')].find((button) => button.textContent === {!r}).click()"
     browser.value(f"$('textarea').value = 'FROM'; {click.format('wide')}")
     assert browser.value("$('textarea').value") == "FROM wide"
+    browser.value(f"$('textarea').value = 'SELECT'; {click.format('offset')}")
+    assert browser.value("$('textarea').value") == 'SELECT "offset"'
     browser.value(click.format("Excel"))
     until((tmp_path / "result.xlsx").exists, what="the download")
     rows = CalamineWorkbook.from_path(tmp_path / "result.xlsx").get_sheet_by_index(0).to_python()

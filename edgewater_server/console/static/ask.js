@@ -13,7 +13,7 @@ const EXAMPLES = [
 const COLUMNS_SHOWN = 12, DOWNLOADS = [["CSV", "csv"], ["Excel", "xlsx"]];
 const form = $("#ask"), box = form.sql, linkedSql = new URLSearchParams(location.search).get("sql");
 let wantsChart = new URLSearchParams(location.search).has("chart"); // Show a chart, if the result has a time column and numbers.
-let names = [], isLakeEmpty = false, shownResult = null, completions = [], latestRequest = 0;
+let names = [], reservedWords = [], isLakeEmpty = false, shownResult = null, completions = [], latestRequest = 0;
 
 function tabs() {
   fill("#saved", EXAMPLES.map(([name, sql]) => h("button", { type: "button", "aria-pressed": String(box.value === sql), onclick: () => { box.value = sql; run(); } }, name)));
@@ -78,6 +78,7 @@ async function drawTables() {
   const { tables } = response, internal = tables.filter((item) => item.is_internal), others = tables.filter((item) => !item.is_internal);
   names = [...new Set([others, internal].flatMap((group) => [...group.map((item) => item.name), ...group.flatMap((item) => item.columns)]))];
   fill("#tables", h("ul", {}, others.map(listedTable)), internal.length > 0 && h("details", {}, h("summary.soft", {}, count(internal.length, "internal table")), h("ul", {}, internal.map(listedTable))));
+  reservedWords = response.reserved_words;
   isLakeEmpty = response.is_empty;
   if (isLakeEmpty && shownResult?.count === 0) show(shownResult);
 }
@@ -93,7 +94,7 @@ const complete = (name) => insert(name, box.selectionStart - currentWord().lengt
 /** Replace the text from `start` to the end of the selection with a name, quoted if necessary. */
 function insert(name, start) {
   const space = /[\w"]/.test(box.value[start - 1] || "") ? " " : "";
-  box.setRangeText(space + (/^[a-z_]\w*$/i.test(name) ? name : `"${name.replaceAll('"', '""')}"`), start, box.selectionEnd, "end");
+  box.setRangeText(space + (/^[a-z_]\w*$/i.test(name) && !reservedWords.includes(name.toLowerCase()) ? name : `"${name.replaceAll('"', '""')}"`), start, box.selectionEnd, "end");
   box.focus(); showCompletions();
 }
 box.addEventListener("input", showCompletions);

@@ -97,10 +97,18 @@ $("#add").addEventListener("submit", (event) => {
   if (!lines.some((item) => item.device === line.device && item.name === line.name)) lines.push({ ...line });
   event.target.reset(); draw();
 });
-// If the URL selects nothing, show the first two readings of a device, preferably one that is not silent.
-suggestReadings("").then((devices) => {
-  none = !devices.length;
-  $("#add").hidden = none;
-  const item = devices.find((candidate) => candidate.readings.length && !candidate.silent) || devices.find((candidate) => candidate.readings.length);
-  if (!params.has("d") && item) lines = item.readings.slice(0, 2).map((name) => ({ device: item.device, name }));
-}, reportSuggestions).then(draw).then(() => repeatWhileLive(() => Math.max(REFRESH_MS, windowMs / 1000), () => (fixedRange ? null : draw())));
+/** Draw the page. If the URL selects nothing, show the first two readings of a device, preferably one that is not silent. */
+async function start() {
+  try {
+    const devices = await suggestReadings("");
+    none = !devices.length;
+    $("#add").hidden = none;
+    const item = devices.find((candidate) => candidate.readings.length && !candidate.silent) || devices.find((candidate) => candidate.readings.length);
+    if (!lines.length && item) lines = item.readings.slice(0, 2).map((name) => ({ device: item.device, name }));
+  } catch (error) {
+    if (!lines.length) { fill("#plots", errorNotice(error, start)); return; }
+    reportSuggestions(error); // The lines in the URL can be drawn without the list.
+  }
+  await draw();
+}
+start().then(() => repeatWhileLive(() => Math.max(REFRESH_MS, windowMs / 1000), () => (fixedRange || !lines.length ? null : draw())));

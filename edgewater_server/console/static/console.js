@@ -150,8 +150,9 @@ async function saveAs(name, path, params, options) {
   setTimeout(() => URL.revokeObjectURL(address), 60e3);
 }
 const submit = (what, body) => data("do/" + what, {}, { method: "POST", body: JSON.stringify(body) });
-/** A promise of the signed-in user and role. */
-const me = data("me");
+let meRequest = null;
+/** The signed-in user and role, to be awaited like a promise. After a failure, the next use asks again. */
+const me = { then: (...handlers) => (meRequest ??= data("me").catch((error) => { meRequest = null; throw error; })).then(...handlers) };
 /** Show an error in place of the content that failed to load, with a button if `retry` is given. */
 const errorNotice = (error, retry) => h("div.notice.bad", { role: "alert" }, retry && h("h3", {}, "This could not be loaded."), h("pre", {}, error.message), retry && h("p", {}, h("button", { type: "button", onclick: () => retry() }, "Try again")));
 

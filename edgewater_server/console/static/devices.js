@@ -17,7 +17,7 @@ const COLUMNS = [
   { head: "Device", slot: "a", cell: (entry) => [deviceLink(entry.device, entry.register?.name), entry.register?.site && h("span.soft", {}, " ", safeText(entry.register.site))] },
   { head: "State", slot: "c", cell: (entry) => (entry.trouble ? h("span.line", {}, mark("warn"), safeText(entry.trouble)) : phone(h("span", { "data-of": entry.device }, latest(entry)))) },
   { head: "Last values", cut: true, cell: (entry) => h("span", { "data-of": entry.device }, latest(entry)) },
-  { head: "Rows", num: true, slot: "d", cell: (entry) => [num(entry.rows), phone(" rows")] },
+  { head: "Rows", num: true, slot: "d", cell: (entry) => [num(entry.rows), phone(entry.rows === 1 ? " row" : " rows")] },
   { head: "Seen", num: true, slot: "b", cell: (entry) => (entry.seen_at ? ago(entry.seen_at * 1000) : "unknown") }];
 
 /** Fetch and draw the list. With `stay` (a periodic refresh), the devices that are already listed keep their order. */

@@ -123,8 +123,9 @@ for (const [name, over] of [["dragover", true], ["dragleave", false], ["drop", f
 $("#file").addEventListener("change", (event) => { upload(event.target.files); event.target.value = ""; });
 // On a slow link, a file can be chosen before this script has arrived.
 if ($("#file").files.length) $("#file").dispatchEvent(new Event("change"));
-me.then(({ role }) => {
+const start = () => me.then(({ role }) => {
   if (role === "change") { if (id) pollProgress(); return; }
   let shown = false;
   live(() => { if (!shown) fill("#choose", h("p", {}, "You are a viewer. An editor can import a file here, or with this command:"), command("edgewater import FILE" + dirOption())); shown = true; });
-}, failed);
+}, (error) => fill("#found", errorNotice(error, () => { fill("#found"); start(); })));
+start();

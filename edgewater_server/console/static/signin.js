@@ -15,7 +15,7 @@
   const request = async (path, options) => {
     const response = await fetch(path, options).catch(() => null);
     const result = response ? await response.json().catch(() => ({})) : { error: "The console is not responding." };
-    return response?.ok ? result : { error: result.error || `The console failed (${response.status}).` };
+    return response?.ok ? result : { error: result.error || `The console failed (${response.status}).`, status: response?.status };
   };
 
   // After a link from another site, the browser withholds the SameSite cookie once, so the user may be signed in already.
@@ -27,18 +27,23 @@
   if (me.user) {
     document.title = document.querySelector("h1").textContent = `Signed in as ${me.user}`;
     out.querySelector("p").textContent = me.role === "look" ? "You are a viewer: you can read and run queries." : "You are an editor: you can also make changes.";
-    out.querySelector("button").addEventListener("click", async () => { await request("api/session", { method: "DELETE" }); location.reload(); });
+    out.querySelector("button").addEventListener("click", async () => {
+      const { error } = await request("api/session", { method: "DELETE" });
+      if (!error) { location.reload(); return; }
+      Object.assign(out.querySelector("p"), { className: "notice bad", role: "alert", textContent: `You are still signed in. ${error}` });
+    });
     return;
   }
+  if (me.status !== 401) showError(me.error);
   form.elements.name.focus();
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     const button = form.querySelector("button"), { name, password } = form.elements;
-    button.disabled = true;
+    Object.assign(button, { disabled: true, textContent: "Signing in…" });
     showError("");
     const result = await request("api/session", { method: "POST", body: JSON.stringify({ name: name.value, password: password.value }) });
     if (!result.error) { location.replace(nextUrl()); return; }
-    button.disabled = false;
+    Object.assign(button, { disabled: false, textContent: "Sign in" });
     showError(result.error);
     password.select();
   });
