@@ -48,7 +48,7 @@ def format_column(column: pa.Array, timezone: str) -> pa.Array:
         case "time":
             return map_values(to_microseconds(column), format_time, pa.string())
         case "interval":
-            return map_values(column, lambda parts: format_interval(*parts[:2], parts[2] // 1000), pa.string())
+            return map_values(column, lambda parts: format_interval(parts[0], parts[1], parts[2] // 1000), pa.string())
         case "bytea":
             return map_values(column, lambda value: "\\x" + value.hex(), pa.string())
         case "json":
