@@ -1,0 +1,100 @@
+"""Run the manual's section on BI tools, and check what it says about the dialect."""
+
+from __future__ import annotations
+
+import re
+import runpy
+import shlex
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+
+import lake
+from edgewater_server.stack.settings_check import load_sections
+from tests.kit.lake_rows import readings
+from tests.kit.pages import blocks_of
+from tests.kit.postgres import Postgres
+from tests.kit.postgres_port import PostgresPort, serve_postgres
+from tests.kit.processes import ROOT
+from tests.kit.required import requires
+from tests.kit.wait import DEADLINE_S
+
+pytestmark = pytest.mark.long
+
+SECTION = (ROOT / "docs" / "remote.md").read_text("utf-8").partition("## BI tools")[2].partition("## Notebooks")[0]
+
+
+@pytest.fixture(scope="module")
+def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PostgresPort]:
+    directory = tmp_path_factory.mktemp("stack")
+    with lake.open(directory, create=True) as here:
+        # These are at 14:13, 18:13 and 22:13 UTC. The last one belongs to the next day in Berlin.
+        here.commit({"readings": readings(3, device="cellar", names=["temperature"], step_us=4 * 3_600_000_000)})
+    with serve_postgres(directory) as served:
+        yield served
+
+
+@pytest.fixture
+def section(port: PostgresPort, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Prepare the reader's machine, and return the section with the test's address."""
+    monkeypatch.chdir(tmp_path)
+    shutil.copy(port.ca, tmp_path)
+    monkeypatch.setenv("PGPASSWORD", port.password)
+    return SECTION.replace("server:5432", f"{port.host}:{port.port}")
+
+
+def test_settings_open_the_port(tmp_path: Path) -> None:
+    file = tmp_path / "edgewater.toml"
+    file.write_text(next(block.text for block in blocks_of(SECTION) if block.words == ["toml"]))
+    assert load_sections(file)["console"].postgres_port == 5432
+
+
+def test_psql_command_prints_the_latest_reading(section: str) -> None:
+    requires("psql")
+    (command,) = re.findall(r"^    (psql .*)", section, re.MULTILINE)
+    done = subprocess.run(shlex.split(command), capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert re.search(r"cellar +\| temperature +\| 2026-09-21 22:13:20\+00 +\| +2 ", done.stdout)
+
+
+def test_script_prints_days_in_berlin(section: str, capsys: pytest.CaptureFixture) -> None:
+    Path("daily.py").write_text(next(block.text for block in blocks_of(section) if block.title == "daily.py"))
+    runpy.run_path("daily.py")
+    assert capsys.readouterr().out == "2026-09-21 00:00:00+02:00 1.0\n2026-09-22 00:00:00+02:00 2.0\n"
+
+
+def test_notes_on_connectorx_and_adbc_hold(port: PostgresPort) -> None:
+    import polars as pl
+
+    with pytest.raises(RuntimeError, match="sslmode"):
+        pl.read_database_uri("SELECT 1", port.uri)
+    assert pl.read_database_uri("SELECT sum(seq) FROM readings", port.uri, engine="adbc").rows() == [("3",)]
+
+
+@pytest.mark.real
+def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(port: PostgresPort) -> None:
+    def select(connection: psycopg.Connection, expression: str) -> tuple[str, str]:
+        """Return the value as text, and the column's name."""
+        try:
+            cursor = connection.execute(f"SELECT {expression}")
+        except psycopg.ProgrammingError:
+            return "an error", ""
+        return cursor.pgresult.get_value(0, 0).decode(), cursor.description[0].name
+
+    requires("postgresql")
+    rows = re.findall(r"^\| `(.+?)` \| (.+?) \| `(.+?)` \|$", SECTION.partition("### Differences")[2], re.MULTILINE)
+    assert len(rows) == 5
+    with (
+        Postgres() as server,
+        psycopg.connect(server.url, autocommit=True) as theirs,
+        psycopg.connect(port.uri, autocommit=True) as ours,
+    ):
+        for expression, documented, replacement in rows:
+            part = 1 if "column named" in documented else 0
+            here, expected = select(ours, expression)[part], select(theirs, expression)[part]
+            assert here == (documented.split("`")[1] if "`" in documented else documented)
+            assert here != expected == select(ours, replacement)[part]
