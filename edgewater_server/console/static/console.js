@@ -157,7 +157,7 @@ const me = { then: (...handlers) => (meRequest ??= data("me").catch((error) => {
 const errorNotice = (error, retry) => h("div.notice.bad", { role: "alert" }, retry && h("h3", {}, "This could not be loaded."), h("pre", {}, error.message), retry && h("p", {}, h("button", { type: "button", onclick: () => retry() }, "Try again")));
 
 // Each page has one event stream. A hidden tab closes it, because browsers allow only six connections per server.
-const listeners = [];
+const listeners = [], NOT_UPDATED = "This page could not be updated, and shows older data.";
 let overview = null, stream = null, streamFailed = false, lastEventAt = Date.now();
 /** Call `draw` with the stack's overview, now and every two seconds. */
 function live(draw) { listeners.push(draw); if (overview) draw(overview); }
@@ -167,8 +167,7 @@ function repeatWhileLive(pause, work) {
   live(async () => {
     if (busy || Date.now() - at < pause()) return;
     busy = true; refreshesRunning++;
-    const what = "This page could not be updated, and shows older data.";
-    try { await work(); reportFailure(what, null); } catch (error) { reportFailure(what, error); } finally { busy = false; refreshesRunning--; at = Date.now(); }
+    try { await work(); reportFailure(NOT_UPDATED, null); } catch (error) { reportFailure(NOT_UPDATED, error); } finally { busy = false; refreshesRunning--; at = Date.now(); }
   });
 }
 function listen() {
@@ -204,7 +203,7 @@ addEventListener("pageshow", (event) => { if (event.persisted) listen(); });
 setInterval(checkConnection, 2000);
 
 // --- navigation ------------------------------------------------------------------------------------
-const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["charts", "Charts"], ["ask", "SQL"], ["deployments", "Deployments"], ["jobs", "Jobs"], ["calls", "Calls"], ["import", "Import"]];
+const PAGES = [["index", "Overview"], ["devices", "Devices"], ["alarms", "Alarms"], ["dashboards", "Dashboards"], ["charts", "Charts"], ["ask", "SQL"], ["deployments", "Deployments"], ["jobs", "Jobs"], ["calls", "Calls"], ["import", "Import"]];
 (() => {
   const here = document.body.dataset.page, at = (page) => (page === "index" ? "./" : page + ".html");
   const link = ([page, name]) => h("a", { href: at(page), "aria-current": page === here ? "page" : null }, name);
