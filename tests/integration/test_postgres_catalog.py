@@ -9,21 +9,28 @@ from contextlib import closing
 from pathlib import Path
 
 import psycopg
+import pyarrow as pa
 import pytest
 import sqlalchemy
+from psycopg.rows import dict_row
 
 import lake
 from edgewater_server.postgres.types import TYPES
+from lake.derived.dropping import drop_table
+from stream_jobs.engine.registration import register_job
 from tests.kit import postgres_clients
 from tests.kit.catalog_lake import ORDER_COLUMNS, TABLES, VIEWS, fill_catalog_lake
+from tests.kit.lake_rows import readings
 from tests.kit.postgres import Postgres
 from tests.kit.postgres_port import PostgresPort, serve_postgres
+from tests.kit.registered_jobs import build_job
 from tests.kit.required import requires
 from tests.kit.wait import DEADLINE_S
 
 pytestmark = pytest.mark.long
 
 ORDER_TYPES = ["int8", "int4", "int2", "float8", "float4", "bool", "text", "bytea", "date", "timestamptz"]
+ODD_NAMES = ["Flow Rate", "UPPER", 'say "hi"', "o'clock", "Température", "温度", "a.b", "50%", "a\\b", "select"]
 KINDS = sorted([*((name, "TABLE") for name in TABLES), *((name, "VIEW") for name in VIEWS)])
 
 
@@ -60,6 +67,53 @@ def test_sqlalchemy_reflects_tables_and_views_and_queries_them(port: PostgresPor
         assert str(metadata.tables["totals"].c.mean.type) == "NUMERIC(9, 2)"
         wide = sqlalchemy.Table("wide", metadata, schema="main", autoload_with=connection)
         assert connection.scalar(sqlalchemy.select(sqlalchemy.func.max(wide.c["Flow Rate"]))) == 3.0
+
+
+def test_open_connection_sees_tables_views_and_columns_come_and_go(tmp_path: Path) -> None:
+    sql = "SELECT table_name, list(column_name ORDER BY ordinal_position) FROM information_schema.columns "
+    sql += "WHERE table_name IN ('wide', 'orders', 'counts', 'sums') GROUP BY 1"
+    with (
+        lake.open(tmp_path, create=True) as here,
+        serve_postgres(tmp_path) as port,
+        psycopg.connect(port.uri, autocommit=True) as connection,
+    ):
+
+        def list_columns() -> dict[str, list[str]]:
+            return dict(connection.execute(sql, prepare=True).fetchall())
+
+        assert list_columns() == {"wide": ["device", "ts"]}
+        here._commits.write({"readings": readings(1, names=["level"]), "orders": pa.table({"id": [1]})}, [])
+        register_job(here._commits, build_job(kind="view", counts="SELECT count(*) AS n FROM readings"))
+        wide = {"wide": ["device", "ts", "level"]}
+        assert list_columns() == wide | {"orders": ["id"], "counts": ["n"]}
+
+        here.commit({"orders": pa.table({"id": [2], "note": ["new"]})})
+        register_job(here._commits, build_job(kind="view", counts="SELECT count(*) AS renamed FROM readings"))
+        assert list_columns() == wide | {"orders": ["id", "note"], "counts": ["renamed"]}
+
+        drop_table(here._commits, "orders")
+        register_job(here._commits, build_job(kind="view", sums="SELECT count(*) AS renamed FROM readings"))
+        assert list_columns() == wide | {"sums": ["renamed"]}
+
+
+def test_names_that_need_quotes_are_listed_unchanged_and_can_be_queried(tmp_path: Path) -> None:
+    row = {name: float(number) for number, name in enumerate(ODD_NAMES)}
+    with lake.open(tmp_path, create=True) as here:
+        rows = readings(len(row), names=ODD_NAMES, step_us=0)
+        here._commits.write({"readings": rows, "order": pa.Table.from_pylist([row])}, [])
+    sql = "SELECT quote_ident(table_name), string_agg(quote_ident(column_name), ', ') FROM information_schema.columns "
+    sql += "WHERE table_name = %s AND column_name NOT IN ('device', 'ts') GROUP BY 1"
+    with serve_postgres(tmp_path) as port, psycopg.connect(port.uri, autocommit=True) as connection:
+        engine = sqlalchemy.create_engine(
+            port.uri.replace("postgresql:", "postgresql+psycopg2:"), poolclass=sqlalchemy.NullPool
+        )
+        for name in ("wide", "order"):
+            with engine.connect() as reflecting:
+                table = sqlalchemy.Table(name, sqlalchemy.MetaData(), autoload_with=reflecting)
+                assert reflecting.execute(sqlalchemy.select(table.c[*ODD_NAMES])).mappings().all() == [row]
+            ((quoted, columns),) = connection.execute(sql, [name])
+            found = connection.cursor(row_factory=dict_row).execute(f"SELECT {columns} FROM {quoted}")
+            assert found.fetchall() == [row]
 
 
 def test_psql_lists_tables_views_schemas_and_databases(port: PostgresPort) -> None:
