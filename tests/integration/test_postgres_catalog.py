@@ -243,6 +243,7 @@ def test_columns_and_types_are_described_as_real_postgresql_describes_them(port:
             [("timestamptz_recv",)],
             id="Power BI: types",
         ),
+        pytest.param("SELECT pg_backend_pid()", [(None,)], id="Superset: SQL Lab"),
     ],
 )
 def test_query_in_the_style_of_a_bi_tool_is_answered(port: PostgresPort, sql: str, expected: list[object]) -> None:

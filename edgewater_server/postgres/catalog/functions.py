@@ -41,6 +41,7 @@ _SERVER_MACROS = {
     "current_schemas(implicit)": "CASE WHEN implicit THEN ['pg_catalog', 'main'] ELSE ['main'] END",
     "pg_is_in_recovery()": "false",
     "pg_advisory_unlock_all()": "''",  # asyncpg's pool calls this whenever a connection is returned.
+    "pg_backend_pid()": "NULL::INTEGER",  # Superset asks before each query. A session has no process to terminate.
     "pg_client_encoding()": "'UTF8'",
     "pg_encoding_to_char(x)": "'UTF8'",
     "pg_get_userbyid(x)": "'edgewater'",
