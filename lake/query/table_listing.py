@@ -60,7 +60,7 @@ _cache = _SchemaCache()
 
 
 def list_tables(snapshot: Snapshot, limits: QueryLimits = _NO_LIMITS) -> list[ListedTable]:
-    """Return the snapshot's tables and views, sorted by name. `limits` apply to the binding of each view."""
+    """Return the snapshot's tables and views, sorted by name. `limits` apply to the binding of views."""
     stored = {name: snapshot.columns(name) for name in {*snapshot.tables, *BUILTIN_TABLES}}
     schemas = _cache.get_schemas((stored, snapshot.saved_queries, snapshot.catalog, snapshot.wide_columns()))
     # Queries read a job's stored table through a view, even before its first rows are written.
@@ -83,9 +83,11 @@ def list_tables(snapshot: Snapshot, limits: QueryLimits = _NO_LIMITS) -> list[Li
 
 
 def _describe(snapshot: Snapshot, name: str, limits: QueryLimits) -> pa.Schema:
+    if (remaining_s := limits.remaining_s) == 0:
+        raise QueryTimeoutError(f"listing the views took longer than {limits.timeout_s:g} s; try again")
     return snapshot.describe(
         f"FROM {quote_identifier(name)}",
-        timeout_s=limits.timeout_s,
+        timeout_s=remaining_s,
         memory_bytes=limits.memory_bytes,
         timezone="UTC",
         cancel=limits.cancel,

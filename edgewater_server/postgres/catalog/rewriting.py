@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+from lake.tables.sql_quoting import quote_identifier
 
 from .functions import MACRO_NAMES, OBJECT_TYPES, USER_KEYWORDS
 from .routing import find_catalog_name, find_tables, is_user_keyword
@@ -84,7 +85,7 @@ def _rewrite_table(table: Node) -> None:
 def _name_columns(node: Node, sql: str) -> None:
     """Give a SELECT's columns the names that PostgreSQL would, since clients look them up by name."""
     for item in node.get("select_list", ()):
-        if item["alias"] and f'"{item["alias"]}"' not in sql:
+        if item["alias"] and quote_identifier(item["alias"]) not in sql:
             item["alias"] = item["alias"].lower()
         elif not item["alias"] and item["class"] != "STAR":
             item["alias"] = _derive_name(item)

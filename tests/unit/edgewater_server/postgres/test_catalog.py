@@ -145,9 +145,9 @@ def test_unknown_setting_is_an_error(catalog: CatalogDatabase) -> None:
 
 
 def test_result_columns_are_named_as_in_postgresql(catalog: CatalogDatabase) -> None:
-    sql = 'SELECT version(), count(*), 1 AS Plain, 2 AS "Quoted", 1 + $1, N.OID::int, n.oid '
+    sql = 'SELECT version(), count(*), 1 AS Plain, 2 AS "A ""B""", 1 + $1, N.OID::int, n.oid '
     sql += "FROM pg_namespace n GROUP BY oid"
-    assert catalog.describe(sql, [1]).names == ["version", "count", "plain", "Quoted", "?column?", "oid", "oid"]
+    assert catalog.describe(sql, [1]).names == ["version", "count", "plain", 'A "B"', "?column?", "oid", "oid"]
 
 
 def test_sessions_that_share_an_instance_see_their_own_user_and_settings(catalog: CatalogDatabase) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 import lake
-from lake.query.errors import QueryCancelledError
+from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.limits import QueryLimits
 from lake.query.table_listing import list_tables
 from stream_jobs.engine.registration import register_job
@@ -76,3 +77,9 @@ def test_cancelled_listing_raises_instead_of_listing_views_as_unreadable(here: l
     cancel.set()
     with pytest.raises(QueryCancelledError):
         list_tables(here.snapshot(), QueryLimits(cancel=cancel))
+
+
+def test_views_share_a_time_limit_that_has_already_started(here: lake.Lake) -> None:
+    here._commits.write({"never_listed": pa.table({"id": [1]})}, [])
+    with pytest.raises(QueryTimeoutError, match="took longer than 30 s"):
+        list_tables(here.snapshot(), QueryLimits(30, started_s=time.monotonic() - 30))
