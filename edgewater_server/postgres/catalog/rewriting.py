@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
@@ -163,7 +163,7 @@ def _rewrite_column(node: Node) -> None:
         del node["column_names"][0]
 
 
-_REWRITES = {
+_REWRITES: dict[str, Callable[[Node], None]] = {
     "FUNCTION": _rewrite_function,
     "CAST": _rewrite_cast,
     "TYPE": _rewrite_type,
@@ -174,7 +174,7 @@ _REWRITES = {
 
 
 def _is_array_literal(node: Node) -> bool:
-    return node["class"] == "CONSTANT" and node["literal"].get("text", "").startswith("{")
+    return node["class"] == "CONSTANT" and str(node["literal"].get("text", "")).startswith("{")
 
 
 def _get_function_name(node: Node) -> str:

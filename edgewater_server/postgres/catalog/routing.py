@@ -59,7 +59,7 @@ def find_catalog_name(table: Node) -> str | None:
 
 def is_user_keyword(node: Node, sql: str) -> bool:
     """Return True for `current_user` and its synonyms, which the tree does not tell from columns."""
-    names = node["column_names"] if node.get("class") == "COLUMN_REF" else ()
+    names = node["column_names"] if node.get("class") == "COLUMN_REF" else []
     return len(names) == 1 and names[0].lower() in USER_KEYWORDS and f'"{names[0]}"' not in sql
 
 
