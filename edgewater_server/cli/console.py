@@ -95,8 +95,6 @@ def _run(arguments: argparse.Namespace) -> int:
     flags = flags_from(arguments, ConsoleSettings)
     settings = load_settings(ConsoleSettings, "console", file=arguments.config, flags=flags)
     proxy, timezone = parse_proxy_config(settings), load_timezone(arguments.config)
-    if settings.postgres_port and importlib.util.find_spec("cryptography") is None:
-        raise StopError("[console] postgres_port needs cryptography for its certificate: pip install 'edgewater[ca]'")
     for line in create_first_user(arguments.dir, arguments.host, settings):
         print(line, flush=True)
 

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import importlib.util
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import CancelledError
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from edgewater.errors import RetryError, StopError
+from edgewater_server.listener import open_listener
 from edgewater_server.postgres.server import PostgresServer
+from edgewater_server.status.data_directory import check_port
 
 from .auth import Authenticator
 from .users import ConsoleUser, ConsoleUsers
@@ -18,7 +23,23 @@ from .users import ConsoleUser, ConsoleUsers
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
 
-__all__ = ["serve_postgres"]
+__all__ = ["check_postgres_port", "open_postgres_listener", "serve_postgres"]
+
+
+def check_postgres_port(host: str, port: int) -> None:
+    """Raise StopError if a console cannot serve PostgreSQL's protocol at this address."""
+    if importlib.util.find_spec("cryptography") is None:
+        raise StopError("[console] postgres_port needs cryptography for its certificate: pip install 'edgewater[ca]'")
+    if reason := check_port(host, port):
+        raise StopError(
+            f"port {port}, where BI tools connect, is unavailable: {reason}; choose another [console] postgres_port"
+        )
+
+
+def open_postgres_listener(host: str, port: int) -> socket.socket:
+    """Return the listening socket for `serve_postgres()`. Raise as `check_postgres_port()`."""
+    check_postgres_port(host, port)
+    return open_listener(host, port)
 
 
 @asynccontextmanager
@@ -33,7 +54,10 @@ async def serve_postgres(
     loop = asyncio.get_running_loop()
 
     def sign_in(address: str, name: str, password: str) -> ConsoleUser:
-        return asyncio.run_coroutine_threadsafe(access.sign_in_sql_client(address, name, password), loop).result()
+        try:
+            return asyncio.run_coroutine_threadsafe(access.sign_in_sql_client(address, name, password), loop).result()
+        except CancelledError:
+            raise RetryError("the console is stopping; try again later") from None
 
     stack = ExitStack()
     stack.enter_context(PostgresServer(listener, tls, ConsoleUsers(directory), sign_in, get_snapshot))

@@ -28,6 +28,7 @@ from lake.query.connection_cache import start_closing_idle_databases
 
 from .app import ConsoleApp
 from .auth import Authenticator
+from .postgres_port import open_postgres_listener, serve_postgres
 from .proxy import ProxyConfig
 from .security_middleware import LOOPBACK_NAMES
 from .status_poller import POLL_INTERVAL_S, StatusPoller
@@ -64,7 +65,7 @@ def run_console(
         host = LOOPBACK_NAMES[0]
     with (
         take_inherited_listener() or open_listener(host, port) as listener,
-        open_listener(host, postgres_port) if postgres_port else contextlib.nullcontext() as postgres_listener,
+        open_postgres_listener(host, postgres_port) if postgres_port else contextlib.nullcontext() as postgres_listener,
     ):
         return asyncio.run(_serve(directory, host, listener, postgres_listener, run_dir, ready, proxy, timezone))
 
@@ -104,8 +105,6 @@ async def _serve(
     server = WebServer(console.app, tls if is_https else None, _SHUTDOWN_TIMEOUT_S)
     postgres: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
     if postgres_listener and tls:
-        from .postgres_port import serve_postgres
-
         postgres = serve_postgres(postgres_listener, tls, directory, console.app.access, console.get_snapshot)
 
     def stop() -> None:

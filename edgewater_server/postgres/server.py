@@ -4,8 +4,9 @@ Guarantees: before a client has signed in, it can only cancel a query whose rand
 about a second once its user is removed or gets a new password or role.
 
 Limits: STARTING_MAX clients may be signing in, at most STARTING_PER_ADDRESS_MAX of them from one address, and each has
-STARTUP_TIMEOUT_S to send its password. SESSIONS_MAX clients may be signed in, and QUERIES_MAX queries run at a time.
-The lake's libraries are imported when the first client has signed in.
+STARTUP_TIMEOUT_S to send its password, which then waits for up to SIGN_IN_WAIT_S to be checked. SESSIONS_MAX clients
+may be signed in, and QUERIES_MAX queries run at a time. The lake's libraries are imported when the first client has
+signed in.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from edgewater.errors import EdgewaterError, RejectError, RetryError
+from edgewater.system.listen_addresses import enable_tcp_keepalive
 from edgewater_server.console.users import ConsoleUser, ConsoleUsers
 
 from .channel import CHECK_INTERVAL_S, Channel, DisconnectedError
@@ -90,6 +92,7 @@ class PostgresServer:
         self._lock = threading.Condition()
         """Guards `_clients` and `_users`, and is notified when a client leaves."""
         self._signing_in = threading.Lock()
+        self._is_stopping = False
         self._wake_reader, self._wake_writer = socket.socketpair()
         self._thread = threading.Thread(target=self._accept_clients, name="postgres-listener", daemon=True)
 
@@ -101,6 +104,7 @@ class PostgresServer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._is_stopping = True
         self._wake_writer.close()
         self._thread.join()
         self._wake_reader.close()
@@ -133,8 +137,8 @@ class PostgresServer:
                 connection.setblocking(False)
                 connection.send(encode_error("FATAL", PostgresError("53300", "too many clients are signing in")))
                 return
-            # Without this, a client whose machine has vanished would hold its place for ever.
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            # Without this, a client whose machine has vanished would keep its session for ever.
+            enable_tcp_keepalive(connection)
             client = _Client(Channel(connection, time.monotonic() + STARTUP_TIMEOUT_S), address)
             cleanup.callback(client.channel.close)
             threading.Thread(target=self._serve, args=(client,), name="postgres-client", daemon=True).start()
@@ -181,6 +185,8 @@ class PostgresServer:
         if not self._signing_in.acquire(timeout=SIGN_IN_WAIT_S):
             raise PostgresError("53300", "too many clients are signing in; try again in a moment")
         try:
+            if self._is_stopping:  # Checking the whole queue could take longer than the console keeps running.
+                raise DisconnectedError("the server is stopping")
             return self._sign_in(address, request.user, request.password)
         except RetryError as error:
             raise PostgresError("28000", str(error)) from None

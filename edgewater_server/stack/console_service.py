@@ -43,7 +43,8 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
     """Start the console and return its port, or 0 if it is not installed.
 
     The port is that of the last run if it is free, otherwise the default port, otherwise any free one. `show` receives
-    the lines about a first user, which may contain a password.
+    the lines about a first user, which may contain a password. Raise StopError if the PostgreSQL port is unavailable,
+    because the console would only keep restarting.
     """
     if any(importlib.util.find_spec(name) is None for name in ("starlette", "uvicorn")):
         return 0
@@ -52,7 +53,11 @@ def start_console(stack: Stack, saved_ports: Mapping[str, int], host: str, show:
         show(line)
     if not has_users(stack.directory) and not is_loopback(host):
         host = _HOST
-    ports = (saved_ports.get("console", PORT), PORT)
+    if settings.postgres_port:
+        from edgewater_server.console.postgres_port import check_postgres_port
+
+        check_postgres_port(host, settings.postgres_port)
+    ports = [port for port in (saved_ports.get("console", PORT), PORT) if port != settings.postgres_port]
     port = next((port for port in ports if not check_port(host, port)), 0) or find_free_ports(host, 1)
     command = edgewater_command(
         "console", "--dir", stack.directory, "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir

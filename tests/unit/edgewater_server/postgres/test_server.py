@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import select
 import struct
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import lake
+from edgewater.errors import RejectError
 from edgewater_server.console import auth, users
+from edgewater_server.console.remote_access import RemoteAccess
+from edgewater_server.listener import open_listener
 from edgewater_server.postgres import channel, server
 from tests.kit.postgres_port import PostgresPort, serve_postgres
 from tests.kit.postgres_wire import SSL_REQUEST, WireClient, message, query, startup
-from tests.kit.wait import until
+from tests.kit.wait import DEADLINE_S, until
 
 ENDLESS = query("SELECT sum(hash(range)) FROM range(1000000000000)")
 ASKED = "R 00000003"
@@ -163,6 +168,45 @@ def test_session_beyond_the_limit_is_refused_until_another_ends(port, monkeypatc
     with WireClient.sign_in(port):
         assert try_password(port, port.user, port.password) == [ASKED, "FATAL 53300", "closed"]
     until(lambda: try_password(port, port.user, port.password)[-1] == "Z I")
+
+
+def test_stopping_server_checks_no_more_passwords(tmp_path):
+    def sign_in(_address: str, name: str, _password: str) -> users.ConsoleUser:
+        checked.append(name)
+        assert disconnected.wait(DEADLINE_S)
+        raise RejectError("wrong")
+
+    checked: list[str] = []
+    disconnected, nobody = threading.Event(), users.ConsoleUsers()
+    tls = RemoteAccess(tmp_path, PostgresPort.host).create_tls_context()
+    with open_listener(PostgresPort.host, 0) as listener, contextlib.ExitStack() as stack:
+        port = PostgresPort(listener.getsockname()[1], tmp_path / "console" / "authorities.pem")
+        with ThreadPoolExecutor() as pool, server.PostgresServer(listener, tls, nobody, sign_in, pytest.fail):
+            for name in ("first", "second"):
+                client = stack.enter_context(WireClient.connect(port))
+                client.send(startup(user=name), message(b"p", "wrong"))
+                assert client.read() == ASKED
+                until(lambda: checked)
+                pool.submit(client.read).add_done_callback(lambda _: disconnected.set())
+    until(lambda: all(thread.name != "postgres-client" for thread in threading.enumerate()))
+    assert checked == ["first"]
+
+
+def test_password_check_that_outlasts_the_console_ends_without_a_traceback(tmp_path, monkeypatch):
+    async def check_for_ever(*_: object) -> None:
+        checking.set()
+        await asyncio.Future()
+
+    checking, errors = threading.Event(), []
+    monkeypatch.setattr(auth.Authenticator, "sign_in_sql_client", check_for_ever)
+    monkeypatch.setattr(server, "_SHUTDOWN_TIMEOUT_S", 0)
+    monkeypatch.setattr(threading, "excepthook", errors.append)
+    lake.open(tmp_path / "lake", create=True).close()
+    with serve_postgres(tmp_path) as port, WireClient.connect(port) as client:
+        client.send(startup(user=port.user), message(b"p", port.password))
+        assert checking.wait(DEADLINE_S)
+    until(lambda: all(thread.name != "postgres-client" for thread in threading.enumerate()))
+    assert not errors
 
 
 def test_client_that_does_not_read_its_answer_loses_its_session(port, monkeypatch):
