@@ -37,6 +37,7 @@ from tests.kit.postgres_wire import (
 )
 from tests.kit.wait import until
 
+STARTS_PER_ROUND = 5
 COMMANDS = [
     "BEGIN ISOLATION LEVEL READ COMMITTED , READ ONLY", "COMMIT", "ROLLBACK", "SAVEPOINT a", "ROLLBACK TO a",
     "RELEASE a", "SET LOCAL TIME ZONE - 3", "SET timezone = 'Asia/Kolkata'", "SET statement_timeout TO '9s'",
@@ -121,8 +122,10 @@ def send_and_read_all(client: WireClient, data: bytes) -> list[str]:
 def fuzz_startup(rng: random.Random, port: PostgresPort) -> list[str]:
     start = startup(user=port.user, options="-c a.b=c")
     start = rng.choice([start, damage(rng, start), message(b"", damage(rng, start[4:])), rng.randbytes(40)])
+    password = message(b"p", "a wrong password")
+    password = rng.choice([password, damage(rng, password)])
     with WireClient.connect(port, tls=rng.random() < 0.7) as client:
-        answers = send_and_read_all(client, start + damage(rng, message(b"p", "a wrong password")) + query("BEGIN"))
+        answers = send_and_read_all(client, start + password + query("BEGIN"))
     assert all(answer == "R 00000003" or answer.startswith(("v ", "FATAL ")) for answer in answers), answers
     return answers
 
@@ -139,7 +142,7 @@ def fuzz_session(rng: random.Random, port: PostgresPort) -> list[str]:
 def test_damaged_conversations_never_break_the_server(tmp_path, monkeypatch, caplog, seed, rounds):
     monkeypatch.setattr(users, "_SCRYPT_COST", 1)
     monkeypatch.setattr(auth, "FAILURE_DELAY_S", 0)
-    monkeypatch.setattr(auth, "FAILURES_MAX", rounds + 1)
+    monkeypatch.setattr(auth, "FAILURES_MAX", rounds * STARTS_PER_ROUND + 1)
     monkeypatch.setattr(server, "QUERIES_MAX", 3)  # Two portals and a Describe use all of them.
     with lake.open(tmp_path / "lake", create=True) as here:
         here.commit({"readings": readings(10)})
@@ -147,7 +150,7 @@ def test_damaged_conversations_never_break_the_server(tmp_path, monkeypatch, cap
     seen: set[str] = set()
     with serve_postgres(tmp_path) as port:
         for number in range(rounds):
-            seen.update(fuzz_startup(rng, port), fuzz_session(rng, port))
+            seen.update(*(fuzz_startup(rng, port) for _ in range(STARTS_PER_ROUND)), fuzz_session(rng, port))
             errors = [record.exc_info for record in caplog.records if record.levelno >= logging.ERROR]
             assert not errors, f"round {number} of seed {seed}"
         until(lambda: all(thread.name != "postgres-client" for thread in threading.enumerate()))
