@@ -101,10 +101,10 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
     name, (first, second, *rest) = node["function_name"], get_arguments(node)
     if name == "time_bucket":
         shift = shift_of_bucket(read_interval(first), rest)
-        return shift and (second, shift)
+        return None if shift is None else (second, shift)
     if name in ("date_trunc", "datetrunc") and (unit := _UNITS.get(_read_text(first).lower().removesuffix("s"))):
         shift = shift_of_bucket(read_interval(parse_template(f"SELECT '{unit}'")["select_list"][0]), [])
-        return shift and (second, shift)
+        return None if shift is None else (second, shift)
     if name == "timezone" and _read_text(first):
         return second, Shift(-_ZONE_MARGIN_US, _ZONE_MARGIN_US)
     if name == "-" and (interval := read_interval(second)):
