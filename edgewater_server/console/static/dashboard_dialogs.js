@@ -124,5 +124,6 @@ function openPanelForm(original, fetchPreview, apply) {
     h("div.bar", {}, problem, button("Cancel", () => dialog.close(), { class: "end" }), h("button.main", {}, original ? "Apply" : "Add"))));
   drawFields();
   dialog.showModal();
+  kinds.querySelector("[aria-pressed=true]").focus();
   drawPreview(); loadReadings();
 }
