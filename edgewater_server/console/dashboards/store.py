@@ -44,7 +44,7 @@ SCHEMA = pa.schema(
     [
         ("id", pa.string()),
         ("revision", pa.int64()),
-        ("changed_at", pa.timestamp("us", tz="UTC")),
+        ("changed_at", pa.string()),  # A timestamp would let retention delete the rows.
         ("changed_by", pa.string()),
         ("name", pa.string()),
         ("document", pa.string()),
@@ -145,7 +145,10 @@ def _check_revision(transaction: Transaction, dashboard_id: str, revision: int) 
 
 
 def _index_rows(rows: pa.Table) -> dict[str, StoredDashboard]:
-    return {row["id"]: StoredDashboard(**row) for row in rows.select(SCHEMA.names).to_pylist()}
+    return {
+        row["id"]: StoredDashboard(**row | {"changed_at": datetime.fromisoformat(row["changed_at"])})
+        for row in rows.select(SCHEMA.names).to_pylist()
+    }
 
 
 def _build_row(dashboard_id: str, revision: int, dashboard: Dashboard, user: str, now: datetime) -> StoredDashboard:
@@ -153,4 +156,4 @@ def _build_row(dashboard_id: str, revision: int, dashboard: Dashboard, user: str
 
 
 def _to_table(row: StoredDashboard) -> pa.Table:
-    return pa.Table.from_pylist([asdict(row)], SCHEMA)
+    return pa.Table.from_pylist([asdict(row) | {"changed_at": row.changed_at.isoformat()}], SCHEMA)

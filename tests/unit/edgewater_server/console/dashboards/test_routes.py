@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -144,7 +143,7 @@ def test_shared_answer_is_not_used_for_another_revision_or_selection(page: TestC
 @pytest.mark.slow
 def test_dashboard_of_a_newer_release_can_be_exported_and_deleted_but_not_overwritten(page, tmp_path) -> None:
     newer = {"version": 2, "name": "Later", "pages": []}
-    row = {"id": "a", "revision": 1, "changed_at": datetime.now(UTC), "changed_by": "ben", "name": "Later"}
+    row = {"id": "a", "revision": 1, "changed_at": "2026-01-01T00:00:00+00:00", "changed_by": "ben", "name": "Later"}
     rows = pa.Table.from_pylist([{**row, "document": json.dumps(newer)}], store.SCHEMA)
     with lake.open(tmp_path / "lake") as opened:
         opened.commit({store.DASHBOARDS: rows.append_column("folder", [["x"]])})

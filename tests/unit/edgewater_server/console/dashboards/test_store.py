@@ -84,7 +84,7 @@ def test_change_that_is_overtaken_after_its_check_never_undoes_the_other(
 
 
 @pytest.mark.long
-def test_dashboards_are_limited_in_number_and_survive_compaction(tmp_path: Path, monkeypatch) -> None:
+def test_dashboards_are_limited_in_number_and_survive_compaction_and_retention(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(store, "DASHBOARDS_MAX", 20)
     with open_commits(tmp_path, create=True) as commits:
         with pytest.raises(UnknownDashboardError):
@@ -93,7 +93,7 @@ def test_dashboards_are_limited_in_number_and_survive_compaction(tmp_path: Path,
         with pytest.raises(LimitError, match="delete one first"):
             create_dashboard(commits, BOILERS, "anna", NOW)
     with lake.open(tmp_path) as opened:
-        opened.maintain()
+        opened.maintain({store.DASHBOARDS: 3600})
         assert len(opened.snapshot().files(store.DASHBOARDS)) == 1
     with open_commits(tmp_path) as commits:
         replaced = replace_dashboard(commits, first.id, 1, PUMPS, "ben", NOW)
