@@ -26,6 +26,7 @@ import json
 import math
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -225,6 +226,7 @@ def main() -> int:
     parser.add_argument("--dir", type=Path, help="the stack's folder, which is created if it does not exist")
     parser.add_argument("--quick", action="store_true", help="a few seconds' worth")
     arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the consoles are stopped too.
     starts, repeats = 3, 4
     if arguments.quick:
         starts, repeats, arguments.days, arguments.displays, arguments.seconds = 1, 1, 1, 2, 1.2

@@ -116,14 +116,16 @@ def query_lines(
     if only:  # Rows are expensive in Python, and there may be many more combinations than lines.
         pairs = pc.binary_join_element_wise(steps["device"], steps["name"], "\0")
         steps = steps.filter(pc.is_in(pairs, pa.array(map("\0".join, only), pa.string())))
-    lines: dict[tuple[str, str], dict[str, list[Any]]] = {}
-    for row in steps.to_pylist():
-        line = lines.setdefault(
-            (row["device"], row["name"] or ""), {"at": [], "count": [], "sum": [], "min": [], "max": []}
-        )
-        for key, values in line.items():
-            values.append(row[key] if key in ("at", "count") else finite_or_none(row[key]))
-    return step, lines
+    return step, _split_into_lines(steps)
+
+
+def _split_into_lines(buckets: pa.Table) -> dict[tuple[str, str], dict[str, list[Any]]]:
+    columns = {"at": buckets["at"], "count": buckets["count"]}
+    columns |= {key: pc.if_else(pc.is_finite(buckets[key]), buckets[key], None) for key in ("sum", "min", "max")}
+    rows = pa.table({"device": buckets["device"], "name": buckets["name"].fill_null(""), **columns})
+    # Without threads, the lists keep the order of the rows.
+    lines = rows.group_by(["device", "name"], use_threads=False).aggregate([(key, "list") for key in columns])
+    return {(line["device"], line["name"]): {key: line[f"{key}_list"] for key in columns} for line in lines.to_pylist()}
 
 
 def _query_buckets(

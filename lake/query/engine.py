@@ -53,6 +53,7 @@ __all__ = [
     "evaluate_interval",
     "format_sql_from_json",
     "list_reserved_words",
+    "make_fixed_interval",
     "open_in_memory_session",
     "parse_sql_to_json",
     "read_all",
@@ -319,6 +320,11 @@ def evaluate_interval(select: str) -> tuple[int, int, int] | None:
     except duckdb.Error:
         return None
     return None if row[0] is None else (row[0], row[1], row[2])
+
+
+def make_fixed_interval(seconds: int) -> object:
+    """Return an INTERVAL parameter without days. With a `timedelta` of days, `time_bucket()` is five times slower."""
+    return duckdb.IntervalValue(f"{seconds} seconds")
 
 
 def read_small_table(relation: Relation) -> pa.Table:

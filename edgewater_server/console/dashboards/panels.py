@@ -4,14 +4,15 @@ All charts share their queries, and so do all current values. A panel whose quer
 are not affected.
 
 Limits: a chart has LINES_MAX lines of about POINTS_MAX buckets, and the other panels list VALUES_MAX values or
-ALARMS_MAX alarms. An SQL panel may take SQL_TIMEOUT_S, and all of a dashboard's together SQL_TOTAL_S.
+ALARMS_MAX alarms. An SQL panel may take SQL_TIMEOUT_S, and all of a dashboard's together SQL_TOTAL_S. Of that,
+SQL_RESERVED_S is kept for each panel, so that slow ones cannot use up the time of those after them.
 """
 
 from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -19,7 +20,7 @@ from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.alarms.table import ALARMS
 from edgewater_server.console.device_history import choose_step, finite_or_none, query_lines, round_range
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
-from lake.query.engine import QueryLimits, run_query
+from lake.query.engine import QueryLimits, make_fixed_interval, run_query
 from lake.query.errors import QueryTimeoutError
 from lake.query.latest_view import LATEST, build_latest_relations
 from lake.query.syntax_tree import list_parameters
@@ -38,6 +39,7 @@ SQL_CHART_ROWS_MAX = 5000
 """Enough for LINES_MAX lines with a point at every `$step`."""
 SQL_TIMEOUT_S = 10.0
 SQL_TOTAL_S = 20.0
+SQL_RESERVED_S = 0.75
 _LIMITS = QueryLimits(20.0, MEMORY_BYTES)
 _ALARM_COLUMNS = ("alarm", "severity", "rule", "device", "site", "reading", "text", "confirmed_by")
 
@@ -82,8 +84,9 @@ class _PanelReader:
         self._errors: dict[Panel, str] = {}
         self._sql_left_s = SQL_TOTAL_S
 
-    def prefetch(self, panels: Iterable[Panel]) -> None:
+    def prefetch(self, panels: Sequence[Panel]) -> None:
         """Run the queries that several panels share."""
+        self._sql_left_s -= SQL_RESERVED_S * sum(isinstance(panel, SqlPanel) for panel in panels)
         readers = [panel for panel in panels if isinstance(panel, ChartPanel | ValuePanel)]
         need_latest = [panel for panel in readers if isinstance(panel, ValuePanel) or self._may_overflow(panel)]
         try:
@@ -174,10 +177,13 @@ class _PanelReader:
         return {"values": values[:VALUES_MAX], "more": len(values[VALUES_MAX:]), "note": note}
 
     def _read_sql(self, panel: SqlPanel) -> dict[str, Any]:
+        self._sql_left_s = max(self._sql_left_s, 0) + SQL_RESERVED_S
+        # Only in UTC does every day have the same length.
+        step = make_fixed_interval(self.step) if self._snapshot.timezone == "UTC" else timedelta(seconds=self.step)
         offered = {
             "from": datetime.fromtimestamp(self._start, UTC),
             "to": datetime.fromtimestamp(self._end, UTC),
-            "step": timedelta(seconds=self.step),
+            "step": step,
             "devices": self._devices,
         }
         try:
@@ -187,12 +193,6 @@ class _PanelReader:
         if unknown := [name for name in used if name not in offered]:
             raise RejectError(f"there is no parameter ${unknown[0]}; a panel has $from, $to, $step and $devices")
         timeout_s, started_s = min(SQL_TIMEOUT_S, self._sql_left_s), time.monotonic()
-        too_slow = RejectError(
-            f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
-            f"{SQL_TOTAL_S:g} s; filter by $from, $to and $devices, or read readings_1h"
-        )
-        if timeout_s <= 0:
-            raise too_slow
         parameters = {name: offered[name] for name in used}
         try:
             with self._snapshot.stream(
@@ -200,7 +200,10 @@ class _PanelReader:
             ) as result:
                 return {**preview_result(result, SQL_CHART_ROWS_MAX), "parameters": used}
         except QueryTimeoutError:
-            raise too_slow from None
+            raise RejectError(
+                f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
+                f"{SQL_TOTAL_S:g} s; filter by $from, $to and $devices, or read readings_1h"
+            ) from None
         finally:
             self._sql_left_s -= time.monotonic() - started_s
 

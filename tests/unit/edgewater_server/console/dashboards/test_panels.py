@@ -28,6 +28,7 @@ from lake.snapshot import Snapshot
 from lake.tables.aggregate import partials_from
 from stream_jobs.engine.erasure import erase_device
 from tests.kit.lake_rows import START_US, readings
+from tests.kit.wait import DEADLINE_S
 
 START_S = START_US // 1_000_000
 NOW_S = START_S + 30 * 86_400
@@ -157,15 +158,34 @@ def test_sql_chart_has_room_for_twelve_complete_lines(snapshot: Snapshot) -> Non
     assert panel["chart"]["rows"] == panel["count"] >= 12 * 365
 
 
-def test_sql_panels_share_a_time_limit_and_need_no_slot_of_the_sql_page(snapshot: Snapshot, monkeypatch) -> None:
+@pytest.mark.parametrize(("timezone", "days"), [("UTC", "0"), ("Europe/Berlin", "1")])
+def test_step_has_calendar_days_only_where_their_length_varies(snapshot: Snapshot, timezone: str, days: str) -> None:
+    sql = {"kind": "sql", "sql": "SELECT day($step), epoch($step)::INT"}
+    (panel,) = query(snapshot.with_timezone(timezone), sql, last=365 * 86_400)["panels"]
+    assert panel["rows"] == [[days, "86400"]]
+
+
+def test_sql_panels_need_no_slot_of_the_sql_page(snapshot: Snapshot, monkeypatch) -> None:
     monkeypatch.setattr(query_api, "_query_slots", None)
-    endless = {"kind": "sql", "sql": "SELECT sum(range) FROM range(1000000000000)"}
     assert query(snapshot, COUNT, device="d01")["panels"][0]["rows"] == [["200"]]
-    monkeypatch.setattr(panels, "SQL_TOTAL_S", 0.05)
-    slow, late, value = query(snapshot, endless, COUNT, VALUE, device="d01")["panels"]
-    assert "ran out of time" in slow["error"]
-    assert late["error"] == slow["error"]
-    assert value["values"]
+
+
+@pytest.mark.long
+def test_slow_sql_panels_share_a_time_limit_and_leave_time_for_later_ones(snapshot: Snapshot, monkeypatch) -> None:
+    limits, stream = [], Snapshot.stream
+
+    def record_limit(*arguments, timeout_s: float, **options):
+        limits.append(timeout_s)
+        return stream(*arguments, timeout_s=timeout_s if len(limits) < 3 else DEADLINE_S, **options)
+
+    monkeypatch.setattr(Snapshot, "stream", record_limit)
+    monkeypatch.setattr(panels, "SQL_TOTAL_S", 0.4)
+    monkeypatch.setattr(panels, "SQL_RESERVED_S", 0.1)
+    endless = {"kind": "sql", "sql": "SELECT sum(range) FROM range(1000000000000)"}
+    *slow, late, value = query(snapshot, endless, endless, COUNT, VALUE, device="d01")["panels"]
+    assert limits == pytest.approx([0.2, 0.1, 0.1])
+    assert ["ran out of time" in panel["error"] for panel in slow] == [True, True]
+    assert (late["rows"], get_devices(value["values"])) == ([["200"]], ["d01"])
 
 
 def test_failure_of_the_charts_query_leaves_the_other_panels(snapshot: Snapshot, monkeypatch) -> None:
