@@ -20,6 +20,7 @@ from .binary_format import NUMERIC_NEGATIVE
 from .errors import PostgresError
 from .messages import MessageReader
 from .times import DAY_US, INFINITE_DAYS, INFINITE_US
+from .tokens import tokenize
 from .types import TYPES
 
 __all__ = ["decode_parameter", "infer_parameter_types", "make_placeholder"]
@@ -34,13 +35,9 @@ _ALIASES = {
     "bigint": "int8", "blob": "bytea", "boolean": "bool", "datetime": "timestamp", "decimal": "numeric",
     "double": "float8", "float": "float8", "int": "int4", "integer": "int4", "real": "float4", "smallint": "int2",
 }  # fmt: skip
-_QUOTED_OR_COMMENT = re.compile(
-    r"""--[^\n\r]*+ | /\* .*? (?:\*/|\Z) | \b[eE]' (?:[^'\\]|\\.|'')*+ '? | '[^']*+'? | "[^"]*+"?
-    | (?<![\w$]) (\$ (?:[^\W\d]\w*+)? \$) .*? (?:\1|\Z)""",
-    re.DOTALL | re.VERBOSE,
-)
 _PARAMETER = re.compile(
-    r"""(?: \b (?: (?P<count> LIMIT|OFFSET) | (?P<list> ANY|ALL|unnest) \s*+ \( | (?P<cast> CAST) \s*+ \( ) \s*+ )?
+    r"""(?: \b (?: (?P<count> LIMIT|OFFSET|FETCH \s++ (?:FIRST|NEXT)) | (?P<cast> CAST) \s*+ \(
+        | (?P<list> IN | (?:ANY|SOME|ALL|unnest) \s*+ \( ) ) \s*+ )?
     (?<![\w$]) \$ (?P<number> [0-9]++)
     (?: \s*+ (?(cast) (?:AS\b|::) | ::) \s*+ (?P<type> \w++) (?: \s++ PRECISION\b)? (?: \s*+ \( [\d\s,]*+ \))?
         (?: \s*+ (?: (?P<zoned> WITH) | WITHOUT) \s++ TIME \s++ ZONE\b)? (?P<array> \s*+ \[)? )?""",
@@ -78,7 +75,7 @@ def infer_parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
     """Return the OID of each of `$1` to the highest `$n`. `declared` has the client's OIDs, with 0 for unknown ones."""
     inferred: dict[int, int] = {}
     count = len(declared)
-    for match in _PARAMETER.finditer(_QUOTED_OR_COMMENT.sub(" ", sql)):
+    for match in _PARAMETER.finditer(_simplify(sql)):
         if len(match["number"]) > 5 or not 1 <= int(match["number"]) <= PARAMETERS_MAX:
             raise PostgresError("42P02", f"there is no parameter ${match['number'][:20]}")
         number = int(match["number"])
@@ -89,6 +86,20 @@ def infer_parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
     return [inferred.get(number, TYPES["text"].oid) for number in range(1, count + 1)]
 
 
+def _simplify(sql: str) -> str:
+    """Return `sql` without comments and quoted text, and without the IN of `position(a IN b)`, which takes no list."""
+    words = [""]
+    open_calls = [""]
+    for token in tokenize(sql):
+        word = "''" if token.kind in ("string", "name", "dollars") else token.text.lower()
+        if word == "(":
+            open_calls.append(words[-1])
+        elif word == ")" and len(open_calls) > 1:
+            open_calls.pop()
+        words.append("," if (open_calls[-1], word) == ("position", "in") else word)
+    return " ".join(words).replace(": :", "::")
+
+
 def _infer_type(match: re.Match[str]) -> int | None:
     if match["type"]:
         name = match["type"].lower()
@@ -97,6 +108,7 @@ def _infer_type(match: re.Match[str]) -> int | None:
         return kind.array_oid if match["array"] else kind.oid
     if match["count"]:
         return TYPES["int8"].oid
+    # If the list in `device IN $1` stayed text, DuckDB would search it for a substring.
     return TYPES["text"].array_oid if match["list"] else None
 
 
@@ -168,7 +180,9 @@ def _parse_time(text: str, name: str, timezone: str) -> object:
     except ValueError:
         return text  # DuckDB knows more forms, such as `infinity`, and refuses the rest.
     if name == "timestamptz":
-        return (value if value.tzinfo else value.replace(tzinfo=ZoneInfo(timezone))).astimezone(UTC)
+        # When the clocks change, a local time can mean two instants. PostgreSQL and DuckDB take the later one.
+        zone = value.tzinfo or ZoneInfo(timezone)
+        return max(value.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
     return value.date() if name == "date" else value.replace(tzinfo=None)
 
 

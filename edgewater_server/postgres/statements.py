@@ -7,34 +7,19 @@ Limits: a statement has at most SQL_CHARACTERS_MAX characters.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from edgewater.errors import LimitError, quote_value
 
 from .errors import PostgresError
 from .parameters import PARAMETERS_MAX
+from .tokens import Token, tokenize
 
 __all__ = ["Statement", "parse_statement", "split_statements"]
 
 SQL_CHARACTERS_MAX = 100_000
 
-_TOKEN = re.compile(
-    r"""(?P<space>\s+|--[^\n\r]*)
-    |(?P<comment>/\*)
-    |(?P<string>[eE]'(?:[^'\\]|\\.|'')*+'|'(?:[^']|'')*+')
-    |(?P<name>"(?:[^"]|"")*+")
-    |(?P<unterminated>[eE]?'|")
-    |(?P<dollars>\$(?:[^\W\d]\w*+)?\$)
-    |(?P<parameter>\$[0-9]+)
-    |(?P<word>[^\W\d][\w$]*)
-    |(?P<number>[0-9]+(?:\.[0-9]+)?)
-    |(?P<symbol>.)""",
-    re.VERBOSE | re.DOTALL,
-)
-_COMMENT_MARK = re.compile(r"/\*|\*/")
 _WRITES = {
     "alter", "analyze", "comment", "create", "delete", "drop", "grant", "insert", "merge", "refresh", "reindex",
     "revoke", "truncate", "update", "vacuum",
@@ -77,17 +62,11 @@ class Statement:
     parameters: frozenset[int] = frozenset()
 
 
-class _Token(NamedTuple):
-    kind: str
-    text: str
-    start: int
-
-
 def split_statements(sql: str) -> list[str]:
     """Return the statements between semicolons, without the comments around them and without empty ones."""
     statements = []
     start = end = -1
-    for token in _tokenize(sql):
+    for token in tokenize(sql):
         if token.text != ";":
             start, end = token.start if start < 0 else start, token.start + len(token.text)
         elif start >= 0:
@@ -96,34 +75,10 @@ def split_statements(sql: str) -> list[str]:
     return statements if start < 0 else [*statements, sql[start:end]]
 
 
-def _tokenize(sql: str) -> Iterator[_Token]:
-    position = 0
-    while match := _TOKEN.match(sql, position):
-        kind, position = str(match.lastgroup), match.end()
-        if kind == "comment":
-            position = _skip_comment(sql, match.start())
-        elif kind == "dollars" and (closing := sql.find(match[0], position)) >= 0:
-            position = closing + len(match[0])
-            yield _Token(kind, sql[match.start() : position], match.start())
-        elif kind in ("dollars", "unterminated"):
-            raise PostgresError("42601", f"unterminated quoted text at or near {quote_value(sql[match.start() :])}")
-        elif kind != "space":
-            yield _Token(kind, match[0], match.start())
-
-
-def _skip_comment(sql: str, start: int) -> int:
-    depth = 0
-    for mark in _COMMENT_MARK.finditer(sql, start):
-        depth += 1 if mark[0] == "/*" else -1
-        if depth == 0:
-            return mark.end()
-    raise PostgresError("42601", "unterminated /* comment")
-
-
 class _Parser:
     """Consumes the tokens of one statement from the left."""
 
-    def __init__(self, tokens: Sequence[_Token]) -> None:
+    def __init__(self, tokens: Sequence[Token]) -> None:
         self._tokens = tokens
         self._position = 0
 
@@ -167,7 +122,7 @@ def parse_statement(sql: str) -> Statement:
     """Classify one statement from `split_statements()`. Raise PostgresError if it is malformed or not supported."""
     if len(sql) > SQL_CHARACTERS_MAX:
         raise LimitError("the query's length", len(sql), SQL_CHARACTERS_MAX, "run it with `edgewater query`")
-    tokens = list(_tokenize(sql))
+    tokens = list(tokenize(sql))
     if not tokens:
         return Statement("empty")
     verb = tokens[0].text.lower()

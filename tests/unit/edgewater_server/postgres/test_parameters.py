@@ -36,6 +36,10 @@ VALUES = [
         ("SELECT CAST($1 AS numeric(9, 2)), $2 AS date, cast( $3 as bigint[])", "numeric text int8[]"),
         ("SELECT $1, $1::int, $2::hugeint", "int4 text"),
         ("WHERE device = ANY($1) OR id = ANY($2::int[]) LIMIT $3 OFFSET $4", "text[] int4[] int8 int8"),
+        ("WHERE device IN $1 AND name NOT IN ($2) AND text = SOME ($3) AND origin = $4", "text[] text text[] text"),
+        ("WHERE POSITION(lower(device) IN $1) > 0 AND name IN $2", "text text[]"),
+        ("OFFSET $1 ROWS FETCH NEXT $2 ROWS ONLY", "int8 int8"),
+        ("SELECT /* a /* b */ $3 isn't used */ $1::int, $2", "int4 text"),
         ("SELECT '$2', \"$3\", $$ $4 $$, $a$ $$ $5 $a$, E'\\' $6', a$7, /* $8 */ $1 -- $9", "text"),
     ],
 )
@@ -61,6 +65,14 @@ def test_values_that_psycopg_encodes_are_decoded_exactly(binary: bool) -> None:
         [oid] = infer_parameter_types("= ANY($1)" if isinstance(value, list) else "$1", [dumper.oid])
         decoded = decode_parameter(bytes(dumper.dump(value)), oid, binary, "UTC")
         assert (decoded, type(decoded)) == (value, type(value))
+
+
+@pytest.mark.parametrize("text", ["2026-10-25 02:30", "2026-03-29 02:30"], ids=["repeated", "skipped"])
+def test_local_time_at_a_change_of_the_clocks_is_the_same_instant_as_in_a_constant(text: str) -> None:
+    with duckdb.connect() as connection:
+        connection.execute("SET TimeZone = 'Europe/Berlin'")
+        decoded = decode_parameter(text.encode(), OIDS["timestamptz"], False, "Europe/Berlin")
+        assert connection.execute(f"SELECT ? = TIMESTAMPTZ '{text}'", [decoded]).fetchone() == (True,)
 
 
 @pytest.mark.parametrize(
