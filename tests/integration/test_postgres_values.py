@@ -100,6 +100,15 @@ def test_psycopg2_reads_every_type_and_quotes_parameters(port) -> None:
         assert cursor.fetchall() == [(1,)]
 
 
+def test_list_after_in_matches_whole_names_and_a_tuple_is_refused(port) -> None:
+    sql = "SELECT count(*) FROM plant WHERE device IN %s"
+    with psycopg.connect(port.uri, autocommit=True) as connection:
+        assert connection.execute(sql, [["pump", "valve"]]).fetchone() == (3,)
+        assert connection.execute(sql, [["pump-2", "valve"]]).fetchone() == (0,)
+        with pytest.raises(psycopg.errors.InvalidTextRepresentation, match="type array"):
+            connection.execute(sql, [("pump-2", "valve")])
+
+
 def test_asyncpg_reads_every_type_and_takes_parameter_types_from_casts(port) -> None:
     import asyncpg
 
@@ -113,6 +122,9 @@ def test_asyncpg_reads_every_type_and_takes_parameter_types_from_casts(port) -> 
             assert tuple(await connection.fetchrow(COMPUTED)) == (*COMPUTED_ROW[:3], "[1,2,3]")
             sql = "SELECT id FROM plant WHERE device = $1 AND ts > $2::timestamptz AND device = ANY($3) LIMIT $4"
             assert await connection.fetchval(sql, "pump", WINTER, ["pump"], 1) == 2
+            for column, kind, value in ("id", "int8", 1), ("value", "float8", 0.1), ("ts", "timestamptz", WINTER):
+                sql = f"SELECT id FROM plant WHERE {column} = ANY($1::{kind}[])"
+                assert [row["id"] for row in await connection.fetch(sql, [value])] == [1]
             # The columns are described once, although DuckDB finds other types for other values.
             statement = await connection.prepare("SELECT $1 || 'x', $2::numeric(9, 2), $3::timestamptz::text")
             assert tuple(await statement.fetchrow(None, None, None)) == (None, None, None)

@@ -49,7 +49,10 @@ def build_base_relations(tables: Sequence[ListedTable], settings: Mapping[str, s
     return [
         _make_relation("schema", {"oid": int, "name": str}, _SCHEMAS),
         _make_relation(
-            "type", {"oid": int, "name": str, "size": int, "sql": str, "category": str, "prefix": str}, _list_types()
+            "type",
+            dict.fromkeys(("oid", "size", "element", "array"), int)
+            | dict.fromkeys(("name", "sql", "category", "prefix"), str),
+            _list_types(),
         ),
         _make_relation(
             "table",
@@ -78,7 +81,10 @@ def _list_types() -> list[tuple[object, ...]]:
     rows: list[tuple[object, ...]] = []
     for name, kind in TYPES.items():
         prefix = f"{name}_" if name in _UNDERSCORED else name
-        rows.append((kind.oid, name, kind.size, _SQL_NAMES.get(name, name), _CATEGORIES.get(name, "U"), prefix))
+        sql = _SQL_NAMES.get(name, name)
+        rows.append((kind.oid, kind.size, 0, kind.array_oid, name, sql, _CATEGORIES.get(name, "U"), prefix))
+        # No column is an array, but asyncpg looks up the type of a parameter that is one.
+        rows.append((kind.array_oid, -1, kind.oid, 0, f"_{name}", f"{sql}[]", "A", "array_"))
     return rows
 
 

@@ -42,6 +42,9 @@ _SERVER_MACROS = {
     "pg_is_in_recovery()": "false",
     "pg_advisory_unlock_all()": "''",  # asyncpg's pool calls this whenever a connection is returned.
     "pg_backend_pid()": "NULL::INTEGER",  # Superset asks before each query. A session has no process to terminate.
+    # asyncpg does this before it looks up the type of a list. The setting has no effect here.
+    "set_config(name, setting, is_local)": """CASE WHEN name = 'jit' AND setting = 'off' THEN setting
+        ELSE error('set_config() is supported only on its own and with constants; use SET') END""",
     "pg_client_encoding()": "'UTF8'",
     "pg_encoding_to_char(x)": "'UTF8'",
     "pg_get_userbyid(x)": "'edgewater'",

@@ -45,7 +45,7 @@ _FILLED_VIEWS = {
         'p' AS typstorage, -1 AS typtypmod, "type prefix" || 'in' AS typinput, "type prefix" || 'out' AS typoutput,
         "type prefix" || 'recv' AS typreceive, "type prefix" || 'send' AS typsend,
         {_fill("'-'", "typmodin typmodout typanalyze")}, {_fill("false", "typispreferred typnotnull")},
-        {_fill("0", "typrelid typelem typarray typbasetype typndims typcollation")},
+        "type element" AS typelem, "type array" AS typarray, {_fill("0", "typrelid typbasetype typndims typcollation")},
         {_fill("NULL::VARCHAR", "typdefaultbin typdefault")}, {_NO_LIST} AS typacl FROM "type rows" """,
     "pg_attribute": f"""SELECT "column table" AS attrelid, "column name" AS attname, "column type" AS atttypid,
         "type size"::SMALLINT AS attlen, "column position"::SMALLINT AS attnum, "column modifier" AS atttypmod,
@@ -58,7 +58,7 @@ _FILLED_VIEWS = {
     "pg_proc": f"""SELECT typreceive AS oid, typreceive AS proname, {CATALOG_OID} AS pronamespace,
         {_OWNER_OID} AS proowner, 'f' AS prokind, pg_type.oid AS prorettype, false AS proretset, 0 AS pronargs,
         {_fill("NULL::INTEGER[]", "proargtypes proallargtypes")}, {_fill(_NO_LIST, "proargnames proargmodes")}
-        FROM pg_type""",
+        FROM pg_type QUALIFY pg_type.oid = min(pg_type.oid) OVER (PARTITION BY typreceive)""",
     "pg_database": f"""SELECT 1 AS oid, 'memory' AS datname, {_OWNER_OID} AS datdba, 6 AS encoding, 'C' AS datcollate,
         'C' AS datctype, false AS datistemplate, true AS datallowconn, -1 AS datconnlimit, 0 AS dattablespace,
         {_NO_LIST} AS datacl""",
