@@ -87,7 +87,7 @@ def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(po
 
     requires("postgresql")
     rows = re.findall(r"^\| `(.+?)` \| (.+?) \| `(.+?)` \|$", SECTION.partition("### Differences")[2], re.MULTILINE)
-    assert len(rows) == 5
+    assert len(rows) == 8
     with (
         Postgres() as server,
         psycopg.connect(server.url, autocommit=True) as theirs,
@@ -98,3 +98,11 @@ def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(po
             here, expected = select(ours, expression)[part], select(theirs, expression)[part]
             assert here == (documented.split("`")[1] if "`" in documented else documented)
             assert here != expected == select(ours, replacement)[part]
+
+
+def test_times_without_a_zone_in_any_are_utc_unless_they_are_cast(port: PostgresPort) -> None:
+    sql = "SELECT TIMESTAMPTZ '2026-03-01 09:00' = ANY([TIMESTAMP '2026-03-01 09:00']{})"
+    with psycopg.connect(port.uri, autocommit=True) as connection:
+        connection.execute("SET TIME ZONE 'Asia/Tokyo'")
+        assert connection.execute(sql.format("")).fetchone() == (False,)
+        assert connection.execute(sql.format("::timestamptz[]")).fetchone() == (True,)
