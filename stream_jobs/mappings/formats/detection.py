@@ -86,8 +86,8 @@ def _parse_sparkplug(topic: str, payload: bytes) -> Any:
 def _refine_text_format(as_json: DetectedFormat, payloads: Sequence[bytes]) -> DetectedFormat:
     if all(isinstance(value, str) for value in as_json.values):
         influx = _parse_all("influx", payloads)
-        # `t=21.5 h=40` is valid line protocol, with the measurement `t=21.5`.
-        has_names = not any("=" in point["name"] for points in influx.values for point in points)
+        # `t=21.5 h=40` is valid line protocol, with the measurement `t=21.5` and no tags.
+        has_names = all("=" not in point["name"] or point["tags"] for points in influx.values for point in points)
         if has_names and len(influx.values) > len(influx.problems):
             return influx
         text = _parse_all("text", payloads)
