@@ -166,7 +166,8 @@ def _check_last_values(snapshot: Snapshot, reference: Reference, device: str) ->
 
 
 def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
-    devices = [name for (name,) in reference.query("SELECT device FROM devices").rows]
+    senders = reference.query("SELECT device FROM readings UNION SELECT device FROM readings_text")
+    devices = [name for (name,) in senders.rows]
 
     def read() -> list[Row]:
         return [

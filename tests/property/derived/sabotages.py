@@ -26,7 +26,7 @@ _REFRESH = "lake.derived.stored_tables:_Refresh."
 SABOTAGES = {
     # Reach
     "short-buckets": _replace(
-        124, "lake.derived.time_expressions:_unwrap_bucket", "length.longest - 1 + margin", "length.longest // 2"
+        124, "lake.derived.time_expressions:shift_of_bucket", "length.longest - 1 + margin", "length.longest // 2"
     ),
     "short-hops": _replace(
         1215,

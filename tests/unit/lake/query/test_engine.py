@@ -320,9 +320,9 @@ def test_scan_filters_by_column_device_and_time(snapshot: lake.Snapshot) -> None
 def test_scan_skips_files_by_their_statistics(snapshot: lake.Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
     read: list[int] = []
 
-    def counting(relations: list[Relation], *arguments) -> lake.Result:
+    def counting(relations: list[Relation], *arguments, **options) -> lake.Result:
         read.append(len(relations[0].files or []))
-        return run_query(relations, *arguments)
+        return run_query(relations, *arguments, **options)
 
     monkeypatch.setattr("lake.query.engine.run_query", counting)
     assert snapshot.scan("readings", device="pi4").num_rows == 200
