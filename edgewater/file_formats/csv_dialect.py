@@ -22,7 +22,8 @@ __all__ = ["HEAD_ROWS", "TableLayout", "detect_dialect", "detect_layout"]
 
 HEAD_ROWS = 400
 _SPACED = ("wide", "spaces", "aligned")
-_DELIMITERS = (",", ";", "\t", "|", *_SPACED)
+_DELIMITERS = (";", "\t", "|", ",", *_SPACED)
+"""The first wins a tie. `2022-01-02;2,46` has a decimal comma, although `2022-01-02;2` could be a date and an hour."""
 _HEADER_LINES_MAX = 30
 _LONE_MARKERS = frozenset("#%!;*")
 """The characters that begin a header line of space-separated names without being a name."""

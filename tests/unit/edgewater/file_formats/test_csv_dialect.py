@@ -58,3 +58,12 @@ def test_table_reads_back_unchanged_in_every_dialect(tmp_path, seed):
             for ts, code, value in zip(part.ts_us, part.codes, part.values, strict=True):
                 found.append((datetime(1970, 1, 1) + timedelta(microseconds=ts), part.names[code], value))  # noqa: DTZ001
     assert sorted(found) == sorted(readings)
+
+
+@pytest.mark.parametrize("delimiter", ";\t|")
+def test_decimal_comma_after_a_date_is_not_the_delimiter_of_a_file_without_a_header(tmp_path, delimiter):
+    path = tmp_path / "rain.csv"
+    path.write_text("".join(f"2022-01-{day:02}{delimiter}{day % 9},25\n" for day in range(1, 28)))
+    batches = read_batches(plan_file(path), path)
+    values = [value for batch in batches for part in batch.numbers for value in part.values]
+    assert values == [day % 9 + 0.25 for day in range(1, 28)]
