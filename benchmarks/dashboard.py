@@ -9,7 +9,8 @@ dashboard has five charts, four values, two SQL panels and the open alarms.
 
 "Cold" is the first answer of a console that has just started, which includes loading the lake's libraries. The files
 are in the operating system's cache. "Warm" requests each have another range, so no answer is shared. The times include
-HTTP and parsing the JSON, but not drawing in a browser.
+HTTP and parsing the JSON. "In Chromium" is a warm opening of the page, from navigation until all panels are drawn. It
+is left out with `--quick`, and otherwise needs Chromium.
 
 DuckDB computes only the five charts, in this process, from the same files: once from the raw readings, and once from
 the stored hours. The exit status is 1 if a panel fails, or if a bucket differs from that of the raw readings.
@@ -57,6 +58,7 @@ from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import STORED_HOURS
+from tests.kit.browser import Browser
 
 _HOURS = "FROM readings_1h WHERE hour >= $from AND hour < $to AND device IN $devices GROUP BY ALL ORDER BY ALL"
 PANELS = [
@@ -92,10 +94,10 @@ class Board:
     end_s: int
     numbers: Iterator[int] = field(default_factory=itertools.count)
 
-    def make_path(self, selection: dict[str, str]) -> str:
+    def make_path(self, selection: dict[str, str], route: str = "/api/dashboard-data") -> str:
         """Return the path of a request for a range that starts a minute later than the previous one."""
         span = {"from": self.start_s + 60 * next(self.numbers), "to": self.end_s}
-        return f"/api/dashboard-data?{urlencode({'id': self.id, **span, **selection})}"
+        return f"{route}?{urlencode({'id': self.id, **span, **selection})}"
 
 
 @contextmanager
@@ -124,6 +126,26 @@ def send(port: int, path: str, body: object = None) -> tuple[Any, float]:
         if not any(panel.get(key) for key in ("lines", "values", "rows", "alarms")):
             raise WrongAnswerError(f"{path}: a panel has no data: {panel}")
     return answer, (time.perf_counter() - started_s) * 1000
+
+
+def open_page(browser: Browser, url: str) -> float:
+    """Return the milliseconds from navigation to the first frame after all panels have their content."""
+    browser.open(url, width=1920, height=1080)
+    browser.until(f"document.querySelectorAll('#board .content:has(*)').length === {len(PANELS)}")
+    next_frame = "new Promise((done) => requestAnimationFrame(() => done(performance.now())))"
+    ms = browser.ask("Runtime.evaluate", expression=next_frame, awaitPromise=True)["result"]["value"]
+    if browser.errors or browser.value("document.querySelectorAll('#board canvas').length") < len(NAMES):
+        raise WrongAnswerError(f"{url}: the charts were not drawn: {browser.errors}")
+    return float(ms)
+
+
+def measure_page(port: int, board: Board, repeats: int) -> None:
+    """Print the median time in which Chromium opens each selection."""
+    with tempfile.TemporaryDirectory() as profile, Browser(Path(profile)) as browser:
+        for label, (selection, _) in SELECTIONS.items():
+            paths = (board.make_path(selection, "/dashboard.html") for _ in range(repeats))
+            ms = median(open_page(browser, f"http://127.0.0.1:{port}{path}") for path in paths)
+            print(f"in Chromium, {label}: {ms:.0f} ms")
 
 
 def query_duckdb(files: list[str], table: str, devices: tuple[str, ...], answer: Any) -> tuple[list[Any], float]:
@@ -241,6 +263,8 @@ def main() -> int:
             saved, _ = send(port, "/api/do/save-dashboard", {"dashboard": document})
             board = Board(saved["id"], *map(int, span.values()))
             measure_opening(directory, board, starts, repeats)
+            if not arguments.quick:
+                measure_page(port, board, 5)
             measure_displays(port, board, arguments.displays, arguments.seconds)
             send(port, "/api/do/delete-dashboard", {"id": board.id, "revision": 1})
     except WrongAnswerError as error:
