@@ -31,9 +31,10 @@ from tests.kit.keyed_steps import (
     table_of,
 )
 
+CASES = [pytest.param(number, marks=pytest.mark.slow if number < 2 else pytest.mark.long) for number in range(6)]
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+
+@pytest.mark.parametrize("seed", CASES)
 def test_stateful_steps_match_the_model_despite_late_rows_restarts_and_compaction(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     job, rows = made_job(), rows_of(chance, 60)
@@ -116,8 +117,7 @@ def loop_over(rows: list[dict[str, Any]], key: tuple[str, ...], watermark: datet
     return sorted(found)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("case", range(6))
+@pytest.mark.parametrize("case", CASES)
 def test_sessions_match_a_loop_despite_deletes_power_losses_kills_and_rebalances(
     tmp_path: Path, seed: int, case: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
