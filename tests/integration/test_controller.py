@@ -87,11 +87,12 @@ def test_laptop_reads_logs_through_the_controller_until_its_user_is_revoked(tmp_
         fleet.workspace = server
         client = ControllerClient(read_status(fleet)["url"], tmp_path / "home/.config/edgewater/login")
         assert client.list_deployments() == []
+        # This comes first, because the controller closes all connections when it notices a revocation.
+        with pytest.raises(RejectError, match="'pump-7' may not use the controller"):
+            ControllerClient(client.url, tmp_path / "devices/pump-7/identity").list_deployments()
         fleet.run("ca", "revoke", "user:anna")
         with pytest.raises(RetryError, match="revoked"):
             client.list_deployments()
-        with pytest.raises(RejectError, match="'pump-7' may not use the controller"):
-            ControllerClient(client.url, tmp_path / "devices/pump-7/identity").list_deployments()
 
 
 def test_restored_backup_keeps_newer_revisions_until_the_next_deploy(tmp_path):
