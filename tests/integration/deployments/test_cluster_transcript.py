@@ -88,4 +88,5 @@ def test_deploy_configure_fail_roll_back_and_remove_with_a_device_that_is_away(t
         fleet.wait_for_latest("limit", {"pump-7": 90, "pump-8": 90, "pump-19": 90})
         fleet.run("deployments", "remove", "boiler", "--from", "pump-8")
         fleet.wait(lambda: (fleet.devices["pump-8"].status() or {})["functions"] == [], "pump-8 to run nothing")
-        assert fleet.get_states("boiler") == {"pump-7": ("running", 6), "pump-19": ("running", 6)}
+        remaining = {"pump-7": ("running", 6), "pump-19": ("running", 6)}
+        fleet.wait(lambda: fleet.get_states("boiler") == remaining, "the others to report revision 6")
