@@ -67,9 +67,12 @@ demo: $(STAMP)  ## run the whole pipeline on this computer's readings, in about 
 test: $(STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
 	@EDGEWATER_REQUIRE=embedded $(PYTEST) -n 3 -m "not (slow or long or real)" $(ARGUMENTS) $(QUICK_FOLDERS)
 
-test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka, S3, PostgreSQL and Chromium; and the slow tests
+# These folders have no stories, and CI has no time for their slow tests. `make test-all` runs them.
+NOT_IN_STORIES := property unit/examples unit/lake unit/stream_jobs
+
+test-stories: $(STAMP)  ## one story for each feature, on real Mosquitto, Kafka, S3, PostgreSQL and Chromium; and some slow tests
 	@$(BIN)/python -m tools.prepare_kafka
-	@$(PYTEST) -n 3 -x -m "story or slow" $(ARGUMENTS) tests
+	@$(PYTEST) -n 3 -x -m "story or slow" $(addprefix --ignore=tests/,$(NOT_IN_STORIES)) $(ARGUMENTS) tests
 
 test-crash-points: $(STAMP)  ## kill -9 at the core crash points, from the spool to the lake
 	@$(PYTEST) -x -m core $(ARGUMENTS) tests/faults/test_crash_points.py
