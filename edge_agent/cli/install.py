@@ -186,8 +186,8 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
         "install another version, and roll back if it does not work",
         "Install another version next to the current one and start it on trial. If it reaches no bridge in time, or\n"
         "exits three times first, the agent rolls back to the previous version automatically, even after a power loss.",
-        "  sudo edgewater agent upgrade --to edgewater-0.2.0-aarch64.pyz\n"
-        "  sudo python3 edgewater-0.2.0-aarch64.pyz upgrade\n",
+        "  sudo edgewater agent upgrade --to edgewater-0.3.0-aarch64.pyz\n"
+        "  sudo python3 edgewater-0.3.0-aarch64.pyz upgrade\n",
     )
     parser.add_argument(
         "--to", default="", metavar="BUNDLE|WHEEL|VERSION", help="default: the program that runs this command"
