@@ -10,6 +10,7 @@ Limits: rules are evaluated when new readings arrive, and otherwise every INTERV
 
 from __future__ import annotations
 
+import heapq
 import logging
 import threading
 import time
@@ -74,6 +75,8 @@ _POLLS_PER_INTERVAL = 10
 _SAVE_INTERVAL_S = 60.0
 _RULES_IN_STATUS_MAX = 100
 _FAILING_IN_STATUS_MAX = 10
+_OPEN_IN_STATUS_MAX = 5
+_SEVERITY_RANKS = {"critical": 2, "warning": 1}
 
 
 class AlarmService:
@@ -370,11 +373,30 @@ class AlarmService:
         return {
             "alarms_watched": len(self.rules.alarms),
             "alarms_open": len(self._tracker.open),
+            "open_alarms": self._describe_open_alarms(),
             "messages_waiting": sum(map(len, self._outbox.waiting.values())),
             "waiting_for": "; ".join(filter(None, problems))[:2000],
             "failing_receivers": [text[:500] for text in failing[:_FAILING_IN_STATUS_MAX]],
             "rules": [[text[:100] for text in (item.name, item.condition, ", ".join(item.to))] for item in rules],
         }
+
+    def _describe_open_alarms(self) -> list[dict[str, Any]]:
+        """Describe the most severe open alarms, the newest first."""
+        alarms = heapq.nlargest(
+            _OPEN_IN_STATUS_MAX,
+            self._tracker.open.values(),
+            key=lambda alarm: (_SEVERITY_RANKS.get(alarm.severity, 0), alarm.alarm),
+        )
+        return [
+            {
+                "alarm": alarm.alarm,
+                "rule": alarm.rule[:100],
+                "severity": alarm.severity,
+                "device": alarm.device,
+                "text": alarm.text[:300],
+            }
+            for alarm in alarms
+        ]
 
     def close(self, timeout_s: float = 3.0) -> None:
         """Wait for deliveries in progress, then store all state. Raise RetryError if the lake is unavailable."""

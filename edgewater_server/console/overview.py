@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TypedDict, final
 
-from edgewater_server.status.problems import find_problems
 from edgewater_server.status.report_types import (
     AlertEntry,
     BridgeStats,
@@ -66,6 +65,7 @@ class Overview(TypedDict):
     state: str
     needs: list[OverviewProblem]
     warnings: list[WarningEntry]
+    notes: list[WarningEntry]
     alarms_open: int
     devices: DeviceCounts
     log: LogFlow
@@ -87,21 +87,17 @@ class EmptyOverview(TypedDict):
 
 def list_problems(document: StatusReport) -> list[OverviewProblem]:
     """Return the problems that `edgewater status` reports, worst first."""
-    details_by_text = {str(details): details for details in find_problems(document)}
     workers = {item["name"] for item in document["workers"]}
     problems: list[OverviewProblem] = []
-    for problem in document["problems"]:
-        details = details_by_text.get(problem)
-        title, _, text = problem.partition(": ")
-        device = "" if details is None else details.device
-        level = "warn" if details is not None and details.mild else "bad"
+    for problem in document["problem_details"]:
+        title, _, text = problem["text"].partition(": ")
         problems.append(
             {
-                "level": level,
+                "level": "warn" if problem["mild"] else "bad",
                 "title": title,
                 "text": text,
-                "device": device,
-                "job": details is not None and details.part in workers,
+                "device": problem["device"],
+                "job": problem["kind"] == "table" or problem["part"] in workers,
                 "since": None,
             }
         )
@@ -155,6 +151,7 @@ def build_overview(document: StatusReport) -> Overview:
         "state": "" if stack is None else stack["state"],
         "needs": list_problems(document),
         "warnings": document["warnings"],
+        "notes": document["notes"],
         "alarms_open": document["alarms_open"],
         "devices": {
             "known": devices["known"],

@@ -12,12 +12,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from edgewater_server.status.report_types import StatusReport
+from edgewater_server.status.report_types import ProblemEntry, StatusReport, WarningEntry
 
 __all__ = ["METRICS", "DiskUsage", "format_metrics"]
 
 METRICS = {
     "edgewater_problems": ("gauge", "Problems that `edgewater status` reports."),
+    "edgewater_problem": ("gauge", "Problems, by the service that reports them and by what they are about."),
+    "edgewater_warnings": ("gauge", "Warnings that `edgewater status` reports."),
+    "edgewater_warning": ("gauge", "Warnings, by the service that reports them and by what they are about."),
+    "edgewater_alarms_open": ("gauge", "Alarms that are open."),
     "edgewater_parts": ("gauge", "Processes of a service that are in this state."),
     "edgewater_part_restarts_total": ("counter", "Restarts of a service."),
     "edgewater_part_memory_bytes": ("gauge", "Resident memory of a service."),
@@ -83,11 +87,9 @@ def format_metrics(document: StatusReport, disks: list[DiskUsage], *, devices: b
 
 
 def _iter_samples(document: StatusReport, disks: list[DiskUsage], *, devices: bool) -> Iterator[Sample]:
-    yield "edgewater_problems", {}, len(document["problems"])
+    yield from _iter_health_samples(document, devices=devices)
     for service in document["processes"]:
-        name = service["name"]
-        if name.startswith(_AGENT) and not devices:
-            name = "agent"
+        name = _get_part_label(service["name"], devices=devices)
         yield "edgewater_parts", {"part": name, "state": service["state"]}, 1
         yield "edgewater_part_restarts_total", {"part": name}, service["restarts"]
         yield "edgewater_part_memory_bytes", {"part": name}, service["memory_bytes"]
@@ -113,6 +115,29 @@ def _iter_samples(document: StatusReport, disks: list[DiskUsage], *, devices: bo
         yield "edgewater_device_rows_total", labels, device["rows"]
         yield "edgewater_device_backlog_bytes", labels, device["backlog_bytes"]
         yield "edgewater_device_dropped_rows_total", labels, device["rows_dropped"]
+
+
+def _get_part_label(service: str, *, devices: bool) -> str:
+    return "agent" if service.startswith(_AGENT) and not devices else service
+
+
+def _iter_health_samples(document: StatusReport, *, devices: bool) -> Iterator[Sample]:
+    yield "edgewater_problems", {}, len(document["problems"])
+    yield "edgewater_warnings", {}, len(document["warnings"])
+    yield "edgewater_alarms_open", {}, document["alarms_open"]
+    for problem in document["problem_details"]:
+        yield "edgewater_problem", _build_health_labels(problem, devices=devices), 1
+    for warning in document["warnings"]:
+        yield "edgewater_warning", _build_health_labels(warning, devices=devices), 1
+
+
+def _build_health_labels(entry: ProblemEntry | WarningEntry, *, devices: bool) -> dict[str, str]:
+    name = entry["name"]
+    if entry["kind"] == "service":
+        name = _get_part_label(name, devices=devices)
+    elif entry["kind"] == "device" and not devices:
+        name = ""
+    return {"part": _get_part_label(entry["part"], devices=devices), "kind": entry["kind"], "name": name}
 
 
 def _iter_pipeline_samples(document: StatusReport) -> Iterator[Sample]:
@@ -147,5 +172,6 @@ def _format_labels(labels: Mapping[str, str]) -> str:
 
 
 def _escape(text: str, *, quotes: bool = False) -> str:
+    text = text.encode(errors="replace").decode()  # A file's name may have bytes that are not UTF-8.
     text = text.replace("\\", r"\\").replace("\n", r"\n")
     return text.replace('"', r"\"") if quotes else text

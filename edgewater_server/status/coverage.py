@@ -10,6 +10,7 @@ from edgewater.limits import SHARDS
 from edgewater.protocol.topics import LOG_STATUS
 from stream_jobs.bridge.settings import parse_shards
 
+from .problems import StackProblem
 from .raw_values import StackObservation, StatusFields, as_mappings, as_string
 
 __all__ = ["count_missing_shards", "find_missing_services", "is_replaced"]
@@ -18,13 +19,13 @@ _DEFAULT_JOB = "readings"
 _ADVICE = f"start one, or see in its log why it cannot publish to {LOG_STATUS}"
 
 
-def find_missing_services(observation: StackObservation) -> list[str]:
+def find_missing_services(observation: StackObservation) -> list[StackProblem]:
     """Return a problem for each kind of service without which rows do not reach the lake."""
     problems = []
     if shards := count_missing_shards(observation):
-        problems.append(f"no bridge serves {shards} of the {SHARDS} shards: {_ADVICE}")
+        problems.append(StackProblem("bridge", "no bridge", f"serves {shards} of the {SHARDS} shards: {_ADVICE}"))
     if not any(status.get("job") == _DEFAULT_JOB for status in _list_live_statuses(observation)):
-        problems.append(f"no worker writes to the lake: {_ADVICE}")
+        problems.append(StackProblem("worker", "no worker", f"writes to the lake: {_ADVICE}"))
     return problems
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
-from .report_types import StatusReport
+from .report_types import ProblemEntry, StatusReport
 
 __all__ = ["StackProblem", "find_problems"]
 
@@ -39,9 +39,22 @@ class StackProblem:
     """The affected device, if there is exactly one."""
     mild: bool = False
     """Whether the problem affects only individual devices."""
+    about: tuple[str, str] | None = None
+    """The kind and the name of what has the problem, such as ("step", "ratio"), unless that is the service itself."""
 
     def __str__(self) -> str:
         return f"{self.subject} {self.text}" + (f" ({self.count})" if self.count else "")
+
+    def to_entry(self) -> ProblemEntry:
+        kind, name = self.about or ("service", self.part)
+        return {
+            "part": self.part,
+            "kind": kind,
+            "name": name,
+            "device": self.device,
+            "mild": self.mild,
+            "text": str(self),
+        }
 
 
 def find_problems(document: StatusReport) -> list[StackProblem]:
@@ -64,11 +77,25 @@ def _find_service_problems(document: StatusReport) -> Iterator[StackProblem]:
         if process["state"] not in ("running", "waiting"):
             continue
         if detail:
-            yield StackProblem(name, name, f"does not work: {detail}")
+            yield from _explain_blocked_service(document, name, detail)
             continue
         for broker in brokers.get(name, ()):
             if broker["state"] != "connected":
                 yield StackProblem(name, f"{name}: MQTT broker {broker['broker']}", f"is {broker['state']}")
+
+
+def _explain_blocked_service(document: StatusReport, service: str, detail: str) -> Iterator[StackProblem]:
+    """Yield a problem for each failing receiver of a service, and one for the service if more than that is wrong."""
+    explained = []
+    for receiver in document["failing_receivers"]:
+        if receiver["part"] == service:
+            section = f"[to.{receiver['name']}]"
+            explained.append(f"{section}: {receiver['reason']}")
+            yield StackProblem(
+                service, f"receiver {section}", f"fails: {receiver['reason']}", about=("receiver", receiver["name"])
+            )
+    if detail != f"waits for {'; '.join(explained)}":
+        yield StackProblem(service, service, f"does not work: {detail}")
 
 
 def _find_function_problems(document: StatusReport) -> Iterator[StackProblem]:
@@ -86,6 +113,7 @@ def _find_function_problems(document: StatusReport) -> Iterator[StackProblem]:
                 function["version"],
                 at_once=True,
                 device=function["device"],
+                about=("function", function["name"]),
             )
 
 
@@ -101,6 +129,7 @@ def _find_job_problems(document: StatusReport) -> Iterator[StackProblem]:
                 f"fails: {failure['last_error']}",
                 f"{count_of(failure['batches'], 'batch', 'batches')} in dead_letters" if failure["batches"] else "",
                 at_once=True,
+                about=("step", failure["step"]),
             )
 
 
@@ -110,7 +139,7 @@ def _find_table_problems(document: StatusReport) -> Iterator[StackProblem]:
         subject, problem = f"table {table['table']} of job {table['job']}", table["problem"]
         if problem and problem not in step_errors:
             text = f"is {problem}" if problem.startswith("paused") else f"fails: {problem}"
-            yield StackProblem(table["part"], subject, text, at_once=True)
+            yield StackProblem(table["part"], subject, text, at_once=True, about=("table", table["table"]))
 
 
 def _find_broker_problems(document: StatusReport) -> Iterator[StackProblem]:
@@ -128,7 +157,9 @@ def _find_deployment_problems(document: StatusReport) -> Iterator[StackProblem]:
     for problem in document["deployment_problems"]:
         is_about_devices = problem["kind"] == "devices"
         subject = f"{'deployment' if is_about_devices else 'the rollout of'} {problem['deployment']}"
-        yield StackProblem("controller", subject, problem["text"], mild=is_about_devices)
+        yield StackProblem(
+            "controller", subject, problem["text"], mild=is_about_devices, about=("deployment", problem["deployment"])
+        )
 
 
 def _find_device_problems(document: StatusReport) -> Iterator[StackProblem]:
@@ -137,15 +168,20 @@ def _find_device_problems(document: StatusReport) -> Iterator[StackProblem]:
     problems = []
     for device in devices["devices"]:
         subject = f"device {device['device']}"
+        about = ("device", device["device"])
         if device["silent"] and device["seen_at"] is not None:
             text = f"is silent: it was last seen {format_duration(document['at'] - device['seen_at'])} ago"
             text += f", and usually sends every {format_duration(device['usual_s'])}" if device["usual_s"] else ""
             problems.append(
-                StackProblem(device["part"], subject, text, kind="silent", device=device["device"], mild=True)
+                StackProblem(
+                    device["part"], subject, text, kind="silent", device=device["device"], mild=True, about=about
+                )
             )
         elif device["problem"] and not device["ended"] and device["device"] not in local_devices:
             text = f"has a problem: {device['problem']}"
-            problems.append(StackProblem(device["part"], subject, text, device=device["device"], mild=True))
+            problems.append(
+                StackProblem(device["part"], subject, text, device=device["device"], mild=True, about=about)
+            )
     yield from problems[:NAMED_MAX]
     unnamed = max(len(problems), devices["silent"]) - NAMED_MAX
     if problems and unnamed > 0:
@@ -154,4 +190,5 @@ def _find_device_problems(document: StatusReport) -> Iterator[StackProblem]:
             count_of(unnamed, "more device"),
             f"{'is silent or has' if unnamed == 1 else 'are silent or have'} a problem: edgewater devices",
             mild=True,
+            about=("device", ""),
         )

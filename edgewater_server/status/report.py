@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from .alarm_summary import count_open_alarms, list_failing_receivers, list_open_alarms
 from .device_stats import collect_device_stats
 from .problems import find_problems
 from .raw_values import (
@@ -25,7 +26,7 @@ from .report_types import AlertEntry, DeploymentProblem, MaintenanceStats, Stack
 from .service_alerts import parse_alerts
 from .service_health import describe_process, find_process_problems
 from .throughput import get_bridge_stats, get_broker_stats, get_function_stats, get_worker_stats
-from .warnings import collect_warnings, list_device_warnings, list_table_warnings
+from .warnings import collect_notices, collect_warnings, list_device_warnings, list_disk_warnings, list_table_warnings
 
 __all__ = ["build_status_report"]
 
@@ -63,8 +64,15 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "directory": now.directory,
         "at": now.at_s,
         "ok": False,
-        "problems": problems,
-        "warnings": [*collect_warnings(now), *list_table_warnings(tables), *list_device_warnings(devices)],
+        "problems": [],
+        "problem_details": [],
+        "warnings": [
+            *list_disk_warnings(now, processes),
+            *collect_warnings(now),
+            *list_table_warnings(tables),
+            *list_device_warnings(devices),
+        ],
+        "notes": collect_notices(now, "note"),
         "stack": _describe_stack(stack, running=running),
         "processes": processes,
         "brokers": [get_broker_stats(name, now) for name in list_reporting("last_drop")],
@@ -80,13 +88,17 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "lake": now.lake.copy(),
         # "alarms" has the services' own alerts, such as a full disk. "alarms_open" counts alarms of the user's rules.
         "alarms": _collect_alerts(names, now),
-        "alarms_open": as_int(now.files.get("alarms", {}).get("alarms_open")),
+        "alarms_open": count_open_alarms(now),
+        "open_alarms": list_open_alarms(now),
+        "failing_receivers": list_failing_receivers(now),
         "devices": devices,
         "deployment_problems": _collect_deployment_problems(now),
         "upkeep": _describe_maintenance(names, now),
     }
     if any(entry["alive"] for entry in processes):
-        problems += map(str, find_problems(document))
+        problems += find_problems(document)
+    document["problems"] = [str(problem) for problem in problems]
+    document["problem_details"] = [problem.to_entry() for problem in problems]
     document["ok"] = not problems
     return document
 

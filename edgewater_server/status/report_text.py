@@ -81,13 +81,27 @@ class StatusRenderer:
             endpoints = [stack["mqtt_url"], *stack["http_urls"]]
             endpoints += [f"log {stack['bootstrap_servers']}"] if stack["bootstrap_servers"] else []
         warnings = [warning["text"] for warning in document["warnings"]]
-        if document["ok"]:
-            summary.append(count_of(len(warnings), "warning") if warnings else "all is well")
+        if document["alarms_open"]:
+            summary.append(count_of(document["alarms_open"], "open alarm"))
+        if document["ok"] and warnings:
+            summary.append(count_of(len(warnings), "warning"))
+        elif document["ok"] and not document["alarms_open"]:
+            summary.append("all is well")
         self._lines.append("   ".join(summary))
         if any(endpoints):
             self._lines.append("   ".join(escape_text(endpoint) for endpoint in endpoints if endpoint))
         self._lines += [self._colourize(f"problem: {escape_text(text)}", _RED) for text in document["problems"]]
         self._lines += [self._colourize(f"warning: {escape_text(text)}", _YELLOW) for text in warnings]
+        self._add_open_alarms()
+        self._lines += [f"note: {escape_text(note['text'])}" for note in document["notes"]]
+
+    def _add_open_alarms(self) -> None:
+        alarms = self.document["open_alarms"]
+        for alarm in alarms:
+            line = escape_text(f"alarm {alarm['alarm']} ({alarm['severity']}): {alarm['text']}")
+            self._lines.append(self._colourize(line, _RED if alarm["severity"] == "critical" else _YELLOW))
+        if self.document["alarms_open"] > len(alarms):
+            self._lines.append("(edgewater alarms lists all open alarms)")
 
     def _add_table(self, titles: Sequence[str], rows: Sequence[Sequence[str | TableCell]], right: str) -> None:
         """Add a table. `right` has one letter for each column's alignment: `l` or `r`."""
@@ -238,7 +252,7 @@ class StatusRenderer:
         alerts = self.document["alarms"][-ALERT_ROWS_MAX:]
         if alerts:
             self._lines.append("")
-            self._lines.append(self._colourize("ALARMS", _BOLD))
+            self._lines.append(self._colourize("SERVICE ALERTS", _BOLD))
         for alert in alerts:
             # An alert without a time describes a condition that still holds.
             at = "now" if alert["at"] is None else _format_time(alert["at"], self.document["at"])

@@ -20,8 +20,11 @@ __all__ = [
     "FunctionStats",
     "LakeStats",
     "MaintenanceStats",
+    "OpenAlarm",
     "PartitionProgress",
+    "ProblemEntry",
     "ProcessStatus",
+    "ReceiverFailure",
     "StackSummary",
     "StatusReport",
     "StepFailure",
@@ -127,7 +130,7 @@ class WorkerStats(TypedDict):
 
 
 class TableEntry(TypedDict):
-    """A stored, final or keyed table. `problem` says why it has stopped, `notes` how it is behind or incomplete."""
+    """A derived table or a broken view. `problem` says why it has stopped, `notes` how it is behind or incomplete."""
 
     part: str
     table: str
@@ -181,8 +184,37 @@ class DeploymentProblem(TypedDict):
     text: str
 
 
+class OpenAlarm(TypedDict):
+    """An open alarm. `alarm` is its number."""
+
+    alarm: int
+    rule: str
+    severity: str
+    device: str
+    text: str
+
+
+class ReceiverFailure(TypedDict):
+    """A receiver that alarms, results or calls do not reach."""
+
+    part: str
+    name: str
+    reason: str
+
+
+class ProblemEntry(TypedDict):
+    """A line of `problems`, with the `kind` and `name` of what it is about. A `mild` one affects only some devices."""
+
+    part: str
+    kind: str
+    name: str
+    device: str
+    mild: bool
+    text: str
+
+
 class WarningEntry(TypedDict):
-    """A setting that names something that does not exist, a saved file that is not in effect, or a wrong clock."""
+    """A warning or a note, with the `kind` and `name` of what it is about."""
 
     part: str
     setting: str
@@ -240,7 +272,9 @@ class StatusReport(TypedDict):
     at: float
     ok: bool
     problems: list[str]
+    problem_details: list[ProblemEntry]
     warnings: list[WarningEntry]
+    notes: list[WarningEntry]
     stack: StackSummary | None
     processes: list[ProcessStatus]
     brokers: list[BrokerStats]
@@ -251,6 +285,8 @@ class StatusReport(TypedDict):
     lake: LakeStats
     alarms: list[AlertEntry]
     alarms_open: int
+    open_alarms: list[OpenAlarm]
+    failing_receivers: list[ReceiverFailure]
     devices: DeviceSection
     deployment_problems: list[DeploymentProblem]
     upkeep: MaintenanceStats

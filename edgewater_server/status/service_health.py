@@ -7,10 +7,11 @@ import shlex
 from edgewater.system.status_file import STATUS_BYTES_MAX
 from edgewater.text.units import format_duration
 
+from .problems import StackProblem
 from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number, as_string
 from .report_types import ProcessStatus
 
-__all__ = ["describe_agent_problem", "describe_process", "find_process_problems"]
+__all__ = ["describe_agent_problem", "describe_process", "find_process_problems", "is_disk_full"]
 
 STALE_S = 5.0
 REMOTE_STALE_S = 15.0
@@ -62,7 +63,7 @@ def _describe_blocker(file: StatusFields) -> str:
         return f"not connected: {as_string(file.get('last_error')) or 'no broker yet'}"
     if "spool_batches" in file and file.get("bridge_answered") is False:
         return f"no bridge answers at {as_string(file.get('connected'))}"
-    return ""
+    return as_string(file.get("stalled"))
 
 
 def describe_agent_problem(file: StatusFields) -> str:
@@ -82,10 +83,11 @@ def find_process_problems(
     expected: list[str],
     *,
     running: bool,
-) -> list[str]:
-    """Return one line for each reason why the stack's processes are not all running."""
+) -> list[StackProblem]:
+    """Return a problem for each reason why the stack's processes are not all running."""
     if observation.cluster is not None and observation.cluster.problem:
-        return [f"the state of the services on other machines is unknown: {observation.cluster.problem}"]
+        subject = "the state of the services on other machines"
+        return [StackProblem("log", subject, f"is unknown: {observation.cluster.problem}")]
     up = next((process for process in processes if process["name"] == "up"), None)
     if up is not None and not running:
         assert stack is not None, "`up` is listed only if it has a status file"
@@ -95,37 +97,45 @@ def find_process_problems(
             outcome = f"ended: {failure}"
         else:
             outcome = "was stopped"
-        return [f"nothing runs in {observation.directory}: `edgewater up` {outcome}"]
+        return [StackProblem("up", "nothing", f"runs in {observation.directory}: `edgewater up` {outcome}")]
     if observation.cluster is None and not any(process["alive"] for process in processes):
-        return [f"nothing runs in {observation.directory}"]
+        return [StackProblem("up", "nothing", f"runs in {observation.directory}")]
     problems = []
-    is_full = observation.free_bytes is not None and observation.free_bytes < DISK_FULL_BYTES
-    if is_full and any(process["state"] == "stale" for process in processes):
-        problems.append(
-            f"the disk of {observation.directory}/run is full ({observation.free_bytes:,} bytes free): "
+    if is_disk_full(observation) and any(process["state"] == "stale" for process in processes):
+        text = (
+            f"is full ({observation.free_bytes:,} bytes free): "
             "services cannot write their status, so this report is out of date; free some space"
         )
+        problems.append(StackProblem("", f"the disk of {observation.directory}/run", text, about=("disk", "stack")))
     services = as_mappings(stack.get("services")) if stack is not None else []
     failures = {as_string(service.get("name")): as_string(service.get("failure")) for service in services}
     for process in processes:
-        name, pid = process["name"], process["pid"]
+        name = process["name"]
         if failures.get(name):
-            problems.append(f"{name} keeps failing and is being retried: it {failures[name]}")
-        elif process["state"] == "down":
-            problems.append(f"{name} is down: {_explain_down(process, observation)}")
-        elif process["state"] == "stale" and is_full:
-            continue
-        elif process["state"] == "stale":
-            problems.append(
-                f"{name} is stale: process {pid} wrote no status for {observation.at_s - (process['wrote'] or 0):.0f} s"
-            )
-        elif process["state"] == "starting":
-            problems.append(f"{name} is starting" + (" again" if process["restarts"] else ""))
-        elif process["state"] == "stopped" and name in expected:
-            problems.append(f"{name} has stopped")
+            problems.append(StackProblem(name, name, f"keeps failing and is being retried: it {failures[name]}"))
+        elif text := _describe_bad_state(process, observation, is_expected=name in expected):
+            problems.append(StackProblem(name, name, text))
     if stack is not None and stack.get("state") == "stopping":
-        problems.append("the stack is stopping")
+        problems.append(StackProblem("up", "the stack", "is stopping"))
     return problems + _find_missing_services(observation)
+
+
+def is_disk_full(observation: StackObservation) -> bool:
+    return observation.free_bytes is not None and observation.free_bytes < DISK_FULL_BYTES
+
+
+def _describe_bad_state(process: ProcessStatus, observation: StackObservation, *, is_expected: bool) -> str:
+    match process["state"]:
+        case "down":
+            return f"is down: {_explain_down(process, observation)}"
+        case "stale" if not is_disk_full(observation):
+            age_s = observation.at_s - (process["wrote"] or 0)
+            return f"is stale: process {process['pid']} wrote no status for {age_s:.0f} s"
+        case "starting":
+            return "is starting again" if process["restarts"] else "is starting"
+        case "stopped" if is_expected:
+            return "has stopped"
+    return ""
 
 
 def _explain_down(process: ProcessStatus, observation: StackObservation) -> str:
@@ -137,7 +147,7 @@ def _explain_down(process: ProcessStatus, observation: StackObservation) -> str:
     )
 
 
-def _find_missing_services(observation: StackObservation) -> list[str]:
+def _find_missing_services(observation: StackObservation) -> list[StackProblem]:
     if observation.cluster is None:
         return []
     from .coverage import find_missing_services

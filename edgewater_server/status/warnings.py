@@ -12,13 +12,23 @@ from dataclasses import dataclass, fields, replace
 
 from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX, UnmatchedName, find_nearest
+from edgewater.system.notices import NOTICES_MAX
 from edgewater.text.units import format_duration
 from stream_jobs.kafka_connection import format_unreported_warning
 
 from .raw_values import DEVICES_SUFFIX, StackObservation, StatusFields, as_mappings, as_number, as_string, as_strings
-from .report_types import DeviceSection, StatusReport, TableEntry, WarningEntry
+from .report_types import DeviceSection, ProcessStatus, StatusReport, TableEntry, WarningEntry
+from .service_health import is_disk_full
 
-__all__ = ["WarningWatch", "collect_warnings", "list_device_warnings", "list_table_warnings"]
+__all__ = [
+    "WarningWatch",
+    "collect_notices",
+    "collect_warnings",
+    "list_device_warnings",
+    "list_disk_warnings",
+    "list_table_warnings",
+    "make_warning",
+]
 
 DELAY_S = 4.0
 """A warning is printed when it outlasts the next check, since the first rows with the name may be on their way."""
@@ -26,13 +36,33 @@ _SAVED_FILE = "file"
 """The kind of warning for a saved file that is not in effect. `stack/auto_reload.py` prints these itself."""
 
 
-def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
-    """Return the warnings of the running services for the status document, each once."""
-    files = {
+def make_warning(part: str, kind: str, name: str, text: str, job: str = "") -> WarningEntry:
+    """Return a warning or a note of the service `part` that concerns no setting."""
+    return {"part": part, "setting": "", "kind": kind, "name": name, "nearest": "", "job": job, "text": text}
+
+
+def _get_running_files(observation: StackObservation) -> dict[str, StatusFields]:
+    return {
         service: file
         for service, file in observation.files.items()
         if observation.alive.get(service) and file.get("state") != "stopped"
     }
+
+
+def collect_notices(observation: StackObservation, level: str) -> list[WarningEntry]:
+    """Return the running services' notices of one level (see `edgewater.system.notices`), each once."""
+    entries: dict[tuple[str, str], WarningEntry] = {}
+    for service, file in _get_running_files(observation).items():
+        notices = [notice for notice in as_mappings(file.get("notices")) if notice.get("level") == level]
+        for notice in notices[:NOTICES_MAX]:
+            kind, name, text, job = (as_string(notice.get(key)) for key in ("kind", "name", "text", "job"))
+            entries.setdefault((kind, name), make_warning(service, kind, name, text, job))
+    return [*entries.values()]
+
+
+def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
+    """Return the warnings of the running services for the status document, each once."""
+    files = _get_running_files(observation)
     jobs = {as_string(file.get("job")) for file in files.values()}
     declared = {table for file in files.values() for table in as_strings(file.get("declared_tables"))}
     warnings: dict[tuple[str, str, str], WarningEntry] = {}
@@ -57,16 +87,8 @@ def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
                     "text": str(warning),
                 },
             )
-    saved_files: list[WarningEntry] = [
-        {
-            "part": "up",
-            "setting": "",
-            "kind": _SAVED_FILE,
-            "name": as_string(entry.get("path")),
-            "nearest": "",
-            "job": "",
-            "text": as_string(entry.get("warning")),
-        }
+    saved_files = [
+        make_warning("up", _SAVED_FILE, as_string(entry.get("path")), as_string(entry.get("warning")))
         for entry in as_mappings(files.get("up", {}).get("saved_files"))
     ]
     clocks = {
@@ -75,7 +97,19 @@ def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
         for entry in as_mappings(file.get("wrong_clocks"))[:WARNINGS_MAX]
     }
     log_warnings = [*_list_unreported_settings(files), *_list_sharing_warnings(observation, files)]
-    return [*saved_files, *warnings.values(), *clocks.values(), *log_warnings]
+    notices = collect_notices(observation, "warning")
+    return [*saved_files, *notices, *warnings.values(), *clocks.values(), *log_warnings]
+
+
+def list_disk_warnings(observation: StackObservation, processes: list[ProcessStatus]) -> list[WarningEntry]:
+    """Warn of a full disk while the services still write their status, which is usually kept in memory.
+
+    It is no problem by itself, because root may use reserved space. A service that cannot write reports that.
+    """
+    if not is_disk_full(observation) or any(process["state"] == "stale" for process in processes):
+        return []
+    text = f"the disk of {observation.directory} is full ({observation.free_bytes:,} bytes free); free some space"
+    return [make_warning("", "disk", "stack", text)]
 
 
 def _list_unreported_settings(files: Mapping[str, StatusFields]) -> list[WarningEntry]:
@@ -183,7 +217,9 @@ class WarningWatch:
                 del self._active[key]
             elif _has_every_service_checked(now, document):
                 del self._active[key]
-                lines.append(f"warning cleared: {key[0]}, {key[1]} {quote_value(key[2])}")
+                setting, kind, name = key
+                prefix = f"{setting}, " if setting else ""
+                lines.append(f"warning cleared: {prefix}{kind} {quote_value(name)}")
         return lines
 
 

@@ -78,3 +78,11 @@ groups:
         annotations:
           summary: "Edgewater on {{ $labels.instance }} reports {{ $value }} problems"
           description: "To list them: edgewater status"
+
+      - alert: EdgewaterWarning
+        expr: edgewater_warning > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "Edgewater on {{ $labels.instance }} has a warning about {{ $labels.kind }} {{ $labels.name }}"
+          description: "To read it: edgewater status"

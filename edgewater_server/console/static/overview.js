@@ -30,11 +30,11 @@ whileLoading(new Promise((done) => { live(done); stream?.addEventListener("error
 live(draw);
 
 function draw(now) {
-  const { devices, needs = [], warnings = [], lake, log } = now, steps = $("#start"), partly = (now.parts || []).some((part) => part.state === "running");
+  const { devices, needs = [], warnings = [], notes = [], lake, log } = now, steps = $("#start"), partly = (now.parts || []).some((part) => part.state === "running");
   const runs = now.state === "running" || (!now.state && partly), unhealthy = runs ? Math.min(devices.known, Math.max(devices.silent + devices.with_problem, listedInTrouble || 0)) : 0;
   if (now.nothing) {
     fill("#well", "Nothing is running here"); fill("#sum", now.nothing);
-    for (const id of ["#start", "#looks", "#warned", "#flow", "#told", "#all"]) $(id).hidden = true;
+    for (const id of ["#start", "#looks", "#warned", "#noted", "#flow", "#told", "#all"]) $(id).hidden = true;
     return;
   }
   const first = runs && !devices.known && !needs.length;
@@ -56,6 +56,9 @@ function draw(now) {
 
   $("#warned").hidden = !warnings.length;
   fillIfChanged($("#warnings"), JSON.stringify(warnings), warnings.map((warning) => h("li", {}, mark("warn"), h("span", {}, safeText(warning.text)))));
+
+  $("#noted").hidden = !notes.length;
+  fillIfChanged($("#notes"), JSON.stringify(notes), notes.map((note) => h("li", {}, mark("idle"), h("span", {}, safeText(note.text)))));
 
   $("#flow").hidden = first || !runs;
   fill("#hops",

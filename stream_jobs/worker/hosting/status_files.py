@@ -88,4 +88,5 @@ def merge_fields(*parts: dict[str, Any]) -> dict[str, Any]:
         "rows_landed": sum(part.get("rows_landed", 0) for part in parts),
         "keys": sum(part.get("keys", 0) for part in parts),
         "failing": [*failing.values()],
+        "notices": [notice for part in parts for notice in part.get("notices", ())],
     }

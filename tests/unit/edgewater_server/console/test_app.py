@@ -24,6 +24,7 @@ from edgewater_server.console import device_history, device_list, query_api
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.overview import list_problems
 from edgewater_server.console.status_poller import StatusPoller
+from edgewater_server.status.problems import StackProblem
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_rows import START_US, readings
 from tests.kit.landed_lake import landed_lake
@@ -135,20 +136,13 @@ def test_overview_without_a_stack_suggests_up(tmp_path: Path) -> None:
 
 
 def test_problems_list_a_stopped_service_before_a_silent_device() -> None:
-    device = {
-        "device": "a",
-        "part": "bridge",
-        "silent": True,
-        "seen_at": 1.0,
-        "usual_s": None,
-        "problem": "",
-        "ended": False,
-    }
     document: dict[str, Any] = {
-        "at": 61.0, "processes": [], "bridges": [], "functions": [], "workers": [], "brokers": [], "tables": [],
-        "devices": {"devices": [device], "silent": 1}, "deployment_problems": [],
-        "problems": ["device a is silent: it was last seen 60 s ago", "worker is down: process 7 is gone"],
-    }  # fmt: skip
+        "workers": [],
+        "problem_details": [
+            StackProblem("bridge", "device a", "is silent: it was last seen 60 s ago", mild=True).to_entry(),
+            StackProblem("worker", "worker", "is down: process 7 is gone").to_entry(),
+        ],
+    }
     assert [(one["level"], one["title"]) for one in list_problems(document)] == [
         ("bad", "worker is down"), ("warn", "device a is silent"),
     ]  # fmt: skip

@@ -131,6 +131,7 @@ FIRES = {
     "EdgewaterDiskNearlyFull": {
         'edgewater_disk_free_bytes{holds="stack"': "9x60", 'edgewater_disk_size_bytes{holds="stack"': "100x60",
     },
+    "EdgewaterWarning": {'edgewater_warning{kind="function",name="scale"': "1x60"},
     "EdgewaterProblems": {"edgewater_problems{": "1x60"},
 }  # fmt: skip
 """For each alert, the input series (one value per minute) that must fire it."""

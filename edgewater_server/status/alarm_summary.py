@@ -1,0 +1,44 @@
+"""Extract the open alarms and the failing receivers from the status of the alarm service."""
+
+from __future__ import annotations
+
+import re
+
+from .raw_values import StackObservation, StatusFields, as_int, as_mappings, as_string, as_strings
+from .report_types import OpenAlarm, ReceiverFailure
+
+__all__ = ["count_open_alarms", "list_failing_receivers", "list_open_alarms"]
+
+_RECEIVER_FAILURE = re.compile(r"\[to\.(?P<name>.*?)\]: (?P<reason>.*)", re.DOTALL)
+
+
+def _get_alarm_status(observation: StackObservation) -> StatusFields:
+    return observation.files.get("alarms", {})
+
+
+def count_open_alarms(observation: StackObservation) -> int:
+    return as_int(_get_alarm_status(observation).get("alarms_open"))
+
+
+def list_open_alarms(observation: StackObservation) -> list[OpenAlarm]:
+    """Return the most severe open alarms. Services before 0.3 only count them."""
+    return [
+        {
+            "alarm": as_int(alarm.get("alarm")),
+            "rule": as_string(alarm.get("rule")),
+            "severity": as_string(alarm.get("severity")),
+            "device": as_string(alarm.get("device")),
+            "text": as_string(alarm.get("text")),
+        }
+        for alarm in as_mappings(_get_alarm_status(observation).get("open_alarms"))
+    ]
+
+
+def list_failing_receivers(observation: StackObservation) -> list[ReceiverFailure]:
+    return [
+        {"part": service, "name": match["name"], "reason": match["reason"]}
+        for service, file in observation.files.items()
+        if observation.alive.get(service)
+        for text in as_strings(file.get("failing_receivers"))
+        if (match := _RECEIVER_FAILURE.fullmatch(text))
+    ]
