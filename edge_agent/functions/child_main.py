@@ -16,6 +16,7 @@ INPUTS_IN_FLIGHT_MAX inputs ahead. Failures are counted, and reported at most on
 
 from __future__ import annotations
 
+import _thread
 import ctypes
 import os
 import signal
@@ -33,11 +34,13 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.text.plurals import count_of
 
+from .call_location import locate_coroutine, locate_thread
 from .invocation import FunctionInvoker
 from .ipc_messages import (
     TEXT_CHARACTERS_MAX,
     AgentChannel,
     BatchAck,
+    CallLocation,
     CounterReport,
     FunctionBatch,
     FunctionFailure,
@@ -55,6 +58,7 @@ from .long_calls import LONG_CALL_S, LongCallWatcher
 
 __all__ = [
     "INPUTS_IN_FLIGHT_MAX",
+    "REPORT_INTERVAL_S",
     "UNACKED_BATCHES_MAX",
     "FunctionRunner",
     "exit_with_parent",
@@ -67,7 +71,7 @@ __all__ = [
 
 UNACKED_BATCHES_MAX = 8
 INPUTS_IN_FLIGHT_MAX = 16
-_REPORT_INTERVAL_S = 1.0
+REPORT_INTERVAL_S = 1.0
 _LOAD_POLL_S = 60.0
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None).prctl
@@ -119,6 +123,7 @@ class FunctionRunner:
         )
         self._channel = channel
         self._clock = clock
+        self._main_thread = _thread.get_ident()
         self._inputs: deque[TopicInput | StreamInput | call_messages.Call] = deque()
         self._unsent_batches: deque[FunctionBatch] = deque()
         """Batches that are held back until earlier ones are acknowledged."""
@@ -134,7 +139,7 @@ class FunctionRunner:
         """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
         invoker = self._invoker
         invoker.around_call = watcher = LongCallWatcher(
-            self._clock, lambda: invoker.buffered_rows > 0, self._flush_during_call
+            self._clock, lambda: invoker.buffered_rows > 0, self._flush_during_call, self._report_location
         )
         try:
             self._run_until_stop()
@@ -150,7 +155,7 @@ class FunctionRunner:
 
     def _run_until_stop(self) -> None:
         invoker = self._invoker
-        report_at_s = self._clock.monotonic_s() + _REPORT_INTERVAL_S
+        report_at_s = self._clock.monotonic_s() + REPORT_INTERVAL_S
         while not self._stopping:
             now_s = self._clock.monotonic_s()
             self._receive(0.0 if self._inputs else min(invoker.due_s, report_at_s) - now_s)
@@ -171,7 +176,7 @@ class FunctionRunner:
             now_s = self._clock.monotonic_s()  # The agent takes a long silence for a call that hangs.
             if now_s >= report_at_s:
                 self._report_counters()
-                report_at_s = now_s + _REPORT_INTERVAL_S
+                report_at_s = now_s + REPORT_INTERVAL_S
 
     def _receive_pending(self) -> None:
         while self._receive(0.0):
@@ -181,6 +186,10 @@ class FunctionRunner:
         self._receive_pending()
         if self._stopping or self._clock.monotonic_s() >= self._invoker.flush_at_s:
             self.flush()
+
+    def _report_location(self) -> None:
+        place = locate_thread(self._main_thread, self._path) or locate_coroutine(self._invoker.awaited, self._path)
+        self._channel.send(CallLocation(place))
 
     def call_on_timer(self) -> None:
         """Make one timer call. A failure is reported to the agent and does not end this process."""
@@ -250,7 +259,7 @@ class FunctionRunner:
         while self._unsent_batches:
             stream = self._unsent_batches[0].stream
             while self._unacked_streams.count(stream) >= UNACKED_BATCHES_MAX:
-                self._receive(_REPORT_INTERVAL_S)
+                self._receive(REPORT_INTERVAL_S)
                 if self._unacked_streams.count(stream) >= UNACKED_BATCHES_MAX:
                     self._report_counters()
             self._channel.send(self._unsent_batches.popleft())
@@ -284,7 +293,7 @@ class FunctionRunner:
         self._failed += 1
         self._failing = True
         now_s = self._clock.monotonic_s()
-        if now_s - self._failure_reported_s >= _REPORT_INTERVAL_S:
+        if now_s - self._failure_reported_s >= REPORT_INTERVAL_S:
             self._failure_reported_s = now_s
             self._channel.send(
                 FunctionFailure(False, format_user_error(error), locate_error(error, self._path, self._location))

@@ -2,14 +2,33 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from typing import Any
 
+from edgewater.text.units import format_duration
+
 from .process_handle import FunctionProcess
 
-__all__ = ["describe_function"]
+__all__ = ["describe_function", "describe_stuck_call"]
 
 _STATE_WAITING_FOR_SPOOL = "waiting for the spool"
+
+
+def describe_stuck_call(function: FunctionProcess) -> str:
+    """Return a text such as "weight has not returned for 4 min (scale.py:6)", or "" if no call is stuck."""
+    if not function.stuck_s:
+        return ""
+    place = function.call_place or os.path.basename(function.path)
+    return f"{function.name} has not returned for {format_duration(function.stuck_s)} ({place})"
+
+
+def _describe_state(function: FunctionProcess) -> str:
+    if function.stuck_s:
+        return "stuck"
+    if function.state == "running" and function.held_rows:
+        return _STATE_WAITING_FOR_SPOOL
+    return function.state
 
 
 def describe_function(
@@ -22,7 +41,7 @@ def describe_function(
     return {
         "name": function.label,
         **(http if declaration is not None and declaration.http else {}),
-        "state": _STATE_WAITING_FOR_SPOOL if function.state == "running" and function.held_rows else function.state,
+        "state": _describe_state(function),
         "version": function.version.hex(),
         "starts": function.starts,
         "calls": report.calls,
@@ -35,4 +54,5 @@ def describe_function(
         "rows": function.rows,
         "pid": 0 if function.process is None else function.process.pid,
         "last_error": problem,
+        "stuck_call": describe_stuck_call(function),
     }

@@ -13,6 +13,7 @@ Limits: at most one traceback is logged per second. Further errors get one line 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import logging
 import secrets
@@ -55,6 +56,8 @@ class RequestCounters:
     """True after a 5xx response, until the next response below 400."""
     running: dict[int, float] = field(default_factory=dict)
     """For each thread, the monotonic time at which its current request started."""
+    last_output_s: dict[int, float] = field(default_factory=dict)
+    """For each thread, when it last produced a part of a streamed response."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def count_response(self, status: int) -> None:
@@ -174,9 +177,9 @@ class JsonErrorMiddleware:
                 self._log_error(exchange, exchange.flask_error, "answered by the app's error handler")
             self._start_response(exchange, start_response)
             started = True
-            if first:
-                yield first
-            yield from chunks
+            for chunk in itertools.chain([first] if first else [], chunks):
+                self._counts.last_output_s[threading.get_ident()] = time.monotonic()
+                yield chunk
         except (Exception, SystemExit) as error:  # GeneratorExit comes from the server and must propagate.
             if started:
                 self._log_error(exchange, error, "the answer is cut off")

@@ -10,6 +10,7 @@ import time
 
 from edgewater.protocol.call_messages import Call, device_clock_s, error_reply, reply_if_expired
 
+from .call_location import locate_thread
 from .http_gateway_call import call_wsgi_app
 from .http_server import THREADS, WsgiService, check_app, require_waitress
 from .ipc_messages import TEXT_CHARACTERS_MAX, AgentChannel, CounterReport, FunctionFailure, Listen, Stop, Stopped
@@ -102,7 +103,19 @@ class HttpRunner:
         if pending_failure is not None:
             self._channel.send(pending_failure)
         counts = self._service.counts
-        self._channel.send(CounterReport(counts.requests, counts.errors_5xx, 0, counts.failing, counts.errors_4xx))
+        request_s, thread = self._service.find_slowest_request()
+        place = locate_thread(thread, self._path) if thread else ""
+        self._channel.send(
+            CounterReport(
+                counts.requests,
+                counts.errors_5xx,
+                0,
+                counts.failing,
+                counts.errors_4xx,
+                request_s=request_s,
+                request_place=place,
+            )
+        )
         if reason := self._service.get_failure():
             self._channel.send(FunctionFailure(False, reason, self._path))
             raise SystemExit(1)

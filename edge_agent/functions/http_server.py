@@ -127,6 +127,16 @@ class WsgiService:
         finally:
             del self._call_deadlines_s[thread]
 
+    def find_slowest_request(self) -> tuple[float, int]:
+        """Return the longest time that a request has run without output and its thread, or zeros if there is none."""
+        now_s = time.monotonic()
+        requests = [
+            (now_s - max(started_s, self.counts.last_output_s.get(thread, started_s)), thread)
+            for thread, started_s in dict(self.counts.running).items()
+            if now_s >= self._call_deadlines_s.get(thread, now_s)
+        ]
+        return max(requests, default=(0.0, 0))
+
     def get_failure(self) -> str:
         """Return the reason why this process must be restarted, or an empty string if it is healthy."""
         if self._ended and not self._stopping:

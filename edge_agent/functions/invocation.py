@@ -50,6 +50,8 @@ class FunctionInvoker:
         self._loop: asyncio.Runner | None = None
         self.around_call: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         """Entered while user code runs. During that time another thread may call `flush`."""
+        self.awaited: object = None
+        """The coroutine or async generator of the latest call. While it waits, it is on no thread's stack."""
         self.flush_at_s = _NEVER_S
         self.next_call_s = clock.monotonic_s() if self.declaration.interval_s else _NEVER_S
 
@@ -134,6 +136,7 @@ class FunctionInvoker:
             assert isinstance(result, Awaitable), "the caller has checked the type"
             return await result
 
+        self.awaited = result
         return self._loop.run(await_result())
 
     def flush(self) -> Iterator[FunctionBatch]:

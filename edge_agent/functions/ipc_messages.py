@@ -4,7 +4,7 @@ A frame is a 4-byte little-endian length followed by a msgpack array whose first
 
     agent -> function   Load, BatchAck, TopicInput, StreamInput, Listen, Call (from a gateway), Stop
     function -> agent   Loaded, FunctionBatch, InputAck, FunctionFailure, ValueWarning, CounterReport (about once a
-    second), Reply (to a Call), Stopped
+    second), CallLocation, Reply (to a Call), Stopped
 
 Guarantees: a batch is in the spool once its BatchAck reports no rejection. An input is finished once its InputAck is
 sent, whatever the outcome of the call.
@@ -33,6 +33,7 @@ from .api import FunctionDeclaration
 __all__ = [
     "AgentChannel",
     "BatchAck",
+    "CallLocation",
     "CounterReport",
     "FrameReader",
     "FromAgent",
@@ -153,6 +154,12 @@ class ValueWarning(msgspec.Struct, array_like=True, tag="noted", frozen=True):
     place: str
 
 
+class CallLocation(msgspec.Struct, array_like=True, tag="location", frozen=True):
+    """A long call is at `place`, which is `file:line`, or empty if it is outside the function's file."""
+
+    place: str
+
+
 class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     """Counters since the process started.
 
@@ -168,6 +175,8 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
         buffered: All rows that have not been sent yet, including `held`.
         calls_with_rows: The number of calls that returned a valid row.
         rows: The number of valid rows that calls returned.
+        request_s: The longest time for which a request to a WSGI app has been running without any output.
+        request_place: The `file:line` at which that request is.
     """
 
     calls: int
@@ -181,16 +190,16 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     buffered: int = 0
     calls_with_rows: int = 0
     rows: int = 0
+    request_s: float = 0.0
+    request_place: str = ""
 
 
 FromAgent: TypeAlias = Load | BatchAck | TopicInput | StreamInput | Listen | Call | Stop
 FromFunction: TypeAlias = (
-    Loaded | FunctionBatch | InputAck | FunctionFailure | ValueWarning | CounterReport | Reply | Stopped
+    Loaded | FunctionBatch | InputAck | FunctionFailure | ValueWarning | CounterReport | CallLocation | Reply | Stopped
 )
 _from_agent = msgspec.msgpack.Decoder(Load | BatchAck | TopicInput | StreamInput | Listen | Call | Stop)
-_from_function = msgspec.msgpack.Decoder(
-    Loaded | FunctionBatch | InputAck | FunctionFailure | ValueWarning | CounterReport | Reply | Stopped
-)
+_from_function = msgspec.msgpack.Decoder(FromFunction)
 _encoder = msgspec.msgpack.Encoder()
 
 

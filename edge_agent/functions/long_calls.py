@@ -1,4 +1,4 @@
-"""Send a function's buffered rows on time while its user code is in a long call.
+"""Send a function's buffered rows on time while its user code is in a long call, and report where the call waits.
 
 The main thread runs user code. Until a call returns, it cannot flush the rows of earlier calls, or read the `Stop`
 message with which the agent asks the process to exit. A second thread does both for it, but only during calls that
@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import _thread  # `threading` would make each forked process larger.
 import contextlib
-import time
 from collections.abc import Callable
 
 from edgewater.system.clock import Clock
@@ -22,27 +21,41 @@ from edgewater.system.clock import Clock
 __all__ = ["LONG_CALL_S", "LongCallWatcher"]
 
 _POLL_S = 0.2
+_LOCATE_INTERVAL_S = 2.0
 LONG_CALL_S = 0.1
 
 
 class LongCallWatcher:
     """A context manager for user code, which runs `housekeeping` in a second thread while that code takes long.
 
-    The thread starts with the first call that begins while `has_rows()` is true. Most functions never need it.
+    `housekeeping` runs only in calls that begin while `has_rows()` is true. `report_location` runs in any long call.
     """
 
-    def __init__(self, clock: Clock, has_rows: Callable[[], bool], housekeeping: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        has_rows: Callable[[], bool],
+        housekeeping: Callable[[], None],
+        report_location: Callable[[], None],
+    ) -> None:
         self._clock = clock
         self._has_rows = has_rows
         self._housekeeping = housekeeping
+        self._report_location = report_location
         self._lock = _thread.allocate_lock()
+        self._wake_up = _thread.allocate_lock()
+        self._wake_up.acquire()
+        self._poll_s = _LOCATE_INTERVAL_S
         self._call_started_s: float | None = None
+        self._began_with_rows = False
         self._started = False
         self._closed = False
 
     def __enter__(self) -> None:
-        if not self._has_rows():
-            return
+        self._began_with_rows = self._has_rows()
+        if self._began_with_rows and self._poll_s != _POLL_S:
+            self._poll_s = _POLL_S  # Most functions never need the thread this often.
+            self._wake_up.release()
         if not self._started:
             # At the system's thread limit the call must still run. The next call tries again.
             with contextlib.suppress(RuntimeError):
@@ -60,11 +73,18 @@ class LongCallWatcher:
         self._closed = True
 
     def _watch(self) -> None:
+        located_s = float("-inf")
         # If the agent is gone, the main thread gets the same error after its call and ends the process.
         with contextlib.suppress(EOFError, OSError):
             while not self._closed:
-                time.sleep(_POLL_S)
+                self._wake_up.acquire(timeout=self._poll_s)
                 with self._lock:
                     started_s = self._call_started_s
-                    if started_s is not None and self._clock.monotonic_s() - started_s >= LONG_CALL_S:
+                    now_s = self._clock.monotonic_s()
+                    if started_s is None or now_s - started_s < LONG_CALL_S:
+                        continue
+                    if now_s - located_s >= _LOCATE_INTERVAL_S:
+                        located_s = now_s
+                        self._report_location()
+                    if self._began_with_rows:
                         self._housekeeping()

@@ -29,7 +29,7 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.service_environment import get_child_output
 
 from .api import FunctionDeclaration
-from .child_main import INPUTS_IN_FLIGHT_MAX, UNACKED_BATCHES_MAX
+from .child_main import INPUTS_IN_FLIGHT_MAX, REPORT_INTERVAL_S, UNACKED_BATCHES_MAX
 from .deployed_sources import HUNG_AFTER_S, DeployedRun, FunctionCounters
 from .ipc_messages import (
     BatchAck,
@@ -162,6 +162,10 @@ class FunctionProcess:
     report: CounterReport = _NO_REPORT
     """The counters that the current process reported last."""
     silent_since_s: float = 0.0
+    hung_counted_s: float = float("-inf")
+    stuck_s: float = 0.0
+    """For how long the current call has been running if it is stuck, and otherwise 0."""
+    call_place: str = ""
     rows: int = 0
     last_error: str = ""
     load_error: str = ""
@@ -226,6 +230,7 @@ class FunctionProcess:
         self.run_number += 1
         self.starts += 1
         self.report = _NO_REPORT
+        self.call_place = ""
         self.held_rows = 0
         self.loaded = self.finished = False
         if self.deployed is None:
@@ -338,6 +343,7 @@ class FunctionProcess:
             totals.add_report(report, self.report)
         self.report = report
         self.silent_since_s = now_s
+        self.call_place = report.request_place
         self.held_rows = report.held
         self.buffered_rows = report.buffered
 
@@ -349,13 +355,20 @@ class FunctionProcess:
         elif (totals := self.totals) is not None:
             totals.deaths += 1
 
-    def count_hung_call(self, now_s: float) -> None:
-        """Count a deployed function's call that does not return. Between calls, a process reports every second."""
-        totals = self.totals
-        if totals and self.state == "running" and now_s - self.silent_since_s >= max(HUNG_AFTER_S, totals.interval_s):
+    def check_for_stuck_call(self, now_s: float) -> None:
+        """Notice a call that does not return. A process reports every second between calls and at a full spool."""
+        self.stuck_s = 0.0
+        if self.state != "running" or self.declaration is None:
+            return
+        limit_s = max(HUNG_AFTER_S, self.declaration.interval_s)
+        # The call began at some time before the next report was due.
+        running_s = max(self.report.request_s, now_s - self.silent_since_s - REPORT_INTERVAL_S)
+        if running_s >= limit_s:
+            self.stuck_s = running_s
+        if (totals := self.totals) and now_s - max(self.silent_since_s, self.hung_counted_s) >= limit_s:
             totals.hung += 1
-            totals.last_error = f"a call has not returned for over {max(HUNG_AFTER_S, totals.interval_s):g} s"
-            self.silent_since_s = now_s
+            totals.last_error = f"a call has not returned for over {limit_s:g} s"
+            self.hung_counted_s = now_s
 
     def send_input(self, item: TopicInput | StreamInput) -> None:
         """Send a message or rows to the process. Check `can_accept_input` first."""

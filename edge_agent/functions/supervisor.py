@@ -34,6 +34,7 @@ from .deployed_sources import DeployedSource, DeploymentStatus
 from .function_status import describe_function
 from .http_ports import HttpPorts, HttpSettings
 from .ipc_messages import (
+    CallLocation,
     CounterReport,
     FromFunction,
     FunctionBatch,
@@ -214,7 +215,7 @@ class FunctionSupervisor:
             for source in self._reloads.advance(self.functions, self._clock.monotonic_s()):
                 self._replace_functions(source)
         for function in self.functions:
-            function.count_hung_call(now_s)
+            function.check_for_stuck_call(now_s)
             self.send_queued_inputs(function)
 
     def _replace_functions(self, source: FunctionSource) -> None:
@@ -320,6 +321,8 @@ class FunctionSupervisor:
             self.on_reply(message)
         elif isinstance(message, CounterReport):
             function.record_report(message, self._clock.monotonic_s())
+        elif isinstance(message, CallLocation):
+            function.call_place = message.place
         elif isinstance(message, FunctionFailure):
             text = f"{message.text} ({message.place})" if message.place else message.text
             function.record_error(function.clean_error(text))

@@ -27,12 +27,14 @@ class HealthReporter:
         self._clock = clock
         self._problems = problems
         self._topic = topics.report_topic(spool.device)
-        self._reported_problem = ""
+        self._reported_state = ("", False)
         self.is_enabled = True
         self.next_report_s = float("inf")
         """When the next report is due. The first one is sent on connecting."""
         self.other_problem = ""
         """The current problem with the certificate or the functions. The main thread sets it."""
+        self.stuck_call = ""
+        """Describes the calls that do not return. The main thread sets it."""
 
     def send_final_report(self, failover: BrokerFailover, now_s: float) -> None:
         """Report a clean shutdown, so that the device is not considered offline. Its backlog is safe in the spool."""
@@ -42,12 +44,14 @@ class HealthReporter:
     def send_if_due(self, failover: BrokerFailover, now_s: float, *, ended: bool = False) -> None:
         """Send a report if the interval has passed or the problem has changed."""
         problem = self._problems.latest or self.other_problem
+        stuck_call = "" if ended else self.stuck_call
+        state = (problem, bool(stuck_call))  # The text of a stuck call changes every second.
         problem_changed = (
-            problem != self._reported_problem and now_s >= self.next_report_s - REPORT_INTERVAL_S + _INTERVAL_MIN_S
+            state != self._reported_state and now_s >= self.next_report_s - REPORT_INTERVAL_S + _INTERVAL_MIN_S
         )
         if not failover.usable or (now_s < self.next_report_s and not problem_changed):
             return
-        self._reported_problem = problem
+        self._reported_state = state
         self.next_report_s = now_s + REPORT_INTERVAL_S
         if not self.is_enabled:
             return
@@ -58,5 +62,6 @@ class HealthReporter:
             rows_dropped=self._spool.counts.dropped_rows,
             problem=problem,
             ended=ended,
+            stuck_call=stuck_call,
         )
         failover.publish(self._topic, health_reports.encode_report(report))
