@@ -120,6 +120,7 @@ def _copy_own_files(directory: Path, target: Path) -> None:
     """Copy everything but the tables, the log, backups, and files that only the running stack needs."""
     tops = [
         *directory.glob("run/*.kept"),
+        *directory.glob("run/all-devices/*.kept"),
         *(path for path in sorted(directory.iterdir()) if path.name not in _EXCLUDED_NAMES),
     ]
     for source in (file for top in tops for file in _list_files(top, (directory,))):

@@ -108,14 +108,13 @@ def _confirm_revocation(
     arguments: argparse.Namespace, lake: Commits, authority: CertificateAuthority | None, question: str
 ) -> None:
     """Raise RejectError for an unknown device. Otherwise warn of its unsent rows, and ask."""
-    from edgewater_server.status.device_stats import collect_device_stats
+    from edgewater_server.status.device_stats import collect_all_devices
 
     device = arguments.device
     cluster = find_cluster(arguments.dir, None)
     is_stack = cluster is not None or (arguments.dir / "run").is_dir()
     with follow_cluster(arguments.dir, cluster, reads_registry=False):
-        devices = collect_device_stats(observe_stack(arguments.dir))["devices"] if is_stack else []
-    live = next((entry for entry in devices if entry["device"] == device), None)
+        live = collect_all_devices(observe_stack(arguments.dir)).get(device) if is_stack else None
     if live is None and not (
         authority and (authority.store.certificates(device) or device in authority.reserved_names())
     ):

@@ -212,9 +212,8 @@ class ConsoleApp:
         live_status = [item for item in document["devices"]["devices"] if item["device"] == name] if document else []
         functions = [item for item in document["functions"] if item["device"] == name] if document else []
         values = query_last_values(self.get_snapshot(), name) if device["readings"] else []
-        return JSONResponse(
-            {**device, "heard": live_status[0] if live_status else None, "functions": functions, "values": values}
-        )
+        stats = live_status[0] if live_status else self._devices.get_stats(name)
+        return JSONResponse({**device, "heard": stats, "functions": functions, "values": values})
 
     def _get_series(self, request: Request) -> Response:
         from .device_history import POINTS_MAX, query_series

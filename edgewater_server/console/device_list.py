@@ -3,8 +3,9 @@
 The console's pages poll for it, so the list is cached. Searches run here, and only the first matches go to the browser.
 A device's `register` key holds its values from the device registry.
 
-Limits: the list expires after CACHE_TTL_S plus ten times the time that it took to build. An expired list is still
-served while it is rebuilt in the background, unless it expired more than STALE_MAX_S ago.
+Limits: the list expires after CACHE_TTL_S plus ten times the time that it took to build, but after CACHE_TTL_MAX_S at
+the latest. An expired list is still served while it is rebuilt in the background, unless it expired more than
+STALE_MAX_S ago.
 """
 
 from __future__ import annotations
@@ -16,10 +17,14 @@ from typing import NamedTuple, TypedDict
 
 from edgewater.errors import EdgewaterError
 from edgewater_server.status.device_list import ListedDevice, device_list
+from edgewater_server.status.device_stats import collect_all_devices
+from edgewater_server.status.reader import observe_stack
+from edgewater_server.status.report_types import DeviceStats
 
 __all__ = ["DeviceListCache", "DeviceSearchResult"]
 
 CACHE_TTL_S = 5.0
+CACHE_TTL_MAX_S = 30.0
 STALE_MAX_S = 60.0
 ROWS_MAX = 1000
 
@@ -29,24 +34,29 @@ class _CachedDeviceList(NamedTuple):
 
     Attributes:
         devices: The devices by name.
+        stats: What bridges and mappings know about each device.
         texts: The case-folded text in which a search looks, for each device in the same order.
         since: The Unix time from which the devices' rows were counted, or None if all rows were.
+        read_at_s: The monotonic time at which its data was read.
         until_s: The monotonic time at which this version expires.
     """
 
     devices: dict[str, ListedDevice]
+    stats: dict[str, DeviceStats]
     texts: list[str]
     since: float | None
+    read_at_s: float
     until_s: float
 
 
 class DeviceSearchResult(TypedDict):
-    """The first matching devices, the `count` of all that match, and the number of matches in each state."""
+    """The first matching devices, the `count` of all that match, their number in each state, and the list's age."""
 
     devices: list[ListedDevice]
     count: int
     states: dict[str, int]
     since: float | None
+    age_s: float
 
 
 class DeviceListCache:
@@ -82,7 +92,8 @@ class DeviceListCache:
             cached = self._cached
             started_s = time.monotonic()
             if cached is None or started_s >= cached.until_s:
-                devices, since = device_list(self._directory)
+                stats = collect_all_devices(observe_stack(self._directory))
+                devices, since = device_list(self._directory, live_devices=stats)
                 texts = [
                     " ".join([device["device"], *device["readings"], *device.get("register", {}).values()]).casefold()
                     for device in devices
@@ -90,9 +101,11 @@ class DeviceListCache:
                 ended_s = time.monotonic()
                 cached = self._cached = _CachedDeviceList(
                     {device["device"]: device for device in devices},
+                    stats,
                     texts,
                     None if since is None else since.timestamp(),
-                    ended_s + CACHE_TTL_S + 10 * (ended_s - started_s),
+                    started_s,
+                    ended_s + min(CACHE_TTL_S + 10 * (ended_s - started_s), CACHE_TTL_MAX_S),
                 )
             return cached
 
@@ -121,6 +134,7 @@ class DeviceListCache:
             "count": len(selected),
             "states": {name: len(members) for name, members in states.items()},
             "since": cached.since,
+            "age_s": time.monotonic() - cached.read_at_s,
         }
 
     def invalidate(self) -> None:
@@ -134,6 +148,9 @@ class DeviceListCache:
         device = None if cached is None else cached.devices.get(name)
         registered = {} if device is None else device.get("register", {})
         return {key.removesuffix(".unit"): value for key, value in registered.items() if key.endswith(".unit")}
+
+    def get_stats(self, name: str) -> DeviceStats | None:
+        return self._get_list().stats.get(name)
 
     def get_device(self, name: str) -> ListedDevice | None:
         return self._get_list().devices.get(name)

@@ -30,6 +30,8 @@ from starlette.routing import Route
 
 from edgewater.errors import RejectError, RetryError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater_server.status.device_stats import collect_all_devices
+from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report_types import StatusReport
 
 from .device_list import DeviceListCache
@@ -64,6 +66,9 @@ def build_monitoring_routes(
     def metrics(request: Request) -> Response:
         document = _require_status(watch)
         per_device = bool(request.query_params.get("devices"))
+        if per_device:
+            all_devices = collect_all_devices(observe_stack(watch.directory))
+            document = {**document, "devices": {**document["devices"], "devices": list(all_devices.values())}}
         text = format_metrics(document, _measure_disks(document), devices=per_device)
         return Response(text, media_type="text/plain; version=0.0.4; charset=utf-8")
 

@@ -158,6 +158,8 @@ def build_overview(document: StatusReport) -> Overview:
             "silent": devices["silent"],
             "with_backlog": devices["with_backlog"],
             "with_problem": devices["with_problem"],
+            "with_stuck_call": devices["with_stuck_call"],
+            "with_dropped_rows": devices["with_dropped_rows"],
             "backlog_batches": devices["backlog_batches"],
             "backlog_bytes": devices["backlog_bytes"],
         },

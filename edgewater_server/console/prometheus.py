@@ -48,6 +48,8 @@ METRICS = {
     "edgewater_devices": ("gauge", "Devices that have been seen."),
     "edgewater_devices_silent": ("gauge", "Devices that have fallen silent."),
     "edgewater_devices_with_problem": ("gauge", "Devices that report a problem."),
+    "edgewater_devices_with_stuck_call": ("gauge", "Devices on which a function does not return."),
+    "edgewater_devices_with_dropped_rows": ("gauge", "Devices that have dropped rows since their agent started."),
     "edgewater_devices_with_backlog": ("gauge", "Devices with batches that are not in the log yet."),
     "edgewater_devices_backlog_bytes": ("gauge", "Size of all batches on devices that are not in the log yet."),
     "edgewater_device_seen_timestamp_seconds": ("gauge", "When a device was last seen."),
@@ -106,6 +108,8 @@ def _iter_samples(document: StatusReport, disks: list[DiskUsage], *, devices: bo
     yield "edgewater_devices", {}, counts["known"]
     yield "edgewater_devices_silent", {}, counts["silent"]
     yield "edgewater_devices_with_problem", {}, counts["with_problem"]
+    yield "edgewater_devices_with_stuck_call", {}, counts["with_stuck_call"]
+    yield "edgewater_devices_with_dropped_rows", {}, counts["with_dropped_rows"]
     yield "edgewater_devices_with_backlog", {}, counts["with_backlog"]
     yield "edgewater_devices_backlog_bytes", {}, counts["backlog_bytes"]
     for device in counts["devices"] if devices else ():

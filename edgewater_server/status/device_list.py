@@ -10,8 +10,8 @@ from typing import NotRequired, TypedDict
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
+from .device_stats import collect_all_devices
 from .reader import get_lake_location, observe_stack
-from .report import build_status_report
 from .report_types import DeviceStats
 
 __all__ = ["ListedDevice", "device_list"]
@@ -29,11 +29,14 @@ class ListedDevice(TypedDict):
     register: NotRequired[Mapping[str, str]]
 
 
-def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedDevice], datetime | None]:
+def device_list(
+    directory: Path, shown: int | None = None, live_devices: Mapping[str, DeviceStats] | None = None
+) -> tuple[list[ListedDevice], datetime | None]:
     """Return the devices, and the time from which their rows were counted (None if all rows were).
 
     Silent devices come first, then those with a problem or an open alarm, then the most recently seen. Registry values
-    are added to the first `shown` devices, or to all if `shown` is None.
+    are added to the first `shown` devices, or to all if `shown` is None. `live_devices` is the result of
+    `collect_all_devices()`, if the caller has it already.
 
     Raise StopError if `directory` holds no stack.
     """
@@ -45,7 +48,8 @@ def device_list(directory: Path, shown: int | None = None) -> tuple[list[ListedD
     from lake.stores.paths import IDENTITY
 
     observation = observe_stack(directory)
-    live_devices = {entry["device"]: entry for entry in build_status_report(observation, None)["devices"]["devices"]}
+    if live_devices is None:
+        live_devices = collect_all_devices(observation)
     lake_location = get_lake_location(directory, observation)
     stored_devices: dict[str, SeenDevice] = {}
     names: set[str] = set()
@@ -98,4 +102,6 @@ def _describe_problem(device: DeviceStats) -> str:
         return "silent" + (f": usually seen every {format_duration(device['usual_s'])}" if device["usual_s"] else "")
     if device["problem"] and not device["ended"]:
         return device["problem"]
+    if device["stuck_call"]:
+        return f"function {device['stuck_call']}"
     return f"{count_of(device['rows_dropped'], 'row')} dropped" if device["rows_dropped"] else ""

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import TypedDict
+from collections.abc import Collection, Iterable
+from typing import TypedDict, cast
 
-from edgewater.system.status_file import read_status
-
+from .presence_lists import index_entries, merge_entries, read_service_devices
 from .raw_values import (
     CLUSTER_DEVICES,
     DEVICES_SUFFIX,
@@ -17,10 +16,10 @@ from .raw_values import (
     as_number,
     as_string,
 )
-from .report_types import DeviceSection, DeviceStats
+from .report_types import DeviceCounts, DeviceSection, DeviceStats
 from .service_health import describe_agent_problem
 
-__all__ = ["DevicePresence", "PresenceList", "collect_device_stats", "read_presence_list"]
+__all__ = ["DevicePresence", "PresenceList", "collect_all_devices", "collect_device_stats", "read_presence_list"]
 
 
 class DevicePresence(TypedDict):
@@ -43,69 +42,94 @@ class PresenceList(TypedDict):
 
 
 def collect_device_stats(observation: StackObservation) -> DeviceSection:
-    """Return the report's `devices` section: what the bridges know, updated with the status of local agents."""
-    device_files = {name: file for name, file in observation.files.items() if name.endswith(DEVICES_SUFFIX)}
-    devices: dict[str, DeviceStats] = {}
-    for name, file in device_files.items():
-        for entry in as_mappings(file.get("devices")):
-            device = _parse_device(entry, as_string(entry.get("part")) or name.removesuffix(DEVICES_SUFFIX))
-            other = devices.get(device["device"])
-            if other is None or (other["seen_at"] or 0.0) < (device["seen_at"] or 0.0):
-                devices[device["device"]] = device
-    for name, file in observation.files.items():
-        if "spool_batches" in file and observation.alive.get(name):
-            _add_agent(devices, name, file)
+    """Return the report's `devices` section: the totals and the most relevant devices.
 
-    def total(key: str) -> int:
-        return sum(as_int(file.get(key)) for file in device_files.values())
+    The complete lists are read only if several services have devices, since two of them may know the same one.
+    """
+    files = _get_device_files(observation)
+    summaries = [index_entries(name, file) for name, file in files.items()]
+    entries = list(merge_entries(summaries).values())
+    counts = _sum_counts(files.values())
+    if sum(map(bool, summaries)) > 1:
+        lists = [read_service_devices(observation, name) for name in files]
+        merged = merge_entries(listed.entries for listed in lists)
+        has_duplicates = len(merged) < sum(len(listed.entries) for listed in lists)
+        if has_duplicates and all(listed.complete_at_s is not None for listed in lists):
+            counts = _count_entries(merged.values())
+            entries = sorted(merged.values(), key=_rank_relevance, reverse=True)[: len(entries)]
+    devices = _parse_devices(observation, entries)
+    counts["known"] = max(counts["known"], len(devices))
+    return {**counts, "devices": list(devices.values())}
 
-    return {
-        "known": max(total("known"), len(devices)),
-        "silent": total("silent"),
-        "with_backlog": total("with_backlog"),
-        "with_problem": total("with_problem"),
-        "backlog_batches": total("backlog_batches"),
-        "backlog_bytes": total("backlog_bytes"),
-        "devices": list(devices.values()),
-    }
+
+def collect_all_devices(observation: StackObservation) -> dict[str, DeviceStats]:
+    """Return every device by name. The cost grows with the fleet, so poll `collect_device_stats()` instead."""
+    merged = merge_entries(read_service_devices(observation, name).entries for name in _get_device_files(observation))
+    return _parse_devices(observation, merged.values())
 
 
 def read_presence_list(observation: StackObservation) -> PresenceList:
-    """Merge the services' complete device lists. `at` is the time of the oldest of these lists.
+    """Return the devices of the running services. `at` is the time of the oldest of their lists.
 
     Devices that are known only from imports or availability messages are left out.
     """
-    from stream_jobs.presence.files import ALL_BYTES_MAX, ALL_DEVICES
-
-    folder = Path(observation.directory, "run", ALL_DEVICES)
-    if folder.parent.is_dir():
-        folder.mkdir(exist_ok=True)
-    entries: list[StatusFields] = []
+    lists = []
     at_s = observation.at_s
     missing = 0
-    if observation.cluster is not None:
-        entries, complete_at_s = observation.cluster.list_devices()
+    for name in filter(observation.alive.get, _get_device_files(observation)):
+        entries, complete_at_s = read_service_devices(observation, name)
         if complete_at_s is None:
-            entries, missing = [], 1  # Any of these devices may have been seen since.
-        else:
-            at_s = min(at_s, complete_at_s)
+            missing += 1
+            if name == CLUSTER_DEVICES:
+                continue  # Any of these devices may have been seen since.
+        lists.append(entries)
+        at_s = min(at_s, complete_at_s or as_number(observation.files[name].get("at")) or at_s)
+    devices = list(filter(None, map(_parse_presence, merge_entries(lists).values())))
+    devices.sort(key=lambda device: device["seen_at"])
+    return {"at": at_s, "known": len(devices) + missing, "devices": devices}
+
+
+def _get_device_files(observation: StackObservation) -> dict[str, StatusFields]:
+    return {name: file for name, file in observation.files.items() if name.endswith(DEVICES_SUFFIX)}
+
+
+def _sum_counts(files: Collection[StatusFields]) -> DeviceCounts:
+    totals = {key: sum(as_int(file.get(key)) for file in files) for key in DeviceCounts.__annotations__}
+    return cast("DeviceCounts", totals)
+
+
+def _count_entries(entries: Collection[StatusFields]) -> DeviceCounts:
+    with_backlog = [entry for entry in entries if entry.get("backlog_batches")]
+    return {
+        "known": len(entries),
+        "silent": sum(1 for entry in entries if entry.get("silent")),
+        "with_backlog": len(with_backlog),
+        "with_problem": sum(1 for entry in entries if entry.get("problem") and not entry.get("excused")),
+        "with_stuck_call": sum(1 for entry in entries if entry.get("stuck_call")),
+        "with_dropped_rows": sum(1 for entry in entries if entry.get("rows_dropped")),
+        "backlog_batches": sum(as_int(entry["backlog_batches"]) for entry in with_backlog),
+        "backlog_bytes": sum(as_int(entry.get("backlog_bytes")) for entry in with_backlog),
+    }
+
+
+def _rank_relevance(entry: StatusFields) -> tuple[float, ...]:
+    return (
+        not entry.get("excused"),
+        bool(entry.get("silent")),
+        bool(entry.get("problem")),
+        bool(entry.get("stuck_call")),
+        as_number(entry.get("dropped_at")) or 0.0,
+        bool(entry.get("backlog_batches")),
+    )
+
+
+def _parse_devices(observation: StackObservation, entries: Iterable[StatusFields]) -> dict[str, DeviceStats]:
+    """Return the devices by name, updated with the status of local agents."""
+    devices = {device["device"]: device for device in map(_parse_device, entries)}
     for name, file in observation.files.items():
-        if not name.endswith(DEVICES_SUFFIX) or name == CLUSTER_DEVICES or not observation.alive.get(name):
-            continue
-        most_relevant = as_mappings(file.get("devices"))
-        listed = file
-        if as_int(file.get("known")) > len(most_relevant):
-            full_list = read_status(folder, name, ALL_BYTES_MAX) or {}
-            if full_list.get("pid") == file.get("pid"):
-                listed = full_list
-                entries += as_mappings(full_list.get("devices"))
-            else:
-                missing += 1
-        entries += most_relevant
-        at_s = min(at_s, as_number(listed.get("at")) or at_s)
-    devices = sorted(filter(None, map(_parse_presence, entries)), key=lambda device: device["seen_at"])
-    newest = {device["device"]: device for device in devices}
-    return {"at": at_s, "known": len(newest) + missing, "devices": [*newest.values()]}
+        if "spool_batches" in file and observation.alive.get(name):
+            _add_agent(devices, name, file)
+    return devices
 
 
 def _parse_presence(entry: StatusFields) -> DevicePresence | None:
@@ -122,18 +146,20 @@ def _parse_presence(entry: StatusFields) -> DevicePresence | None:
     }
 
 
-def _parse_device(entry: StatusFields, service: str) -> DeviceStats:
+def _parse_device(entry: StatusFields) -> DeviceStats:
     reported = "reported_at" in entry
     return {
         "device": as_string(entry.get("device")),
-        "part": service,
+        "part": as_string(entry.get("part")),
         "seen_at": as_number(entry.get("seen_at")),
         "rows": as_int(entry.get("rows")),
         "reported_at": as_number(entry.get("reported_at")),
         "backlog_batches": as_int(entry.get("backlog_batches")) if reported else None,
         "backlog_bytes": as_int(entry.get("backlog_bytes")) if reported else None,
         "rows_dropped": as_int(entry.get("rows_dropped")) if reported else None,
+        "dropped_at": as_number(entry.get("dropped_at")),
         "problem": as_string(entry.get("problem")),
+        "stuck_call": as_string(entry.get("stuck_call")),
         "ended": entry.get("ended") is True or entry.get("excused") is True,
         "silent": entry.get("silent") is True,
         "usual_s": as_number(entry.get("usual_s")),
@@ -143,11 +169,13 @@ def _parse_device(entry: StatusFields, service: str) -> DeviceStats:
 def _add_agent(devices: dict[str, DeviceStats], service: str, file: StatusFields) -> None:
     """Update a device from its local agent's status file, which is more recent than its last report to a bridge."""
     name = as_string(file.get("device"))
-    device = devices.setdefault(name, _parse_device({"device": name}, service))
+    device = devices.setdefault(name, _parse_device({"device": name, "part": service}))
+    stuck_calls = (as_string(function.get("stuck_call")) for function in as_mappings(file.get("functions")))
     device |= {
         "reported_at": as_number(file.get("at")),
         "backlog_batches": as_int(file.get("spool_batches")),
         "backlog_bytes": as_int(file.get("spool_bytes")),
         "rows_dropped": as_int(file.get("rows_dropped")),
         "problem": device["problem"] or describe_agent_problem(file),
+        "stuck_call": "; ".join(filter(None, stuck_calls)),
     }

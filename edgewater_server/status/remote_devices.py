@@ -1,7 +1,7 @@
 """Merge the device lists in `edgewater.status` into one tracker, which then reports them as a bridge would. No I/O.
 
-If two services list a device, the one that has seen it last counts. A device that no service has listed for
-UNLISTED_S is dropped.
+If two services list a device, the one that has seen it last counts, and an import is no sighting. A device that no
+service has listed for UNLISTED_S is dropped.
 
 Limits: a device takes about 900 bytes.
 """
@@ -32,6 +32,7 @@ class _Source(NamedTuple):
     service_seen_us: int
     log_seen_us: int
     local_seen_us: int
+    indirect: bool
 
 
 @dataclass(slots=True)
@@ -64,10 +65,12 @@ class RemoteDevices:
             if known is not None and (device.seen_us == known.service_seen_us or log_seen_us == known.log_seen_us):
                 # A change of a clock must not make an old sighting look new, which would end the device's alarm.
                 log_seen_us, local_seen_us = known.log_seen_us, known.local_seen_us
-            elif known is not None and known.service != record.name and log_seen_us < known.log_seen_us:
-                continue
+            elif known is not None and known.service != record.name:
+                rank = (not device.indirect, log_seen_us)
+                if rank < (not known.indirect, known.log_seen_us):
+                    continue
             self._sources[device.device] = _Source(
-                record.name, append_time_s, device.seen_us, log_seen_us, local_seen_us
+                record.name, append_time_s, device.seen_us, log_seen_us, local_seen_us, device.indirect
             )
             self._tracker.mirror(device.shift(local_seen_us - device.seen_us))
         self._advance_stream(record, append_time_s)
@@ -102,12 +105,17 @@ class RemoteDevices:
         """Return the fields of a `NAME-devices` status file. Each device's `part` names the service that lists it."""
         self._tracker.expectations = expectations
         fields = self._tracker.status_fields(round(local_now_s * 1e6))
-        for entry in fields["devices"]:
-            entry["part"] = self._sources[entry["device"]].service
+        self._add_services(fields["devices"])
         return fields
 
     def list_all(self) -> list[dict[str, Any]]:
-        return self._tracker.list_all()
+        entries = self._tracker.list_all()
+        self._add_services(entries)
+        return entries
+
+    def _add_services(self, entries: list[dict[str, Any]]) -> None:
+        for entry in entries:
+            entry["part"] = self._sources[entry["device"]].service
 
 
 def skip_outdated_lists(entries: Sequence[tuple[StatusRecord, float]]) -> list[tuple[StatusRecord, float]]:

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 from .alarm_summary import count_open_alarms, list_failing_receivers, list_open_alarms
 from .device_stats import collect_device_stats
+from .device_warnings import list_drop_warnings, list_stuck_call_warnings
 from .problems import find_problems
 from .raw_values import (
     DEVICES_SUFFIX,
@@ -26,7 +27,7 @@ from .report_types import AlertEntry, DeploymentProblem, MaintenanceStats, Stack
 from .service_alerts import parse_alerts
 from .service_health import describe_process, find_process_problems
 from .throughput import get_bridge_stats, get_broker_stats, get_function_stats, get_worker_stats
-from .warnings import collect_notices, collect_warnings, list_device_warnings, list_disk_warnings, list_table_warnings
+from .warnings import collect_notices, collect_warnings, list_disk_warnings, list_table_warnings
 
 __all__ = ["build_status_report"]
 
@@ -70,7 +71,8 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
             *list_disk_warnings(now, processes),
             *collect_warnings(now),
             *list_table_warnings(tables),
-            *list_device_warnings(devices),
+            *list_stuck_call_warnings(devices),
+            *list_drop_warnings(devices, now.at_s),
         ],
         "notes": collect_notices(now, "note"),
         "stack": _describe_stack(stack, running=running),

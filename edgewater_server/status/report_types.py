@@ -236,7 +236,9 @@ class DeviceStats(TypedDict):
     backlog_batches: int | None
     backlog_bytes: int | None
     rows_dropped: int | None
+    dropped_at: float | None
     problem: str
+    stuck_call: str
     ended: bool
     silent: bool
     usual_s: float | None
@@ -249,6 +251,8 @@ class DeviceCounts(TypedDict):
     silent: int
     with_backlog: int
     with_problem: int
+    with_stuck_call: int
+    with_dropped_rows: int
     backlog_batches: int
     backlog_bytes: int
 

@@ -2,7 +2,7 @@
 
 The warnings are about settings that match nothing (see `edgewater.settings.unmatched_names`), about tables of jobs
 that are far behind or incomplete, about devices whose clock is far off, about topic settings that the log does not
-report, about a status that cannot be shared, and about silent devices that are too many to list.
+report, and about a status that cannot be shared.
 """
 
 from __future__ import annotations
@@ -17,14 +17,13 @@ from edgewater.text.units import format_duration
 from stream_jobs.kafka_connection import format_unreported_warning
 
 from .raw_values import DEVICES_SUFFIX, StackObservation, StatusFields, as_mappings, as_number, as_string, as_strings
-from .report_types import DeviceSection, ProcessStatus, StatusReport, TableEntry, WarningEntry
+from .report_types import ProcessStatus, StatusReport, TableEntry, WarningEntry
 from .service_health import is_disk_full
 
 __all__ = [
     "WarningWatch",
     "collect_notices",
     "collect_warnings",
-    "list_device_warnings",
     "list_disk_warnings",
     "list_table_warnings",
     "make_warning",
@@ -156,18 +155,6 @@ def _describe_wrong_clock(service: str, entry: StatusFields) -> WarningEntry:
         "job": "",
         "text": f"the clock of device {quote_value(device)} is {offset} the server's; check its time and time zone",
     }
-
-
-def list_device_warnings(section: DeviceSection) -> list[WarningEntry]:
-    """Return a warning if more devices are silent than the services list by name."""
-    listed = sum(device["silent"] for device in section["devices"])
-    if section["silent"] <= listed or section["known"] <= len(section["devices"]):
-        return []
-    text = (
-        f"{section['silent']:,} devices are silent, but device lists and metrics mark only {listed:,} of them; "
-        "silence alarms cover all"
-    )
-    return [{"part": "", "setting": "status", "kind": "list", "name": "silent", "nearest": "", "job": "", "text": text}]
 
 
 def list_table_warnings(tables: list[TableEntry]) -> list[WarningEntry]:

@@ -1,9 +1,9 @@
 """Write the devices that a bridge or mapping has seen to status files, and reload them after a restart.
 
-The normal status file lists only the most relevant devices. A process that needs all of them, as the no-data alarms do,
-creates the folder ALL_DEVICES next to that file. If the service shares its status, the devices go to the log as well.
+The summary has the totals and the most relevant devices. If it cannot hold all devices, the complete list is in the
+folder ALL_DEVICES next to it. If the service shares its status, the devices go to the log as well.
 
-Limits: writing the complete list uses at most a fiftieth of the process's time.
+Limits: writing the complete list uses at most a fiftieth of a core, unless it would then be over _LIST_AGE_MAX_S old.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from edgewater.limits import MIB
 from edgewater.system.file_versions import FileVersion, file_version
@@ -28,6 +28,7 @@ __all__ = ["ALL_BYTES_MAX", "ALL_DEVICES", "PresenceFiles"]
 ALL_DEVICES = "all-devices"
 ALL_BYTES_MAX = 1024 * MIB
 _PERSIST_INTERVAL_S = 600
+_LIST_AGE_MAX_S = 60.0
 
 
 class PresenceFiles:
@@ -47,15 +48,20 @@ class PresenceFiles:
         self._devices = devices
         self._name = f"{name}-devices"
         self._summary_file = StatusFile(run_dir or None, self._name, kept_every_s=_PERSIST_INTERVAL_S, is_service=False)
-        self._folder = Path(run_dir, ALL_DEVICES) if run_dir else None
         self._complete_file: StatusFile | None = None
         self._all_at_s = 0.0
         self._run_dir = Path(run_dir) if run_dir else None
         self._expectations_version: FileVersion = None
-        if self._folder is not None:
-            summary = read_status(run_dir, self._name) or {}
-            complete = read_status(self._folder, self._name, ALL_BYTES_MAX)
-            devices.load_previous(complete if complete and complete["pid"] == summary.get("pid") else summary, now_us)
+        self._has_complete_list = False
+        """Once a list exists it is kept current, so that no removed device stays in it."""
+        if self._run_dir is not None:
+            folder = self._run_dir / ALL_DEVICES
+            complete = read_status(folder, self._name, ALL_BYTES_MAX) or {}
+            devices.load_previous(_combine_lists(read_status(run_dir, self._name) or {}, complete), now_us)
+            self._has_complete_list = bool(complete)
+            self._complete_file = StatusFile(
+                folder, self._name, kept_every_s=_PERSIST_INTERVAL_S, bytes_max=ALL_BYTES_MAX, is_service=False
+            )
         self._shared: SharedPresence | None = None
         if (sink := get_status_sink()) is not None:
             from .sharing import share_presence
@@ -71,19 +77,25 @@ class PresenceFiles:
         self.write(now_us)
 
     def write(self, now_us: int) -> None:
-        """Write the summary and, if it is requested and due, the complete list."""
-        started_s = time.monotonic()
+        """Write the summary and, if it is needed and due, the complete list."""
         if self._run_dir and (version := file_version(self._run_dir / EXPECTATIONS_FILE)) != self._expectations_version:
             self._expectations_version = version
             self._devices.expectations = read_expectations(self._run_dir)
         fields = self._devices.status_fields(now_us)
-        has_more = fields["known"] > len(fields["devices"])
-        if has_more and started_s >= self._all_at_s and self._folder is not None and self._folder.is_dir():
-            self._complete_file = self._complete_file or StatusFile(
-                self._folder, self._name, kept_every_s=_PERSIST_INTERVAL_S, bytes_max=ALL_BYTES_MAX, is_service=False
-            )
+        self._has_complete_list |= fields["known"] > len(fields["devices"])
+        if self._has_complete_list and self._complete_file is not None and time.monotonic() >= self._all_at_s:
+            # By the wall clock, a process that was suspended here would write no list for a long time.
+            started_s = time.thread_time()
             self._complete_file.write(devices=self._devices.list_all())
-            self._all_at_s = started_s + 50 * (time.monotonic() - started_s)
+            self._all_at_s = time.monotonic() + min(50 * (time.thread_time() - started_s), _LIST_AGE_MAX_S)
         self._summary_file.write(**fields)
         if self._shared is not None:
             self._shared.exchange(now_us)
+
+
+def _combine_lists(summary: dict[str, Any], complete: dict[str, Any]) -> dict[str, Any]:
+    """Return all that the files know. After a crash the summary is the newer one, and either may be missing."""
+    match summary, complete:
+        case {"devices": list(relevant), "known": int(known)}, {"devices": list(listed)} if known > len(relevant):
+            return {"devices": listed + relevant}
+    return summary or complete

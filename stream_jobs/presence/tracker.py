@@ -14,8 +14,8 @@ This is informational, and no row depends on it. Health reports may be lost, dup
 
 Limits: at most `devices_max` devices are tracked, and the least recently seen one is evicted. Each takes about 400
 bytes plus the text of its problem. The status lists at most SHOWN_MAX devices in SHOWN_BYTES_MAX bytes: first the
-silent ones, then those with a problem, those with a backlog, and those seen most recently. A message costs one lookup,
-and building the status visits only the listed devices.
+silent ones, then those with a problem, a warning or a backlog, and those seen most recently. A message costs one
+lookup, and building the status does not visit the healthy devices that it leaves out.
 """
 
 from __future__ import annotations
@@ -26,147 +26,27 @@ import json
 import math
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import Any
-
-import msgspec
 
 from edgewater.protocol.health_reports import HealthReport
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.system.status_file import STATUS_BYTES_MAX
 
 from .expectations import Expectations
+from .tracked_device import BURST_US, SILENT_MIN_US, SILENT_TIMES, PresenceRecord, TrackedDevice, parse_status_entry
 
 __all__ = ["SHOWN_BYTES_MAX", "SHOWN_MAX", "SILENT_MIN_US", "SILENT_TIMES", "PresenceRecord", "PresenceTracker"]
 
 SHOWN_MAX = 500
 SHOWN_BYTES_MAX = STATUS_BYTES_MAX - 16 * 1024
 """The size limit for the device entries. It leaves space for the rest of the status file."""
-SILENT_TIMES = 4
-SILENT_MIN_US = 30_000_000
-IRREGULAR_US = 86_400_000_000
 GONE_US = 7 * 86_400_000_000
 """A device that has been silent for this long is assumed to be decommissioned."""
-_BURST_US = 1_000_000
-"""Messages that are closer together than this count as one transmission."""
-_REPORT_INTERVAL_US = 10_000_000
 _CLOCK_OFFSET_MAX_US = 120_000_000
 _CLOCK_JITTER_US = 10_000_000
 _IN_FLIGHT_US = 30_000_000
 """How long after a device's retirement its messages may still arrive."""
 _RETIRED_PROBLEM = "it is retired, but sends again; stop it, or run `edgewater devices set {} expected=yes`"
-
-
-class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One device as it travels through the log. `clock_offset_us` is 0 unless the device's clock is wrong."""
-
-    device: str
-    seen_us: int
-    rows: int = 0
-    usual_ms: int = 0
-    regular: bool = True
-    silent: bool = False
-    ended: bool = False
-    indirect: bool = False
-    clock_offset_us: int = 0
-    report: HealthReport | None = None
-    reported_us: int = 0
-
-    def shift(self, offset_us: int) -> PresenceRecord:
-        """Return the record with its times converted to a clock that is `offset_us` ahead."""
-        if not offset_us:
-            return self
-        return msgspec.structs.replace(self, seen_us=self.seen_us + offset_us, reported_us=self.reported_us + offset_us)
-
-
-@dataclass(slots=True)
-class _DevicePresence:
-    name: str
-    seen_us: int
-    rows: int = 0
-    last_seq: int = 0
-    report: HealthReport | None = None
-    reported_us: int = 0
-    usual_us: float = 0.0
-    """The moving average of the time between messages, or 0 before the second message."""
-    spread_us: float = 0.0
-    """The moving average of the deviation from `usual_us`."""
-    recalled_us: int = 0
-    """When the device was loaded from the previous process's status. Silence is measured from then at the earliest."""
-    ended: bool = False
-    """Whether its last report was that of a clean shutdown."""
-    indirect: bool = False
-    """Whether the device is known only from rows that it did not send itself."""
-    far_clock: tuple[int, int] | None = None
-    """When its clock was last found far off, and by how much."""
-    watched: bool = False
-    forgotten: bool = False
-
-    def copy_interval(self, record: PresenceRecord) -> None:
-        self.usual_us = record.usual_ms * 1000
-        self.spread_us = 0 if record.regular else self.usual_us
-
-    def record_message(self, time_us: int) -> None:
-        """Update the last-seen time and the estimate of the device's interval."""
-        gap_us = 0 if self.indirect else time_us - self.seen_us
-        self.seen_us, self.indirect = time_us, False
-        if self.report is None:
-            self.ended = False  # The shutdown was reported to the previous process.
-        if gap_us < _BURST_US:
-            return
-        if not self.usual_us:
-            self.usual_us = self.spread_us = gap_us
-            return
-        # Cap the gap, so that a single long outage does not distort the usual interval.
-        deviation_us = min(gap_us, SILENT_TIMES * self.usual_us) - self.usual_us
-        self.spread_us += (min(abs(deviation_us), self.usual_us) - self.spread_us) / 4
-        self.usual_us += deviation_us / 8
-
-    @property
-    def interval_us(self) -> float:
-        """The expected time between messages, or 0 if it is unknown."""
-        return self.usual_us if self.report is None else max(self.usual_us, _REPORT_INTERVAL_US)
-
-    @property
-    def regular(self) -> bool:
-        """Return True if the device sends on a schedule rather than on events."""
-        return self.report is not None or self.spread_us <= self.usual_us / 2
-
-    @property
-    def silent_at_us(self) -> float:
-        """The time at which the device counts as silent unless another message arrives."""
-        if not self.interval_us or self.ended:
-            return math.inf
-        least_us = SILENT_MIN_US if self.regular else IRREGULAR_US
-        return max(self.seen_us, self.recalled_us) + max(SILENT_TIMES * self.interval_us, least_us)
-
-    @property
-    def severity(self) -> tuple[bool, int]:
-        """The sort key for the status: first whether there is a problem, then the size of the backlog."""
-        return (False, 0) if self.report is None else (bool(self.report.problem), self.report.backlog_bytes)
-
-    def status_fields(self) -> dict[str, Any]:
-        fields: dict[str, Any] = {
-            "device": self.name,
-            "seen_at": self.seen_us / 1e6,
-            "rows": self.rows,
-            "last_seq": self.last_seq,
-            "usual_s": round(self.interval_us / 1e6, 1),
-            "regular": self.regular,
-        }
-        if self.report is not None:
-            fields |= {
-                "reported_at": self.reported_us / 1e6,
-                "backlog_batches": self.report.backlog_batches,
-                "backlog_bytes": self.report.backlog_bytes,
-                "rows_dropped": self.report.rows_dropped,
-                "problem": self.report.problem,
-            }
-        if self.ended:
-            fields["ended"] = True
-        if self.indirect:
-            fields["indirect"] = True
-        return fields
 
 
 class PresenceTracker:
@@ -175,38 +55,31 @@ class PresenceTracker:
     def __init__(self, devices_max: int) -> None:
         self._devices_max = devices_max
         self.has_evicted = False
-        self._devices: OrderedDict[str, _DevicePresence] = OrderedDict()
-        # Devices with a problem, and other devices with a backlog. Both are ordered by the time of their last report.
-        self._with_problem: dict[str, _DevicePresence] = {}
-        self._with_backlog: dict[str, _DevicePresence] = {}
+        self._devices: OrderedDict[str, TrackedDevice] = OrderedDict()
+        # A device is in the first of these groups that applies. Each is ordered by the time of the last report.
+        self._with_problem: dict[str, TrackedDevice] = {}
+        self._with_warning: dict[str, TrackedDevice] = {}
+        self._with_backlog: dict[str, TrackedDevice] = {}
+        self._stuck: set[str] = set()
+        self._with_dropped_rows = 0
         self._backlogs = self._backlog_batches = self._backlog_bytes = 0
-        self._silence_checks: list[tuple[float, int, _DevicePresence]] = []
+        self._silence_checks: list[tuple[float, int, TrackedDevice]] = []
         """A heap of the times at which to check devices for silence. Each device occurs at most once."""
         self._watches = itertools.count()
-        self._silent: dict[str, _DevicePresence] = {}
+        self._silent: dict[str, TrackedDevice] = {}
         self._wrong_clocks_us: dict[str, int] = {}
         self.expectations = Expectations()
         self._excused: set[str] = set()
         """The silent devices that are not expected, as of the last status."""
+        self._returned: set[str] = set()
+        """The retired devices that send again, as of the last status."""
         self._changed: set[str] | None = None
 
     def load_previous(self, fields: Mapping[str, Any], now_us: int) -> None:
-        """Load the devices from the previous process's status, so that a device that never returns is reported as
-        silent.
-        """
-        devices = fields.get("devices")
-        for entry in reversed(devices) if isinstance(devices, list) else ():
-            try:
-                seen_us, usual_us = int(entry["seen_at"] * 1e6), float(entry["usual_s"] * 1e6)
-                if not usual_us >= 0 or seen_us < now_us - GONE_US:
-                    continue
-                device = _DevicePresence(str(entry["device"]), seen_us, usual_us=usual_us, recalled_us=now_us)
-                device.spread_us = 0 if entry["regular"] else usual_us
-                device.ended, device.indirect = entry.get("ended") is True, entry.get("indirect") is True
-            except (KeyError, TypeError, ValueError, OverflowError, AttributeError):
-                continue  # The entry is corrupt or was written by another version.
-            self._devices[device.name] = device
-            self._schedule_silence_check(device, now_us)
+        """Continue from the previous process's status. Of two entries of a device, the later one counts."""
+        entries = fields.get("devices")
+        if isinstance(entries, list):
+            self.take_over(filter(None, map(parse_status_entry, entries)), now_us)
 
     def track_changes(self) -> None:
         """Remember from now on which devices change, for `take_records()`."""
@@ -230,6 +103,7 @@ class PresenceTracker:
                 self._wrong_clocks_us.get(name, 0),
                 device.report,
                 device.reported_us,
+                device.dropped_us,
             )
             for name, device in self._devices.items()
             if not only_changed or name in changed
@@ -237,7 +111,7 @@ class PresenceTracker:
 
     def take_over(self, records: Iterable[PresenceRecord], now_us: int) -> None:
         """Continue from what another process has seen. A device that was not silent gets a new timeout from now."""
-        for record in records:
+        for record in sorted(records, key=lambda record: record.seen_us, reverse=True):
             device = self._devices.get(record.device)
             if device is not None and device.seen_us > record.seen_us:
                 if not device.usual_us:
@@ -248,16 +122,18 @@ class PresenceTracker:
                 self._devices.move_to_end(device.name, last=False)
             if device is not None and device.name not in self._silent:
                 self._schedule_silence_check(device, now_us)
+        # Silent devices expire from the front.
+        self._silent = dict(sorted(self._silent.items(), key=lambda item: item[1].seen_us))
 
     def mirror(self, record: PresenceRecord) -> None:
         """Show a device as another process reports it. Only that process decides whether it is silent."""
         self._replace_device(record)
 
-    def _replace_device(self, record: PresenceRecord) -> _DevicePresence:
+    def _replace_device(self, record: PresenceRecord) -> TrackedDevice:
         name = record.device
         self.forget(name)
-        device = self._devices[name] = _DevicePresence(
-            name, record.seen_us, record.rows, 0, record.report, record.reported_us
+        device = self._devices[name] = TrackedDevice(
+            name, record.seen_us, record.rows, 0, record.report, record.reported_us, record.dropped_us
         )
         device.ended, device.indirect = record.ended, record.indirect
         device.copy_interval(record)
@@ -272,12 +148,12 @@ class PresenceTracker:
     def __len__(self) -> int:
         return len(self._devices)
 
-    def _touch_device(self, name: str, time_us: int) -> _DevicePresence:
+    def _touch_device(self, name: str, time_us: int) -> TrackedDevice:
         if self._changed is not None:
             self._changed.add(name)
         device = self._devices.get(name)
         if device is None:
-            device = self._devices[name] = _DevicePresence(name, time_us)
+            device = self._devices[name] = TrackedDevice(name, time_us)
             if len(self._devices) > self._devices_max:
                 self.forget(next(iter(self._devices)))
                 self.has_evicted = True
@@ -315,7 +191,7 @@ class PresenceTracker:
         self._excused = {name for name in candidates if not expected.get(name, default)}
         return returned
 
-    def _schedule_silence_check(self, device: _DevicePresence, now_us: int) -> None:
+    def _schedule_silence_check(self, device: TrackedDevice, now_us: int) -> None:
         """Schedule a check for the earliest time at which the device may be silent. Later messages do not reschedule
         it.
         """
@@ -340,7 +216,7 @@ class PresenceTracker:
         while self._silent and (first := next(iter(self._silent.values()))).seen_us < now_us - GONE_US:
             del self._silent[first.name]
 
-    def _count_report(self, device: _DevicePresence, sign: int) -> None:
+    def _count_report(self, device: TrackedDevice, sign: int) -> None:
         """Add the device's report to the totals and the problem lists (`sign` = 1), or remove it (`sign` = -1)."""
         report = device.report
         if report is None:
@@ -348,12 +224,22 @@ class PresenceTracker:
         self._backlogs += sign * (report.backlog_batches > 0)
         self._backlog_batches += sign * report.backlog_batches
         self._backlog_bytes += sign * report.backlog_bytes
-        if report.problem or report.backlog_batches:
-            group = self._with_problem if report.problem else self._with_backlog
-            if sign > 0:
-                group[device.name] = device
-            else:
-                del group[device.name]
+        self._with_dropped_rows += sign * (report.rows_dropped > 0)
+        if report.problem:
+            group = self._with_problem
+        elif device.has_warning:
+            group = self._with_warning
+        elif report.backlog_batches:
+            group = self._with_backlog
+        else:
+            return
+        if sign < 0:
+            del group[device.name]
+            self._stuck.discard(device.name)
+        else:
+            group[device.name] = device
+            if report.stuck_call:
+                self._stuck.add(device.name)
 
     def record_message(self, name: str, time_us: int) -> None:
         """Record a message of any kind from the device."""
@@ -377,6 +263,9 @@ class PresenceTracker:
         """Record the device's health report."""
         device = self._touch_device(name, time_us)
         self._count_report(device, -1)
+        # The count starts again with each start of the agent, so any other number means new losses.
+        if report.rows_dropped and (device.report is None or report.rows_dropped != device.report.rows_dropped):
+            device.dropped_us = time_us
         device.report, device.reported_us, device.ended = report, time_us, report.ended
         self._count_report(device, 1)
         self._schedule_silence_check(device, time_us)
@@ -391,7 +280,7 @@ class PresenceTracker:
             if previous is not None:
                 device.far_clock = None
                 self._wrong_clocks_us.pop(name, None)
-        elif previous is None or abs(time_us - previous[0]) >= _BURST_US:
+        elif previous is None or abs(time_us - previous[0]) >= BURST_US:
             device.far_clock = time_us, offset_us
             if previous is not None and abs(offset_us - previous[1]) <= _CLOCK_JITTER_US:
                 self._wrong_clocks_us[name] = offset_us
@@ -401,7 +290,7 @@ class PresenceTracker:
     def status_fields(self, now_us: int = 0) -> dict[str, Any]:
         """Return the totals and the most relevant devices for the status file, with silence evaluated at `now_us`."""
         self._run_silence_checks(now_us)
-        returned = self._apply_expectations()
+        self._returned = self._apply_expectations()
         excused_problems = len(self._excused & self._with_problem.keys())
         return {
             "known": len(self._devices),
@@ -409,40 +298,48 @@ class PresenceTracker:
             "with_backlog": self._backlogs,
             "with_problem": len(self._with_problem)
             - excused_problems
-            + sum(name not in self._with_problem for name in returned),
+            + sum(name not in self._with_problem for name in self._returned),
+            "with_stuck_call": len(self._stuck.difference(self._silent)),
+            "with_dropped_rows": self._with_dropped_rows,
             "backlog_batches": self._backlog_batches,
             "backlog_bytes": self._backlog_bytes,
             "wrong_clocks": [
                 {"device": name, "offset_s": round(offset_us / 1e6)}
                 for name, offset_us in itertools.islice(self._wrong_clocks_us.items(), WARNINGS_MAX)
             ],
-            "devices": self._list_most_relevant(returned),
+            "devices": self._list_most_relevant(),
         }
 
     def list_all(self) -> list[dict[str, Any]]:
-        """Return the status entries of all devices, most recently seen first."""
-        return [
-            {**device.status_fields(), "problem": "", "silent": name in self._silent}
-            for name, device in reversed(self._devices.items())
-        ]
+        """Return the status entries of all devices as of the last status, most recently seen first."""
+        return [self._describe(device) for device in reversed(self._devices.values())]
 
-    def _list_most_relevant(self, returned: set[str]) -> list[dict[str, Any]]:
-        unhealthy = itertools.chain(reversed(self._with_problem.values()), reversed(self._with_backlog.values()))
+    def _describe(self, device: TrackedDevice) -> dict[str, Any]:
+        fields = device.status_fields()
+        if device.name in self._silent:
+            fields["excused" if device.name in self._excused else "silent"] = True
+            fields.pop("stuck_call", None)
+        if device.name in self._returned:
+            fields["own_problem"] = fields.get("problem", "")  # The next process restores this one.
+            fields["problem"] = _RETIRED_PROBLEM.format(device.name)
+        return fields
+
+    def _list_most_relevant(self) -> list[dict[str, Any]]:
+        groups = (self._with_problem, self._with_warning, self._with_backlog)
+        unhealthy = (
+            device for group in groups for device in reversed(group.values()) if device.name not in self._silent
+        )
         prioritized = sorted(itertools.islice(unhealthy, SHOWN_MAX), key=lambda device: device.severity, reverse=True)
-        if self._silent:
-            silent = (device for name, device in self._silent.items() if name not in self._excused)
-            prioritized = [*itertools.islice(silent, SHOWN_MAX), *prioritized]
-            prioritized = list({device.name: device for device in prioritized}.values())
+        silent = (device for name, device in self._silent.items() if name not in self._excused)
+        returned = (self._devices[name] for name in sorted(self._returned))
+        prioritized = [*itertools.islice(silent, SHOWN_MAX), *returned, *prioritized]
+        prioritized = list({device.name: device for device in prioritized}.values())
         names = {device.name for device in prioritized}
         recently_seen = (device for name, device in reversed(self._devices.items()) if name not in names)
         entries: list[dict[str, Any]] = []
         bytes_left = SHOWN_BYTES_MAX
         for device in itertools.islice(itertools.chain(prioritized, recently_seen), SHOWN_MAX):
-            fields = device.status_fields()
-            if device.name in self._silent:
-                fields["excused" if device.name in self._excused else "silent"] = True
-            if device.name in returned:
-                fields["problem"] = _RETIRED_PROBLEM.format(device.name)
+            fields = self._describe(device)
             bytes_left -= len(json.dumps(fields)) + 1
             if bytes_left < 0:
                 break

@@ -1,6 +1,6 @@
 "use strict";
 // The device list. The server searches and sorts it, and returns 100 devices at a time. The filters are kept in the URL.
-const STATES = [["", "All"], ["trouble", "Needs attention"], ["silent", "Silent"]], STEP = 100, REFRESH_MS = 10e3, VALUES_MS = 30e3;
+const STATES = [["", "All"], ["trouble", "Needs attention"], ["silent", "Silent"]], STEP = 100, REFRESH_MS = 10e3, VALUES_MS = 30e3, LIVE_AGE_S = 120;
 const VALUES_FAILED = "The last values could not be loaded.";
 const form = $("#filter"), params = new URLSearchParams(location.search);
 let state = STATES.some(([key]) => key === params.get("state")) ? params.get("state") : "", rows = STEP, listed = [], latestRequest = 0;
@@ -38,9 +38,8 @@ async function draw(stay = false) {
   form.hidden = $("#states").hidden = none;
   $("#start").hidden = !none;
   if (none) fill("#start", h("p", {}, "No device has sent anything yet. A device appears here automatically with its first row."), h("p", {}, h("a.button", { href: "./" }, "Show the first steps")));
-  // Bridges report only a few hundred silent devices by name, but count all of them.
-  const silent = Math.max(response.states.silent, overview?.devices?.silent || 0), states = { ...response.states, silent, trouble: response.states.trouble - response.states.silent + silent };
-  fill("#states", STATES.map(([key, name]) => h("button", { type: "button", "aria-pressed": String(key === state), onclick: () => { state = key; rows = STEP; draw(); } }, `${name} ${num(states[key])}`)));
+  reportFailure("This list is not live.", response.age_s > LIVE_AGE_S ? { message: `It is ${span(response.age_s * 1000)} old, because the server is slow to build it.` } : null);
+  fill("#states", STATES.map(([key, name]) => h("button", { type: "button", "aria-pressed": String(key === state), onclick: () => { state = key; rows = STEP; draw(); } }, `${name} ${num(response.states[key])}`)));
   fill("#count", q ? count(response.count, "device") : "");
   fill("#list", none ? "" : table("Devices", COLUMNS, listed, q ? "No device matches." : "None."));
   $("#more").hidden = response.count <= listed.length || rows >= 1000;
@@ -52,7 +51,7 @@ async function draw(stay = false) {
     const by = new Map(listed.map((entry) => [entry.device, entry]));
     for (const el of document.querySelectorAll("[data-of]")) fill(el, latest(by.get(el.dataset.of)));
   }, (error) => reportFailure(VALUES_FAILED, error)); // The list is still useful without the values.
-  fill("#note", [!q && state && states[state] > response.count ? `${num(states[state])} need attention; only the first ${num(response.count)} are listed. ` : "", response.count > listed.length ? `${num(listed.length)} of ${num(response.count)} devices. ` : "", response.since ? `Rows are counted since ${day.format(response.since * 1000)}; there are older ones.` : ""].join(""));
+  fill("#note", [response.count > listed.length ? `${num(listed.length)} of ${num(response.count)} devices. ` : "", response.since ? `Rows are counted since ${day.format(response.since * 1000)}; there are older ones.` : ""].join(""));
 }
 $("#more button").addEventListener("click", () => { rows += STEP; draw(); });
 form.addEventListener("input", () => { rows = STEP; draw(); });

@@ -31,7 +31,7 @@ live(draw);
 
 function draw(now) {
   const { devices, needs = [], warnings = [], notes = [], lake, log } = now, steps = $("#start"), partly = (now.parts || []).some((part) => part.state === "running");
-  const runs = now.state === "running" || (!now.state && partly), unhealthy = runs ? Math.min(devices.known, Math.max(devices.silent + devices.with_problem, listedInTrouble || 0)) : 0;
+  const runs = now.state === "running" || (!now.state && partly), unhealthy = runs ? Math.min(devices.known, Math.max(devices.silent + devices.with_problem, devices.with_stuck_call, listedInTrouble || 0)) : 0;
   if (now.nothing) {
     fill("#well", "Nothing is running here"); fill("#sum", now.nothing);
     for (const id of ["#start", "#looks", "#warned", "#noted", "#flow", "#told", "#all"]) $(id).hidden = true;

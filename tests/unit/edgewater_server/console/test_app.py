@@ -163,7 +163,7 @@ def test_expired_device_list_is_served_while_it_is_rebuilt(directory: Path, monk
     """Only the first request waits, or one after a long pause. If a rebuild fails, the next request gets the error."""
     began, go_on, names = Event(), Event(), iter(["first", "second"])
 
-    def made(_: Path) -> tuple[list[dict[str, Any]], None]:
+    def made(_: Path, **_options: object) -> tuple[list[dict[str, Any]], None]:
         name = next(names, None)
         if name is None:
             raise StopError("no stack")

@@ -14,7 +14,7 @@ from edgewater.settings.unmatched_names import DOES_NOT_EXIST, UnmatchedName
 from edgewater.system.status_file import StatusFile
 from edgewater_server.doctor.evidence import SecurityEvidence
 from edgewater_server.doctor.owasp_grades import WEAK, grade_deployment
-from edgewater_server.status.raw_values import DEVICES_SUFFIX, StackObservation
+from edgewater_server.status.raw_values import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from edgewater_server.status.warnings import DELAY_S, WarningWatch
@@ -54,17 +54,6 @@ def test_accepted_unreported_topic_settings_are_one_warning_and_no_problem() -> 
     assert document["ok"]
     (warning,) = document["warnings"]
     assert warning["text"].startswith("the log does not report the topic settings retention.ms, x.y;")
-
-
-@pytest.mark.parametrize(("silent", "warnings"), [(500, 0), (501, 1)])
-def test_more_silent_devices_than_are_listed_are_a_warning(silent: int, warnings: int) -> None:
-    listed = [{"device": f"d{number}", "silent": True} for number in range(500)]
-    file = {"known": 2000, "silent": silent, "devices": listed}
-    document = build_status_report(observed(**{f"bridge{DEVICES_SUFFIX}": file}), None)
-    texts = [warning["text"] for warning in document["warnings"]]
-    assert texts == warnings * [
-        "501 devices are silent, but device lists and metrics mark only 500 of them; silence alarms cover all"
-    ]
 
 
 def test_doctor_without_up_prints_the_warning_and_exits_0(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,42 @@
+"""Warn of calls that do not return, and of rows that a device has just dropped."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from edgewater.protocol.health_reports import RECENT_DROP_S
+from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.text.plurals import count_of
+
+from .report_types import DeviceSection, DeviceStats, WarningEntry
+from .warnings import make_warning
+
+__all__ = ["list_drop_warnings", "list_stuck_call_warnings"]
+
+
+def list_stuck_call_warnings(section: DeviceSection) -> list[WarningEntry]:
+    """Return one warning for each function that is stuck on some device."""
+    by_function = defaultdict[str, list[DeviceStats]](list)
+    for device in section["devices"]:
+        if device["stuck_call"]:
+            by_function[device["stuck_call"].partition(" ")[0]].append(device)
+    warnings = []
+    for function in sorted(by_function)[:WARNINGS_MAX]:
+        first = min(by_function[function], key=lambda device: device["device"])
+        text = f"device {first['device']}: function {first['stuck_call']}"
+        warnings.append(make_warning(first["part"], "function", function, text))
+    if section["with_stuck_call"] > len(warnings):
+        text = f"a function does not return on {count_of(section['with_stuck_call'], 'device')}: edgewater devices"
+        warnings.append(make_warning("", "list", "stuck calls", text))
+    return warnings
+
+
+def list_drop_warnings(section: DeviceSection, now_s: float) -> list[WarningEntry]:
+    """Return a warning for each of the first devices whose count of dropped rows has grown recently."""
+    warnings = []
+    for device in section["devices"]:
+        if device["rows_dropped"] and device["dropped_at"] and now_s - device["dropped_at"] < RECENT_DROP_S:
+            rows = count_of(device["rows_dropped"], "row")
+            text = f"device {device['device']} has dropped {rows} from its spool; see the table `skipped`"
+            warnings.append(make_warning(device["part"], "device", device["device"], text))
+    return sorted(warnings, key=lambda warning: warning["name"])[:WARNINGS_MAX]

@@ -1,0 +1,97 @@
+"""Read and merge the complete device lists of bridges, mappings and a cluster.
+
+Limits: a process keeps the last version of each file that it has read, which takes about 1 kB for each device.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+from edgewater.system.file_versions import FileVersion, file_version
+from edgewater.system.status_file import read_status
+
+from .raw_values import (
+    CLUSTER_DEVICES,
+    DEVICES_SUFFIX,
+    StackObservation,
+    StatusFields,
+    as_int,
+    as_mappings,
+    as_number,
+    as_string,
+)
+
+__all__ = ["ServiceDevices", "index_entries", "merge_entries", "read_service_devices"]
+
+
+class ServiceDevices(NamedTuple):
+    """A service's entries by device. `complete_at_s` is the time up to which none is missing, if there is one."""
+
+    entries: Mapping[str, StatusFields]
+    complete_at_s: float | None
+
+
+class _ListFile(NamedTuple):
+    version: FileVersion
+    pid: object
+    at_s: float | None
+    entries: Mapping[str, StatusFields]
+
+
+_list_files: dict[Path, _ListFile] = {}
+
+
+def index_entries(name: str, file: StatusFields) -> dict[str, StatusFields]:
+    """Return the entries of the device file `name` by device, each with the `part` that has seen it."""
+    service = name.removesuffix(DEVICES_SUFFIX)
+    return {as_string(entry.get("device")): {"part": service, **entry} for entry in as_mappings(file.get("devices"))}
+
+
+def read_service_devices(observation: StackObservation, name: str) -> ServiceDevices:
+    """Return all devices of the service whose summary is the file `name`."""
+    if name == CLUSTER_DEVICES and observation.cluster is not None:
+        listed, complete_at_s = observation.cluster.list_devices()
+        return ServiceDevices({as_string(entry["device"]): entry for entry in listed}, complete_at_s)
+    summary = observation.files[name]
+    entries = index_entries(name, summary)
+    if as_int(summary.get("known")) <= len(entries):
+        return ServiceDevices(entries, as_number(summary.get("at")) or observation.at_s)
+    file = _read_list_file(Path(observation.directory, "run"), name)
+    if file.pid != summary.get("pid"):
+        return ServiceDevices(entries, None)
+    return ServiceDevices({**file.entries, **entries}, file.at_s)  # The summary is written more often.
+
+
+def _read_list_file(run_dir: Path, name: str) -> _ListFile:
+    from stream_jobs.presence.files import ALL_BYTES_MAX, ALL_DEVICES
+
+    path = run_dir / ALL_DEVICES / f"{name}.json"
+    version = file_version(path)
+    if version is None:
+        # An older service writes the list only if the folder exists. A reader may lack the permission to ask.
+        with contextlib.suppress(OSError):
+            path.parent.mkdir()
+    file = _list_files.get(path)
+    if file is None or file.version != version:
+        fields = read_status(path.parent, name, ALL_BYTES_MAX) or {}
+        file = _ListFile(version, fields.get("pid"), as_number(fields.get("at")), index_entries(name, fields))
+        _list_files[path] = file
+    return file
+
+
+def merge_entries(lists: Iterable[Mapping[str, StatusFields]]) -> dict[str, StatusFields]:
+    """Return each device's entry from the service that has seen it last. An import is no sighting."""
+    merged: dict[str, StatusFields] = {}
+    for entries in lists:
+        shared = merged.keys() & entries.keys()
+        winners = {device: max(merged[device], entries[device], key=_rank_sighting) for device in shared}
+        merged.update(entries)
+        merged.update(winners)
+    return merged
+
+
+def _rank_sighting(entry: StatusFields) -> tuple[bool, float]:
+    return not entry.get("indirect"), as_number(entry.get("seen_at")) or 0.0

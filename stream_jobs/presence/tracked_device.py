@@ -1,0 +1,180 @@
+"""The presence of one device: in a tracker's memory, in a status file and in the log."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from edgewater.protocol.health_reports import RECENT_DROP_S, HealthReport, make_report
+
+__all__ = ["BURST_US", "SILENT_MIN_US", "SILENT_TIMES", "PresenceRecord", "TrackedDevice", "parse_status_entry"]
+
+SILENT_TIMES = 4
+SILENT_MIN_US = 30_000_000
+IRREGULAR_US = 86_400_000_000
+BURST_US = 1_000_000
+"""Messages that are closer together than this count as one transmission."""
+_REPORT_INTERVAL_US = 10_000_000
+
+
+class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """One device as it travels through the log. `clock_offset_us` is 0 unless the device's clock is wrong."""
+
+    device: str
+    seen_us: int
+    rows: int = 0
+    usual_ms: int = 0
+    regular: bool = True
+    silent: bool = False
+    ended: bool = False
+    indirect: bool = False
+    clock_offset_us: int = 0
+    report: HealthReport | None = None
+    reported_us: int = 0
+    dropped_us: int = 0
+
+    def shift(self, offset_us: int) -> PresenceRecord:
+        """Return the record with its times converted to a clock that is `offset_us` ahead."""
+        if not offset_us:
+            return self
+        dropped_us = self.dropped_us + offset_us if self.dropped_us else 0
+        return msgspec.structs.replace(
+            self, seen_us=self.seen_us + offset_us, reported_us=self.reported_us + offset_us, dropped_us=dropped_us
+        )
+
+
+@dataclass(slots=True)
+class TrackedDevice:
+    name: str
+    seen_us: int
+    rows: int = 0
+    last_seq: int = 0
+    report: HealthReport | None = None
+    reported_us: int = 0
+    dropped_us: int = 0
+    """When it last reported newly dropped rows, or 0."""
+    usual_us: float = 0.0
+    """The moving average of the time between messages, or 0 before the second message."""
+    spread_us: float = 0.0
+    """The moving average of the deviation from `usual_us`."""
+    recalled_us: int = 0
+    """When the device was loaded from the previous process's status. Silence is measured from then at the earliest."""
+    ended: bool = False
+    """Whether its last report was that of a clean shutdown."""
+    indirect: bool = False
+    """Whether the device is known only from rows that it did not send itself."""
+    far_clock: tuple[int, int] | None = None
+    """When its clock was last found far off, and by how much."""
+    watched: bool = False
+    forgotten: bool = False
+
+    def copy_interval(self, record: PresenceRecord) -> None:
+        self.usual_us = record.usual_ms * 1000
+        self.spread_us = 0 if record.regular else self.usual_us
+
+    def record_message(self, time_us: int) -> None:
+        """Update the last-seen time and the estimate of the device's interval."""
+        gap_us = 0 if self.indirect else time_us - self.seen_us
+        self.seen_us, self.indirect = time_us, False
+        if self.report is None or self.reported_us < self.recalled_us:
+            self.ended = False  # The shutdown was reported to the previous process.
+        if gap_us < BURST_US:
+            return
+        if not self.usual_us:
+            self.usual_us = self.spread_us = gap_us
+            return
+        # Cap the gap, so that a single long outage does not distort the usual interval.
+        deviation_us = min(gap_us, SILENT_TIMES * self.usual_us) - self.usual_us
+        self.spread_us += (min(abs(deviation_us), self.usual_us) - self.spread_us) / 4
+        self.usual_us += deviation_us / 8
+
+    @property
+    def interval_us(self) -> float:
+        """The expected time between messages, or 0 if it is unknown."""
+        return self.usual_us if self.report is None else max(self.usual_us, _REPORT_INTERVAL_US)
+
+    @property
+    def regular(self) -> bool:
+        """Return True if the device sends on a schedule rather than on events."""
+        return self.report is not None or self.spread_us <= self.usual_us / 2
+
+    @property
+    def silent_at_us(self) -> float:
+        """The time at which the device counts as silent unless another message arrives."""
+        if not self.interval_us or self.ended:
+            return math.inf
+        least_us = SILENT_MIN_US if self.regular else IRREGULAR_US
+        return max(self.seen_us, self.recalled_us) + max(SILENT_TIMES * self.interval_us, least_us)
+
+    @property
+    def has_warning(self) -> bool:
+        """Whether it had a stuck call or was dropping rows at its last report."""
+        if self.dropped_us and self.reported_us - self.dropped_us < RECENT_DROP_S * 1e6:
+            return True
+        return self.report is not None and bool(self.report.stuck_call)
+
+    @property
+    def severity(self) -> tuple[bool, bool, int]:
+        """The sort key for the status: a problem, then a warning, then the size of the backlog."""
+        if self.report is None:
+            return False, False, 0
+        return bool(self.report.problem), self.has_warning, self.report.backlog_bytes
+
+    def status_fields(self) -> dict[str, Any]:
+        fields: dict[str, Any] = {
+            "device": self.name,
+            "seen_at": self.seen_us / 1e6,
+            "rows": self.rows,
+            "last_seq": self.last_seq,
+            "usual_s": round(self.interval_us / 1e6, 1),
+            "regular": self.regular,
+        }
+        if self.report is not None:
+            fields |= {
+                "reported_at": self.reported_us / 1e6,
+                "backlog_batches": self.report.backlog_batches,
+                "backlog_bytes": self.report.backlog_bytes,
+                "rows_dropped": self.report.rows_dropped,
+                "problem": self.report.problem,
+            }
+            if self.report.stuck_call:
+                fields["stuck_call"] = self.report.stuck_call
+        if self.dropped_us:
+            fields["dropped_at"] = self.dropped_us / 1e6
+        if self.ended:
+            fields["ended"] = True
+        if self.indirect:
+            fields["indirect"] = True
+        return fields
+
+
+def parse_status_entry(entry: Any) -> PresenceRecord | None:
+    """Return the device that an entry of a status file describes, or None if the entry is damaged."""
+    try:
+        report = None
+        if "reported_at" in entry:
+            report = make_report(
+                time_us=0,
+                backlog_batches=int(entry["backlog_batches"]),
+                backlog_bytes=int(entry["backlog_bytes"]),
+                rows_dropped=int(entry["rows_dropped"]),
+                problem=str(entry.get("own_problem", entry["problem"])),
+                stuck_call=str(entry.get("stuck_call", "")),
+            )
+        return PresenceRecord(
+            str(entry["device"]),
+            round(entry["seen_at"] * 1e6),
+            usual_ms=max(0, round(entry["usual_s"] * 1e3)),
+            regular=bool(entry["regular"]),
+            silent=entry.get("silent") is True or entry.get("excused") is True,
+            ended=entry.get("ended") is True,
+            indirect=entry.get("indirect") is True,
+            report=report,
+            reported_us=round(entry.get("reported_at", 0) * 1e6),
+            dropped_us=round(entry.get("dropped_at", 0) * 1e6),
+        )
+    except (KeyError, TypeError, ValueError, OverflowError, AttributeError):
+        return None
