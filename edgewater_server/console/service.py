@@ -121,14 +121,23 @@ async def _serve(
         if remote and is_https
         else f"http://{format_host_port(client_host(host), port)}"
     )
+    lake_polls = asyncio.create_task(_poll_lake(poller, serving))
     async with postgres:
         while not serving.done():
             status.write(host=host, port=port)
-            await asyncio.to_thread(poller.poll)
+            await asyncio.to_thread(poller.poll_services)
+            if lake_polls.done():
+                lake_polls.result()  # An unexpected error stops the console.
             if remote is not None:
                 await asyncio.to_thread(remote.refresh)
                 if is_https:
                     console.app.names = remote.names
             await asyncio.wait([serving], timeout=POLL_INTERVAL_S)
-    await serving
+    await asyncio.gather(serving, lake_polls)
     return 0
+
+
+async def _poll_lake(poller: StatusPoller, serving: asyncio.Task[None]) -> None:
+    while not serving.done():
+        await asyncio.to_thread(poller.poll_lake)
+        await asyncio.wait([serving], timeout=POLL_INTERVAL_S)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
+from contextlib import suppress
 from pathlib import Path
 
 from edgewater.errors import StopError
@@ -31,7 +32,8 @@ VIEWER_TIMEOUT_S = 10.0
 class StatusPoller:
     """Holds the latest status of the stack in `directory`.
 
-    One thread calls `poll()` every POLL_INTERVAL_S. Any thread may call the other methods.
+    One thread calls `poll_services()` every POLL_INTERVAL_S, and another `poll_lake()`, so that a lake that does not
+    respond cannot freeze the status. Any thread may call the other methods.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -39,16 +41,27 @@ class StatusPoller:
         self._samples: deque[StackObservation] = deque(maxlen=RATE_WINDOW_POLLS)
         self._history: OverviewHistory | None = None
         self._lake: LakeStatsReader | None = None
+        self._lake_stats: LakeStats = {}
+        self._lake_lock = threading.Lock()
         self._last_viewed_s = float("-inf")
         self._document: StatusReport | None = None
         self._overview: Overview | EmptyOverview | None = None
         self._lock = threading.Lock()
 
     def poll(self) -> None:
+        self.poll_lake()
+        self.poll_services()
+
+    def poll_lake(self) -> None:
+        """Read the lake's figures for the next `poll_services()`, which also reports it if there is no stack."""
+        with self._lake_lock, suppress(StopError):
+            self._lake_stats = self._read_lake_stats()
+
+    def poll_services(self) -> None:
         """Read the status files, and update the status document and the overview."""
         with self._lock:
             try:
-                sample = observe_stack(self.directory, self._read_lake_stats)
+                sample = observe_stack(self.directory, lambda: self._lake_stats)
             except StopError as error:
                 self._document = None
                 self._overview = {

@@ -127,7 +127,7 @@ def _find_job_problems(document: StatusReport) -> Iterator[StackProblem]:
                 worker["name"],
                 f"step {failure['step']} of job {worker['job']}",
                 f"fails: {failure['last_error']}",
-                f"{count_of(failure['batches'], 'batch', 'batches')} in dead_letters" if failure["batches"] else "",
+                count_of(failure["batches"], "dead letter") if failure["batches"] else "",
                 at_once=True,
                 about=("step", failure["step"]),
             )

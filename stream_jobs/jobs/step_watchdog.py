@@ -2,6 +2,7 @@
 
 A watchdog thread polls the calls in progress and raises an asynchronous exception in the offending thread. Python
 delivers that exception only between statements, so a library call that never returns still blocks its job.
+`describe_blocked_call()` reports that.
 
 Limits: a step can exceed a limit for up to _POLL_INTERVAL_S.
 """
@@ -17,14 +18,17 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RejectError
+from edgewater.text.units import format_duration
 
-__all__ = ["call_with_watchdog", "start_step_watchdog"]
+__all__ = ["call_with_watchdog", "describe_blocked_call", "start_step_watchdog"]
 
 _POLL_INTERVAL_S = 0.25
 _lock = threading.Lock()
 _call_started_s: dict[int, float] = {}
 """The start time of the call in progress, by thread id."""
 _interrupt_reasons: dict[int, str] = {}
+_interrupted_s: dict[int, float] = {}
+"""The start time of each call that was interrupted and has not returned yet, by thread id."""
 
 
 class _StepInterrupted(BaseException):
@@ -40,12 +44,22 @@ def call_with_watchdog(function: Callable[..., Any], *arguments: Any) -> Any:
             return function(*arguments)
         finally:
             with _lock:
+                _interrupted_s.pop(thread, None)
                 if _call_started_s.pop(thread, None) is None:
                     _raise_in_thread(
                         thread, None
                     )  # Cancel the interrupt, in case the function returned just before it.
     except _StepInterrupted:
+        _interrupted_s.pop(thread, None)  # The interrupt may have arrived inside the `finally` block.
         raise RejectError(_interrupt_reasons[thread]) from None
+
+
+def describe_blocked_call() -> str:
+    """Return a sentence if a call has exceeded its limit and does not react to the interrupt, or else ""."""
+    if (started_s := min(_interrupted_s.copy().values(), default=None)) is None:
+        return ""
+    duration = format_duration(time.monotonic() - started_s)
+    return f"a step has not returned for {duration} and cannot be interrupted; give its blocking calls a timeout"
 
 
 def start_step_watchdog(timeout_s: float, bytes_max: int) -> None:
@@ -73,7 +87,7 @@ def _run_watchdog(timeout_s: float, bytes_max: int) -> None:
                     )
                 else:
                     continue
-                del _call_started_s[thread]
+                _interrupted_s[thread] = _call_started_s.pop(thread)
                 _raise_in_thread(thread, ctypes.py_object(_StepInterrupted))
 
 

@@ -31,6 +31,7 @@ from edgewater.text.plurals import count_of
 from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
 from lake.tables.schema import BUILTIN_TABLES
 from stream_jobs.jobs.append_buffer import Rows, SchemaCheck
+from stream_jobs.jobs.failing_steps import FailingSteps
 from stream_jobs.jobs.job import Job
 from stream_jobs.kafka_client import record_crc32
 
@@ -61,8 +62,6 @@ TABLES_MAX = 1000
 """Incoming rows create no tables beyond this number. It guards against streams that are named after changing values."""
 _FAILURE_LOG_INTERVAL_S = 10.0
 _ERROR_CHARACTERS_MAX = 300
-_RECOVERY_DELAY_S = 10.0
-"""A step counts as recovered when it processes rows without error at least this long after its last failure."""
 
 
 @dataclass(slots=True)
@@ -143,8 +142,7 @@ class LakeWriter:
         self._held_s = held_s
         self._open_transaction = OpenTransaction(held_s)
         self._rejections = 0
-        self.failing: dict[str, dict[str, Any]] = {}
-        """The steps that are currently failing, for the status file: batch count, last error and its time."""
+        self.failing = FailingSteps(clock)
         self._unlogged_failures: Counter[str] = Counter()
         self._failure_logged_at_s: dict[str, float] = {}
         self._woken = threading.Event()
@@ -436,22 +434,10 @@ class LakeWriter:
     def _report_step_failures(self, result: MicroBatchResult) -> None:
         """Update `failing`, and log at most one line per step in each _FAILURE_LOG_INTERVAL_S."""
         now_s = self._clock.monotonic_s()
-        at_s = self._clock.time_us() / 1e6
-        failing = dict(self.failing)
         for step in result.steps - result.failures.keys():
-            # One device's rows may keep failing while those of others succeed, so one success is not enough.
-            if step in failing and at_s >= failing[step]["at"] + _RECOVERY_DELAY_S:
-                del failing[step]
+            self.failing.record_success(step)
         for step, (count, last_error) in result.failures.items():
-            batches = count + (failing[step]["batches"] if step in failing else 0)
-            failing[step] = {
-                "step": step,
-                "batches": batches,
-                "last_error": last_error[:_ERROR_CHARACTERS_MAX],
-                "at": at_s,
-            }
-        self.failing = failing
-        for step, (count, last_error) in result.failures.items():
+            self.failing.record_failure(step, count, last_error[:_ERROR_CHARACTERS_MAX])
             self._unlogged_failures[step] += count
             if now_s >= self._failure_logged_at_s.get(step, -_FAILURE_LOG_INTERVAL_S) + _FAILURE_LOG_INTERVAL_S:
                 _log.warning(

@@ -25,7 +25,7 @@ from edgewater.system.health import find_peer_problem, process_health
 from edgewater.system.status_file import StatusFile, read_status
 from edgewater.system.stop_signals import handle_stop_signals, handle_stop_signals_in_loop
 from lake.maintenance.retention_policy import parse_retention
-from stream_jobs.jobs.step_watchdog import start_step_watchdog
+from stream_jobs.jobs.step_watchdog import describe_blocked_call, start_step_watchdog
 
 from .event_loop import run_event_loop
 from .hosting.deletion_watch import DeletionWatch
@@ -59,6 +59,7 @@ EXIT_INTERNAL_ERROR = 70
 _TOPICS_POLL_INTERVAL_S = 0.2
 _CLOSE_TIMEOUT_S = 3.0
 _STATUS_INTERVAL_S = 1.0
+_STALLED_S = 120.0
 _BEAT_INTERVAL_S = 2.0
 _UNOWNED_CHECK_INTERVAL_S = 5.0
 
@@ -150,6 +151,11 @@ def _start_job_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id:
     if job.stateful_steps:
         engine.offer_steps(job, [])
     return engine
+
+
+def _describe_stall() -> str:
+    """Return why a worker whose event loop runs gets no work done, or ""."""
+    return describe_blocked_call() or process_health.find_liveness_problem(_STALLED_S)
 
 
 def _is_internal_error(error: BaseException) -> bool:
@@ -304,6 +310,7 @@ class _WorkerProcess:
         from .maintenance_thread import MaintenanceThread
         from .service import WorkerService
         from .threshold_watch import ThresholdWatch
+        from .view_watch import ViewWatch
 
         settings, job = self._settings, self._job
         commits = open_commits(settings.lake, create=True, polls=True)
@@ -338,13 +345,14 @@ class _WorkerProcess:
         def report(fields: Mapping[str, Any]) -> None:
             # `edgewater import` reads this to warn about rows that are older than the retention period.
             retention = {"retention_s": self._retention_s} if settings.upkeep else {}
-            fields = {**fields, "job": job.name}
+            fields = {**fields, **names.fields(), "job": job.name}
+            fields["notices"] = views.list_notices(fields["warnings"] or ())
             if engine is not None:
                 fields = merge_fields(fields, engine.fields())
-            self._status.write(
-                **fields, **names.fields(), **retention, **({"upkeep": maintenance.fields()} if maintenance else {})
-            )
+            upkeep = {"upkeep": maintenance.fields()} if maintenance else {}
+            self._status.write(**{**fields, "stalled": _describe_stall()}, **retention, **upkeep)
 
+        views = ViewWatch(commits)
         maintenance, engine = None, None
         check_group(settings, self._job_id)
         source = FaustSource(settings, self._job_id)
@@ -368,6 +376,8 @@ class _WorkerProcess:
             maintenance.start()
             self._closers.append(maintenance.close)
         if job.is_default:
+            views.start()
+            self._closers.append(views.close)
             launcher = EngineLauncher(settings, commits, lambda: source.slots)
             self._closers.insert(0, launcher.stop)
             self._last_closers.append(launcher.close)

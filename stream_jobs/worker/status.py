@@ -30,7 +30,7 @@ def build_status_fields(
         "last_transaction": writer.last_transaction,
         "applied_transaction": writer.applied_transaction,
         "dead_letters": counts.dead_letters,
-        "failing": list(writer.failing.values()),
+        "failing": writer.failing.list_entries(),
         "skipped_rows": counts.skipped_rows,
         "rows_past_retention": writer.expired_rows.rows,
         "outcomes": dict(counts.outcomes),

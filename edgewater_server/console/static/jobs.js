@@ -47,7 +47,7 @@ async function draw() {
   const troubled = new Set([...failing, ...tables.filter((item) => item.problem)].map((item) => item.job));
   fill("#title", troubled.size ? count(troubled.size, "job is failing", "jobs are failing") : "Jobs");
   fill("#jobs", failing.flatMap((job) => job.failing.map((step) => h("div.notice.bad", {}, h("h2", {}, "Step ", safeText(step.step), " of job ", safeText(job.job), " is failing"),
-    h("p.soft", {}, `${count(step.batches, "batch", "batches")} dead-lettered, last at `, step.at ? when(step.at * 1000) : "", ". Fix and save the job's file to reload it."), h("pre", {}, safeLines(step.last_error))))),
+    h("p.soft", {}, `${count(step.batches, "dead letter")}, last at `, step.at ? when(step.at * 1000) : "", ". Fix and save the job's file to reload it."), h("pre", {}, safeLines(step.last_error))))),
   table("Jobs", [
     { head: "Job", slot: "a", cell: (job) => safeText(job.job) }, { head: "Service", cell: (job) => safeText(job.name) },
     { head: "Status", slot: "c", cell: (job) => h("span" + (job.state === "running" && !job.detail ? "" : ".bad"), {}, job.state, job.detail ? [", ", safeText(job.detail)] : "") },

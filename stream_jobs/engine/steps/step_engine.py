@@ -27,6 +27,7 @@ from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
 from lake.tables.row_regions import to_microseconds
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS
+from stream_jobs.jobs.failing_steps import FailingSteps
 
 from .pauses import is_paused
 from .protocol import StepDescription, StepRunner
@@ -84,7 +85,10 @@ class StepEngine:
         self._retry_s: dict[StepDescription, float] = {}
         self._results = 0
         self._keys: dict[str, int] = {}
-        self._failing: dict[str, dict[str, Any]] = {}
+        self._dead_letters = 0
+        self._failing = FailingSteps(clock)
+        self._errors: dict[str, dict[str, Any]] = {}
+        """Why a step is stopped or gets no checkpoints, by its id."""
         self._stopped: set[str] = set()
         self._logged_s = float("-inf")
 
@@ -126,7 +130,12 @@ class StepEngine:
 
     def fields(self) -> dict[str, Any]:
         """Return the fields for the status file."""
-        return {"rows_landed": self._results, "keys": sum([*self._keys.values()]), "failing": [*self._failing.values()]}
+        return {
+            "rows_landed": self._results,
+            "dead_letters": self._dead_letters,
+            "keys": sum([*self._keys.values()]),
+            "failing": [*self._errors.values(), *self._failing.list_entries()],
+        }
 
     def _is_published(self, snapshot: Snapshot, step: StepDescription) -> bool:
         """Progress that is ahead of the snapshot would not match its results and checkpoints."""
@@ -190,18 +199,31 @@ class StepEngine:
     def _report_passes(self, step: StepDescription, reports: list[PassReport]) -> None:
         failures = [failure for report in reports for failure in report.part.failures]
         warning = max(report.part.warning for report in reports)
-        if failures or warning:
-            self._report(step, failures[-1].reason if failures else warning, len(failures), is_stopped=False)
-        elif step.id in self._stopped or any(report.part.rows for report in reports):
+        has_rows = any(report.part.rows for report in reports)
+        if failures:
+            # A replayed row that fails again gets no second dead letter.
+            dead_letters = sum(report.dead_letters for report in reports)
+            self._dead_letters += dead_letters
+            self._failing.record_failure(step.name, dead_letters, failures[-1].reason)
+            self._log_error(failures[-1].reason, len(failures))
+        elif has_rows:
+            self._failing.record_success(step.name)
+        if warning and not failures:
+            self._report(step, warning, is_stopped=False)
+        elif has_rows or step.id in self._stopped:
             self._stopped.discard(step.id)
-            self._failing.pop(step.id, None)
+            self._errors.pop(step.id, None)
 
-    def _report(self, step: StepDescription, error: str, rows: int = 0, *, is_stopped: bool = True) -> None:
-        """Put an error in the status and, now and then, in the log."""
-        is_repeated = is_stopped and self._failing.get(step.id, {}).get("last_error") == error
+    def _report(self, step: StepDescription, error: str, *, is_stopped: bool = True) -> None:
+        """Put an error that concerns no single row in the status and, now and then, in the log."""
+        is_repeated = is_stopped and self._errors.get(step.id, {}).get("last_error") == error
         self._stopped = self._stopped | {step.id} if is_stopped else self._stopped - {step.id}
         at = self._clock.time_us() / 1e6
-        self._failing[step.id] = {"step": step.name, "batches": rows, "last_error": error, "at": at}
-        if not is_repeated and self._clock.monotonic_s() >= self._logged_s + _LOG_INTERVAL_S:
+        self._errors[step.id] = {"step": step.name, "batches": 0, "last_error": error, "at": at}
+        if not is_repeated:
+            self._log_error(error)
+
+    def _log_error(self, error: str, times: int = 1) -> None:
+        if self._clock.monotonic_s() >= self._logged_s + _LOG_INTERVAL_S:
             self._logged_s = self._clock.monotonic_s()
-            _log.warning("%s%s", error, f" ({rows} times)" if rows > 1 else "")
+            _log.warning("%s%s", error, f" ({times} times)" if times > 1 else "")

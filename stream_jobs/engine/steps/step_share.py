@@ -53,6 +53,7 @@ class PassReport:
 
     part: Part
     results: int = 0
+    dead_letters: int = 0
     has_committed: bool = False
 
 
@@ -276,6 +277,7 @@ class StepShare:
                 source.snapshot, self._states.job, part.failures, is_replay=bool(part.replaced)
             )
             changes |= {"dead_letters": Replacement(letters)} if letters.num_rows else {}
+            report.dead_letters += letters.num_rows
         return changes
 
     def _is_checkpoint_due(self, *, has_results: bool) -> bool:

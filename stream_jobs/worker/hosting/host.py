@@ -17,6 +17,7 @@ from stream_jobs.engine.steps.protocol import StepRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.watermark import WatermarkTracker
 from stream_jobs.jobs.job import Job
+from stream_jobs.jobs.step_watchdog import describe_blocked_call
 from stream_jobs.worker.log_connection import connect_to_log
 from stream_jobs.worker.settings import WorkerSettings
 
@@ -127,7 +128,7 @@ class OwnEngine:
         return merge_fields(
             get_step_fields(self._steps) if self._steps else {},
             {"waiting_for": self._sql.waiting_for if self._sql else ""},
-            {"slots": sorted(self._group.get_slots())},
+            {"slots": sorted(self._group.get_slots()), "stalled": describe_blocked_call()},
             {"tables": tables, "failing": list_table_failures(tables, self._job_id)},
         )
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
+from stream_jobs.jobs.step_watchdog import describe_blocked_call
+
 from .status_files import STOP_TIMEOUT_S, list_table_failures, merge_fields, read_engine_statuses
 
 if TYPE_CHECKING:
@@ -40,7 +42,7 @@ class SharedEngine:
     def fields(self) -> dict[str, Any]:
         """Return the fields for the job's status file."""
         address = self._offer["runner"]["address"] if self._offer else ""
-        parts: list[dict[str, Any]] = [self._offer]
+        parts: list[dict[str, Any]] = [self._offer, {"stalled": describe_blocked_call()}]
         for engine in read_engine_statuses(self._run_dir):
             self._seen_s = time.monotonic()
             parts += [engine["jobs"].get(address, {}), {"failing": list_table_failures(engine["tables"], self._job_id)}]

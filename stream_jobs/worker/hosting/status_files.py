@@ -86,6 +86,7 @@ def merge_fields(*parts: dict[str, Any]) -> dict[str, Any]:
         "state": "stopped" if is_stopped else "waiting" if waiting_for else "running",
         "waiting_for": waiting_for,
         "rows_landed": sum(part.get("rows_landed", 0) for part in parts),
+        "dead_letters": sum(part.get("dead_letters", 0) for part in parts),
         "keys": sum(part.get("keys", 0) for part in parts),
         "failing": [*failing.values()],
         "notices": [notice for part in parts for notice in part.get("notices", ())],

@@ -76,7 +76,7 @@ def _with_devices(**fields: Any) -> dict[str, Mapping[str, Any]]:
         (_files() | {"mqtt": _file("mqtt", 2, dropped=3, last_drop={"text": "it was full", "at": NOW_S - 90})}, None),
         (_files() | {"worker-hot": _file("worker-hot", 9, rows_landed=0, job="hot", failing=[
             {"step": "hot", "batches": 2, "last_error": "KeyError: 'x' (hot.py:8)", "at": NOW_S - 1}
-        ])}, "step hot of job hot fails: KeyError: 'x' (hot.py:8) (2 batches in dead_letters)"),
+        ])}, "step hot of job hot fails: KeyError: 'x' (hot.py:8) (2 dead letters)"),
     ],
 )  # fmt: skip
 def test_device_broker_and_job_failures_are_reported_as_problems(

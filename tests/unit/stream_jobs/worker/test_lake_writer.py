@@ -251,17 +251,15 @@ def test_step_is_reported_as_failing_until_it_succeeds_for_a_while() -> None:
     world = World(job, clock=clock)
     world.step(readings_message("pi", 1))
     world.step(readings_message("pi", 2))
-    (failing,) = world.writer.failing.values()
+    (failing,) = world.writer.failing.list_entries()
     assert (failing["step"], failing["batches"]) == ("moody", 2)
     assert failing["last_error"].startswith("ValueError: no (")
     well = True
     world.step(readings_message("pi", 3))
-    assert world.writer.failing
-    clock.advance(11)
-    assert world.writer.failing
-    world.step(readings_message("pi", 4))
     world.writer.close()
-    assert not world.writer.failing
+    assert world.writer.failing.list_entries()
+    clock.advance(61)
+    assert not world.writer.failing.list_entries()
 
 
 def test_rows_that_would_exceed_the_table_limit_become_dead_letters(

@@ -368,3 +368,16 @@ def test_erasure_removes_every_version_of_a_devices_state_and_its_overridden_res
     commit(world.lake, snapshot, plan_device_erasure(snapshot, "a"), DEADLINE_S, again=False)
     assert world.column("SELECT DISTINCT entry FROM job_memory_partials") == ['history ["a","b"]']
     assert world.column("SELECT DISTINCT row_key FROM totals") == ['["a","b"]']
+
+
+def test_good_rows_of_another_key_do_not_hide_a_failure_and_replays_count_it_once(world: StepWorld) -> None:
+    job = Job("ratio")
+    job.step(stream="readings", table="ratios", key="device")(lambda row, _state: {"ratio": 1 / row["value"]})
+    engine = world.start(job)
+    for minute, device, value in ((2, "broken", 0.0), (1, "broken", 1.0), (3, "fine", 1.0)):
+        world.send(minute, device=device, value=value)
+        catch_up(engine)
+        (failure,) = engine.fields()["failing"]
+        assert failure["batches"] == engine.fields()["dead_letters"] == 1
+    world.clock.advance(61)
+    assert engine.fields()["failing"] == []

@@ -1,0 +1,108 @@
+"""Find the views of jobs that cannot be read. Nothing runs a view, so otherwise only its next reader would notice.
+
+The default worker does this, because a job that has only views needs neither a process nor an engine.
+
+Limits: a view is bound to the columns of its inputs but not run, so an error that only some values cause is not found.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from edgewater.errors import EdgewaterError, RejectError
+from edgewater.system.notices import NOTICES_MAX, Notice
+from lake.commits import Commits
+from lake.derived.catalog import CatalogEntry, list_entries, sort_by_dependency
+from lake.names.references import list_queryable_tables
+from lake.snapshot import WIDE, Snapshot
+from lake.tables.sql_quoting import quote_identifier
+
+__all__ = ["ViewWatch"]
+
+_log = logging.getLogger("edgewater.worker")
+
+INTERVAL_S = 5.0
+_CLOSE_S = 1.0
+_TEXT_CHARACTERS_MAX = 500
+
+
+class ViewWatch:
+    """A thread that checks the views whenever they, or the columns of their inputs, have changed."""
+
+    def __init__(self, lake: Commits) -> None:
+        self._lake = lake
+        self._notices: list[Notice] = []
+        self._checked: object = None
+        self._error = ""
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="views", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def close(self) -> None:
+        self._stopping.set()
+        self._thread.join(_CLOSE_S)
+
+    def list_notices(self, unmatched_names: Iterable[Mapping[str, Any]] = ()) -> list[Notice]:
+        """Return a warning for each broken view, unless a warning about a name in its job already gives the cause."""
+        causes = [(name["job"], quote_identifier(name["name"])) for name in unmatched_names]
+        return [
+            notice
+            for notice in self._notices
+            if not any(job == notice["job"] and cause in notice["text"] for job, cause in causes)
+        ]
+
+    def check(self) -> None:
+        """Check once. If the lake cannot be read, the last result stays."""
+        try:
+            self._check()
+        except (EdgewaterError, OSError) as error:
+            if str(error) != self._error:
+                _log.warning("cannot check the views of jobs: %s", error)
+            self._error = str(error)
+
+    def _check(self) -> None:
+        snapshot = self._lake.snapshot(held=False)
+        views = {entry.name: entry for entry in list_entries(snapshot) if entry.kind == "view"}
+        inputs = {name for view in views.values() for name in view.reads}
+        if WIDE in inputs:
+            snapshot = self._lake.snapshot()  # Uncommitted rows can have new readings.
+        state = (
+            views,
+            snapshot.catalog,
+            snapshot.tables,
+            [snapshot.columns(table) for table in snapshot.tables if table in inputs],
+            snapshot.wide_columns() if WIDE in inputs else None,
+            # An error may have had another cause, so it is checked again after any change.
+            snapshot.transaction if self._notices else None,
+        )
+        if state != self._checked:
+            self._notices = _find_broken_views(snapshot, views)[:NOTICES_MAX] if views else []
+            self._checked = state
+
+    def _run(self) -> None:
+        while not self._stopping.wait(INTERVAL_S):
+            self.check()
+
+
+def _find_broken_views(snapshot: Snapshot, views: Mapping[str, CatalogEntry]) -> list[Notice]:
+    """Leave out the views that wait for the first rows of an input, and those that only read a broken view."""
+    readable = {*list_queryable_tables(snapshot)} - views.keys()
+    notices: list[Notice] = []
+    for name in sort_by_dependency({name: view.reads for name, view in views.items()}):
+        view = views[name]
+        if not readable.issuperset(view.reads) or (WIDE in view.reads and not snapshot.wide_columns()):
+            continue
+        try:
+            snapshot.describe(f"FROM {quote_identifier(name)}")
+        except RejectError as error:
+            reason = str(error).partition("\n")[0].rpartition(" cannot be read: ")[2]
+            text = f"view {name} of job {view.job_name} cannot be read: {reason}"[:_TEXT_CHARACTERS_MAX]
+            notices.append({"level": "warning", "kind": "view", "name": name, "text": text, "job": view.job_name})
+        else:
+            readable.add(name)
+    return notices
