@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -449,17 +449,19 @@ class Commits:
         names = self._storage.list(paths.HELD)
         return self._get_uncommitted_store().read(names) if names else []
 
-    def maintenance(self, retention_s: Mapping[str, int] | None = None) -> Maintenance:
+    def maintenance(
+        self, retention_s: Mapping[str, int] | None = None, may_expire: Callable[[], bool] = lambda: True
+    ) -> Maintenance:
         """Return a maintenance scheduler for this lake, for use by one thread.
 
         `retention_s` maps table names to the maximum age of their rows in seconds. See `check_retention()`.
+        No row expires while `may_expire` returns False.
         """
         from lake.maintenance.scheduler import Maintenance, MaintenancePolicy
 
         self.check_retention(retention_s or {})
-        return Maintenance(
-            self, self._storage, self._coordinator, self._clock, MaintenancePolicy(retention_s=retention_s or {})
-        )
+        policy = MaintenancePolicy(retention_s=retention_s or {}, may_expire=may_expire)
+        return Maintenance(self, self._storage, self._coordinator, self._clock, policy)
 
     def check_retention(self, retention_s: Mapping[str, int]) -> None:
         """Raise RejectError if `readings_1m` is a view, and these ages would keep minutes longer than readings."""

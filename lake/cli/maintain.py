@@ -71,6 +71,7 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
         commits.publish()
         for warning in check_names(commits.snapshot(), list_retention_references("--retention", retention_s)):
             print(f"warning: {escape_text(str(warning))}", file=sys.stderr, flush=True)
+        reported: set[tuple[str, str]] = set()
         while True:
             throttle.start_work()
             try:
@@ -79,6 +80,10 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
                 _report_or_raise(error, once=arguments.once)
                 time.sleep(_IDLE_S)
                 continue
+            notices = {(notice["level"], notice["name"]): notice["text"] for notice in maintenance.report.notices}
+            for level, name in sorted(notices.keys() - reported):
+                print(f"{level}: {escape_text(notices[level, name])}", file=sys.stderr, flush=True)
+            reported = {*notices}
             if summary:
                 print(escape_text(summary), flush=True)
                 throttle.sleep()

@@ -9,11 +9,14 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.streams import PARTIALS_SUFFIX
+from lake.tables.schema import JOB_CATALOG
+from lake.tables.sql_quoting import quote_identifier
 
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
 
 __all__ = [
+    "CATALOG_POSITION",
     "KIND_NAMES",
     "CatalogEntry",
     "Kind",
@@ -35,6 +38,8 @@ KIND_NAMES = {
     "keyed": "the table of a key= step",
     "paused": "a paused table",
 }
+CATALOG_POSITION = f"{JOB_CATALOG}/writer"
+"""The position that every change to the catalog advances, and every transaction that relies on the catalog."""
 _OWNED_KINDS = ("stored", "final", "keyed")
 
 _SCHEMA = pa.schema([(name, pa.string()) for name in ("name", "job", "job_name", "kind", "query", "reads", "options")])
@@ -58,6 +63,16 @@ class CatalogEntry(msgspec.Struct, frozen=True, kw_only=True):
     query: str = ""
     reads: tuple[str, ...] = ()
     options: dict[str, Any] = {}
+
+    @property
+    def progress_name(self) -> str:
+        """The name under which the progress is stored. All tables of a stateful step share that of the first."""
+        return str(self.options.get("step", self.name))
+
+    @property
+    def select(self) -> str:
+        """The query, or for a step a SELECT of its input."""
+        return self.query or f"FROM {quote_identifier(self.reads[0])}"
 
     def reads_table(self, table: str) -> bool:
         return table in self.reads or table + PARTIALS_SUFFIX in self.reads

@@ -16,7 +16,7 @@ import pyarrow as pa
 from edgewater.errors import FencedError, RetryError
 from edgewater.protocol.decoding_types import prepare_type
 from lake.commits import Commits
-from lake.derived.catalog import CatalogEntry, encode_catalog, list_entries
+from lake.derived.catalog import CATALOG_POSITION, CatalogEntry, encode_catalog, list_entries
 from lake.derived.progress import REFRESH, Progress
 from lake.query.saved_queries import SCHEMA
 from lake.snapshot import Snapshot
@@ -26,7 +26,6 @@ from lake.user_transactions.commit import ConflictError, TableEdits, back_off, c
 
 __all__ = ["CatalogChange", "change_catalog"]
 
-_POSITION = f"{JOB_CATALOG}/writer"
 _TIMEOUT_S = 60.0
 
 
@@ -66,7 +65,7 @@ def change_catalog(lake: Commits, plan: Callable[[CatalogChange], None]) -> Cata
         lake.publish()  # The process that committed last may have died.
         snapshot = lake.snapshot(held=False)
         try:
-            if snapshot.progress.get_transaction(_POSITION) > snapshot.transaction:
+            if snapshot.progress.get_transaction(CATALOG_POSITION) > snapshot.transaction:
                 raise FencedError("the last change to the catalog is not visible yet")
             change = CatalogChange(snapshot, list_entries(snapshot))
             plan(change)
@@ -95,7 +94,7 @@ def _commit_change(lake: Commits, change: CatalogChange) -> None:
         commit_pending_rows(lake)
         raise FencedError("the progress of a table is ahead of its rows")
     links = [store.update_state(name, slot, state) for (name, slot), state in change.states.items()]
-    commit(lake, snapshot, edits, _TIMEOUT_S, again=False, links=[*links, store.update_state(_POSITION, 0, b"")])
+    commit(lake, snapshot, edits, _TIMEOUT_S, again=False, links=[*links, store.update_state(CATALOG_POSITION, 0, b"")])
 
 
 def _list_view_rows(entries: Iterable[CatalogEntry]) -> list[dict[str, str]]:

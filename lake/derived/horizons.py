@@ -3,7 +3,7 @@
 Each derived table has a *horizon*. Results before it are frozen, and results from it on depend only on rows that
 retention still keeps. The engine moves the horizon ahead of retention's cutoff, and retention waits for that.
 
-Limits: the horizon is at most an eighth of the retention age ahead of the cutoff. Retention waits for a quarter of it.
+Limits: the horizon is at most an eighth of the retention age ahead of the cutoff. See also `retention_waits.py`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ __all__ = [
     "find_lost_horizon",
     "find_next_cutoff",
     "find_refusal",
-    "limit_cutoff",
     "read_retentions",
 ]
 
@@ -51,13 +50,6 @@ def find_next_cutoff(age_s: int, now_us: int) -> int:
     """Return the input time that horizons should have passed by now. It moves in steps, ahead of retention."""
     step = age_s * 1_000_000 // _STEPS_PER_AGE
     return ((now_us - age_s * 1_000_000) // step + 1) * step
-
-
-def limit_cutoff(store: ProgressStore, table: str, age_s: int, now_us: int) -> int:
-    """Return the time before which retention may delete the rows of `table` now."""
-    cutoff = now_us - age_s * 1_000_000
-    needed = [progress.keep_from.get(table, AFTER_ALL) for progress in store.list_progress().values()]
-    return max(min([cutoff, *needed]), cutoff - age_s * 1_000_000 // 4)
 
 
 def find_horizon(plan: Plan, cutoffs: Mapping[str, int]) -> int:

@@ -6,6 +6,8 @@ they cost no data file, and a process that no longer owns a table is fenced when
     (<table>/refresh, slot)     a `Progress`; SQL tables use slot 0, stateful steps all `SLOTS`
     (<table>/carry, 0)          input rows from before the horizon that `lag` and ASOF joins still need
     (<table>/retention, 0)      a `Retention`
+    (<table>/waits, 0)          a `Wait` for each input whose retention the table holds up
+    (<table>/refused, 0)        why the definition in the job's file is not in use
     (<table>/released, 0)       the last owner of a table that no job defines any more, and its progress
     (<table>/dropped, 0)        the columns that a table had when it was dropped
 
@@ -29,13 +31,28 @@ from lake.transaction_log.log_state import PositionState
 from lake.transaction_log.regions import BEFORE_ALL, Region
 from lake.uncommitted_rows import encode_arrow_stream
 
-__all__ = ["CARRY", "REFRESH", "RELEASED", "RETENTION", "SLOTS", "Progress", "ProgressStore", "Retention", "find_slot"]
+__all__ = [
+    "CARRY",
+    "REFRESH",
+    "REFUSED",
+    "RELEASED",
+    "RETENTION",
+    "SLOTS",
+    "WAITS",
+    "Progress",
+    "ProgressStore",
+    "Retention",
+    "Wait",
+    "find_slot",
+]
 
 SLOTS = 16
 REFRESH = "/refresh"
 CARRY = "/carry"
 RETENTION = "/retention"
 RELEASED = "/released"
+WAITS = "/waits"
+REFUSED = "/refused"
 
 T = TypeVar("T")
 
@@ -57,6 +74,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         keep_from: For every table that is read, the time from which retention must keep its rows.
         incomplete: Frozen results that may lack rows, because retention deleted them before they were applied.
         ignored: The times of input rows that changed when their results were already frozen.
+        excluded_before: Where the results start, while rows that retention has left before that are in no result.
+        applied_from: The horizon at the last change that frozen results did not get, by a description of what changed.
         check_failure: What the self-check found wrong with the plan whose fingerprint is `distrusted`. That plan is
             replaced by a full refresh.
         order_dependent: The fingerprint of a plan whose results the self-check found to depend on the order of rows.
@@ -76,6 +95,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     keep_from: dict[str, int] = {}
     incomplete: Region = ()
     ignored: Region = ()
+    excluded_before: int = BEFORE_ALL
+    applied_from: dict[str, int] = {}
     check_failure: str = ""
     distrusted: str = ""
     order_dependent: str = ""
@@ -90,6 +111,18 @@ class Retention(msgspec.Struct, frozen=True, omit_defaults=True):
     age_s: int | None = None
     cutoff: int = BEFORE_ALL
     transaction: int = 0
+
+
+class Wait(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Retention waits until `deadline_us` for a derived table that needs rows from before `cutoff`.
+
+    `backlog_s` is how far behind the table was at the last check (see `readers.measure_backlog_s()`).
+    """
+
+    cutoff: int
+    deadline_us: int
+    backlog_s: int
+    is_over: bool = False
 
 
 def find_slot(name: str) -> int:
@@ -137,6 +170,19 @@ class ProgressStore:
     def read_retention(self, table: str) -> Retention:
         return self._decode(table + RETENTION, 0, Retention) or Retention()
 
+    def read_waits(self, reader: str) -> dict[str, Wait]:
+        """Return the waits of retention for the derived table `reader`, by its input."""
+        return self._decode(reader + WAITS, 0, dict[str, Wait]) or {}
+
+    def list_awaited(self, table: str) -> list[str]:
+        """Return the derived tables for which the retention of `table` has a wait."""
+        readers = [name.removesuffix(WAITS) for name, _ in self._positions if name.endswith(WAITS)]
+        return [reader for reader in readers if table in self.read_waits(reader)]
+
+    def is_overtaken(self, reader: str) -> bool:
+        """Return True if retention has stopped waiting for the derived table `reader`."""
+        return any(wait.is_over for wait in self.read_waits(reader).values())
+
     def read_carry(self, table: str) -> dict[str, pa.Table]:
         """Return the rows that `table` carries over its horizon, by the name of their source."""
         content = self.read_state(table + CARRY, 0)
@@ -148,6 +194,14 @@ class ProgressStore:
 
     def update_retention(self, table: str, retention: Retention) -> PositionUpdate:
         return self.update_state(table + RETENTION, 0, msgspec.json.encode(retention))
+
+    def update_wait(self, reader: str, table: str, wait: Wait | None) -> PositionUpdate:
+        waits = self.read_waits(reader)
+        if wait is None:
+            del waits[table]
+        else:
+            waits[table] = wait
+        return self.update_state(reader + WAITS, 0, msgspec.json.encode(waits) if waits else b"")
 
     def update_carry(self, table: str, carry: Mapping[str, pa.Table]) -> PositionUpdate:
         streams = {source: encode_arrow_stream(rows) for source, rows in carry.items()}

@@ -11,7 +11,7 @@ import msgspec
 from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.catalog import CatalogEntry, find_owners
 from lake.derived.catalog_change import CatalogChange
-from lake.derived.progress import CARRY, REFRESH, RELEASED, SLOTS
+from lake.derived.progress import CARRY, REFRESH, REFUSED, RELEASED, SLOTS, WAITS
 from lake.snapshot import Snapshot
 from lake.tables.schema import DROPPED, JOB_MEMORY
 from lake.user_transactions.commit import TableEdits
@@ -47,6 +47,8 @@ def release_table(change: CatalogChange, entry: CatalogEntry) -> None:
     fence_table(change, entry)
     progress = {slot: change.states[entry.name + REFRESH, slot] for slot in _list_slots(entry)}
     change.states |= {(entry.name + REFRESH, slot): b"" for slot in progress}
+    if change.snapshot.progress.read_waits(entry.name):
+        change.states[entry.name + WAITS, 0] = b""
     change.states[entry.name + RELEASED, 0] = msgspec.msgpack.encode(Release(entry, progress))
 
 
@@ -65,7 +67,7 @@ def forget_table(change: CatalogChange, table: str) -> None:
         state = parse_predicate(JOB_MEMORY, "job = ? AND step = ?", [owner.job, table], snapshot.columns(JOB_MEMORY))
         edits = change.edits.setdefault(JOB_MEMORY, TableEdits())
         edits.conditions = [*(edits.conditions or ()), state]
-    for name in (table + REFRESH, table + CARRY, table + RELEASED):
+    for name in (table + REFRESH, table + CARRY, table + RELEASED, table + WAITS, table + REFUSED):
         slots = {*change.snapshot.progress.list_slots(name), *(slot for key, slot in change.states if key == name)}
         change.states |= {(name, slot): b"" for slot in slots}
 

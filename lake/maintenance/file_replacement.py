@@ -42,6 +42,8 @@ class MaintenancePolicy:
     file_rows: int = 20_000_000
     memory_bytes: int = 256 * MIB
     retention_s: Mapping[str, int] = field(default_factory=dict)
+    may_expire: Callable[[], bool] = lambda: True
+    """Returns False while jobs are about to be registered, which may need the expired rows."""
 
 
 @dataclass(slots=True)

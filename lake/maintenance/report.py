@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+from edgewater.system.notices import Notice
+
 __all__ = ["MaintenanceReport", "TableSize"]
 
 
@@ -39,6 +41,8 @@ class MaintenanceReport:
     given_up: int = 0
     errors: int = 0
     last_error: str = ""
+    notices: list[Notice] = field(default_factory=list)
+    """The jobs for which retention waits."""
 
     @property
     def bytes_moved(self) -> int:

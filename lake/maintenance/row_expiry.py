@@ -4,8 +4,8 @@ A file in which all rows have expired is removed without being read. A file that
 more than half of its rows have expired. These rows are counted, because a single wrong clock makes a file's time bounds
 meaningless.
 
-Derived tables delay the cutoff until they have frozen the results of those rows (see `lake.derived.horizons`). For
-them, each table's age and cutoff are recorded in the transaction log.
+Derived tables delay the cutoff until they have frozen the results of those rows (see
+`lake.derived.retention_waits`). For them, each table's age and cutoff are recorded in the transaction log.
 
 Each change is a transaction. Its staging id (`staging`) identifies it before the commit and names its new file.
 
@@ -17,14 +17,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
 
 from edgewater.errors import FencedError, RejectError
 from edgewater.protocol.streams import READINGS
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
-from lake.derived.horizons import limit_cutoff
+from lake.derived.catalog import CATALOG_POSITION
 from lake.derived.progress import Retention
+from lake.derived.retention_waits import describe_waits, limit_cutoff
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.file_merging import MergeInput, count_expired_rows
 from lake.maintenance.file_replacement import MaintenanceContext
@@ -33,21 +34,35 @@ from lake.maintenance.retention_policy import check_view_retention, find_expired
 from lake.maintenance.table_cache import CachedTable
 from lake.tables.minute_view import is_view
 from lake.tables.schema import HOURS, STORED_HOURS
-from lake.tables.staging import stage
+from lake.tables.staging import PositionUpdate, stage
 from lake.transaction_log.invalidations import RETENTION_NOTE
 from lake.transaction_log.records import File
+
+if TYPE_CHECKING:
+    from lake.commits import Commits
 
 __all__ = ["REMOVES_MAX", "RetentionEnforcer"]
 
 REMOVES_MAX = 10_000
 
 _INTERVAL_S = 60.0
+_WAITING_INTERVAL_S = 5.0
+
+
+class _Permit(NamedTuple):
+    """Allows deleting rows before `cutoff_us`. With `fence`, the commit fails if a job has been registered since."""
+
+    cutoff_us: int
+    fence: PositionUpdate
+    is_waiting: bool
 
 
 class RetentionEnforcer:
     """Deletes expired rows in small steps. It is not thread-safe."""
 
-    def __init__(self, context: MaintenanceContext, hours: HourlyRollup) -> None:
+    def __init__(self, context: MaintenanceContext, lake: Commits, hours: HourlyRollup) -> None:
+        self._lake = lake
+        self._report_s = float("-inf")
         self._context = context
         self._hours = hours
         self._due_s: dict[str, float] = {}
@@ -59,26 +74,63 @@ class RetentionEnforcer:
         context = self._context
         now_s, now_us = context.clock.monotonic_s(), context.clock.time_us()
         self._record_ages()
+        if not context.policy.may_expire():
+            return None
+        if context.report.notices and now_s >= self._report_s:
+            self._report_waits()
         for view in context.tables.list_tables():
             age_s = self._hours.find_age(view.name)
             if age_s is None or now_s < self._due_s.get(view.name, now_s) or find_time_column(view.columns) is None:
                 continue
             self._check_minute_view(view.name, now_s)
-            cutoff_us = self._hours.limit_cutoff(
-                view.name, limit_cutoff(context.read_progress(), view.name, age_s, now_us)
-            )
-            if cutoff_us is None:
+            next_check_s = now_s + max(_INTERVAL_S, age_s / 100)
+            expired = find_expired_files(view.files, now_us - age_s * 1_000_000)
+            if not (expired.whole or expired.border or context.read_progress().list_awaited(view.name)):
+                self._due_s[view.name] = next_check_s
                 continue
-            expired = find_expired_files(view.files, cutoff_us)
+            if (permit := self._request_permit(view.name)) is None:
+                continue
+            expired = find_expired_files(view.files, permit.cutoff_us)
             if expired.whole:
-                return self._remove_expired_files(view, expired.whole[:REMOVES_MAX], cutoff_us)
-            self._due_s[view.name] = now_s + max(_INTERVAL_S, age_s / 100)
-            self._straddling_files.extend((view.name, file, cutoff_us) for file in expired.border)
+                return self._remove_expired_files(view, expired.whole[:REMOVES_MAX], permit)
+            if permit.is_waiting:  # These checks are too frequent to count the rows of straddling files.
+                self._due_s[view.name] = now_s + _WAITING_INTERVAL_S
+                continue
+            self._due_s[view.name] = next_check_s
+            self._straddling_files.extend((view.name, file, permit.cutoff_us) for file in expired.border)
         while self._straddling_files:
             description = self._rewrite_straddling_file(*self._straddling_files.popleft(), throttle)
             if description:
                 return description
         return None
+
+    def _request_permit(self, table: str) -> _Permit | None:
+        """Return how far the readers of `table` allow its rows to be deleted, or None if that is not known yet."""
+        snapshot = self._lake.snapshot(held=False, merged=False)
+        store = snapshot.progress
+        if store.get_transaction(CATALOG_POSITION) > snapshot.transaction:
+            self._lake.publish()  # The process that has changed the catalog may have died.
+            return None
+        age_s = self._hours.find_age(table)
+        if age_s is None or table not in self._recorded:
+            return None
+        limit = limit_cutoff(snapshot, table, age_s, self._context.clock.time_us())
+        if limit.updates and not self._commit_states(limit.updates):
+            return None
+        if limit.updates or store.list_awaited(table):
+            self._report_waits()
+        if (cutoff_us := self._hours.limit_cutoff(table, limit.cutoff)) is None:
+            return None
+        return _Permit(cutoff_us, store.update_state(CATALOG_POSITION, 0, b""), limit.is_waiting)
+
+    def _report_waits(self) -> None:
+        context = self._context
+        snapshot = self._lake.snapshot(held=False, merged=False)
+        now_us = context.clock.time_us()
+        context.report.notices = [
+            notice for entry in snapshot.catalog for notice in describe_waits(snapshot, entry, now_us)
+        ]
+        self._report_s = context.clock.monotonic_s() + _WAITING_INTERVAL_S
 
     def _check_minute_view(self, table: str, now_s: float) -> None:
         """Raise RejectError, at most once a minute, if `readings_1m` has become a view that would lose minutes."""
@@ -106,33 +158,44 @@ class RetentionEnforcer:
         recorded = store.read_retention(table)
         if recorded.age_s == age_s:
             self._recorded.add(table)
-        elif context.coordinator.try_acquire_lease():
-            link = store.update_retention(table, Retention(age_s, recorded.cutoff))
-            prepared = stage(context.storage, context.new_staging(), {}, {}, [link], {})
-            with suppress(FencedError):  # Another process has recorded an age in the meantime; the next step compares.
-                context.coordinator.commit(prepared.decision)
-                context.coordinator.apply()
-                self._recorded.add(table)
+            return
+        # With another age, every job gets its full time again.
+        links = [store.update_wait(reader, table, None) for reader in store.list_awaited(table)]
+        if self._commit_states([*links, store.update_retention(table, Retention(age_s, recorded.cutoff))]):
+            self._recorded.add(table)
+
+    def _commit_states(self, links: list[PositionUpdate]) -> bool:
+        """Commit position updates. Return False if another process is the leader, or has changed one of them."""
+        context = self._context
+        if not context.coordinator.try_acquire_lease():
+            return False
+        prepared = stage(context.storage, context.new_staging(), {}, {}, links, {})
+        try:
+            context.coordinator.commit(prepared.decision)
+            context.coordinator.apply()
+        except FencedError:
+            return False
+        return True
 
     def _commit_expiry(
-        self, staging: str, table: str, files: tuple[FileStats, ...], rest: File | None, cutoff_us: int
+        self, staging: str, table: str, files: tuple[FileStats, ...], rest: File | None, permit: _Permit
     ) -> int | None:
         context = self._context
         self._check_minute_view(table, context.clock.monotonic_s())
         store = context.read_progress()
-        retention = Retention(self._hours.find_age(table), max(cutoff_us, store.read_retention(table).cutoff))
+        retention = Retention(self._hours.find_age(table), max(permit.cutoff_us, store.read_retention(table).cutoff))
         link = store.update_retention(table, retention)
         self._hours.notice_expiry(table)
         return context.commit_replacement(
-            staging, table, files, rest, data_change=True, note=RETENTION_NOTE, links=[link]
+            staging, table, files, rest, data_change=True, note=RETENTION_NOTE, links=[link, permit.fence]
         )
 
-    def _remove_expired_files(self, view: CachedTable, files: tuple[FileStats, ...], cutoff_us: int) -> str | None:
+    def _remove_expired_files(self, view: CachedTable, files: tuple[FileStats, ...], permit: _Permit) -> str | None:
         context = self._context
         if not context.coordinator.try_acquire_lease():
             return None
         crash_point("lake.expire.before_decide")
-        number = self._commit_expiry(context.new_staging(), view.name, files, None, cutoff_us)
+        number = self._commit_expiry(context.new_staging(), view.name, files, None, permit)
         if number is None:
             return None
         rows = sum(file.rows for file in files)
@@ -146,6 +209,10 @@ class RetentionEnforcer:
         context = self._context
         view = context.tables.get_table(table)
         if view is None or file not in view.files or context.is_suspended(view):
+            return None
+        permit = self._request_permit(table)
+        if permit is None or permit.cutoff_us < cutoff_us:  # A job has been added since the file was queued.
+            self._due_s.pop(table, None)
             return None
         source = MergeInput(table, view.columns, (file,))
         with context.suspend_on_failure(view):
@@ -161,7 +228,7 @@ class RetentionEnforcer:
                 if expired < file.rows
                 else None
             )
-        number = self._commit_expiry(staging, table, (file,), replacement, cutoff_us)
+        number = self._commit_expiry(staging, table, (file,), replacement, permit._replace(cutoff_us=cutoff_us))
         if number is None:
             return None
         context.report.rows_expired += expired

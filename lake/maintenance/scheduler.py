@@ -62,7 +62,7 @@ class Maintenance:
         self._context = MaintenanceContext(storage, coordinator, clock, policy, self.report)
         self._hours = HourlyRollup(self._context, lake)
         self._is_turn_of_hours = False
-        self._retention = RetentionEnforcer(self._context, self._hours)
+        self._retention = RetentionEnforcer(self._context, lake, self._hours)
         self._vacuum = Vacuum(self._context)
         self._summaries = SummaryWriter(self._context)
         self._upgraded: set[str] = set()

@@ -20,6 +20,7 @@ from typing import Any, Protocol
 from edgewater.errors import EdgewaterError
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
+from edgewater.system.notices import NOTICES_MAX, Notice
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.throttle import MaintenanceThrottle
 
@@ -82,6 +83,12 @@ class MaintenanceThread:
             **(self._maintenance.report.to_json() if self._maintenance else {}),
             **(self._trimmer.fields() if self._trimmer else {}),
         }
+
+    def list_notices(self) -> list[Notice]:
+        """Return the waits of retention, which only the leader follows."""
+        if self._maintenance is None or not self._maintenance.report.elected:
+            return []
+        return self._maintenance.report.notices[:NOTICES_MAX]
 
     def _wait(self, seconds: float) -> None:
         if self._stopping.wait(seconds):

@@ -11,8 +11,8 @@ import pytest
 from edgewater.errors import FencedError, RejectError, StopError
 from lake.commits import Commits, open_commits
 from lake.derived.catalog_change import CatalogChange, change_catalog
-from lake.derived.horizons import limit_cutoff
 from lake.derived.progress import Progress
+from lake.derived.retention_waits import limit_cutoff
 from lake.transaction_log.regions import BEFORE_ALL
 from stream_jobs.engine.final_definitions import plan_final_table
 from stream_jobs.engine.registration import plan_registration, register_job
@@ -173,12 +173,12 @@ class TestEdits:
     def test_removed_table_keeps_its_rows_and_releases_retention(self, lake: Commits) -> None:
         register_job(lake, build_job(sums=HOURLY))
         refresh(lake)
+        assert limit_cutoff(lake.snapshot(), "readings", DAY_S, START_US).cutoff < START_US - DAY_US
         stale = lake.snapshot().progress
         register_job(lake, build_job(kind="view", other="SELECT 1"))
         assert list_kinds(lake) == [("other", "plant", "view")]
         assert query(lake, "SELECT total FROM sums") == [(6.0,)]
-        assert limit_cutoff(stale, "readings", DAY_S, START_US) < START_US - DAY_US
-        assert limit_cutoff(lake.snapshot().progress, "readings", DAY_S, START_US) == START_US - DAY_US
+        assert limit_cutoff(lake.snapshot(), "readings", DAY_S, START_US).cutoff == START_US - DAY_US
         with pytest.raises(FencedError):
             lake.write({}, [stale.update_progress("sums", Progress())])
 

@@ -152,12 +152,12 @@ def test_second_engine_that_refreshes_the_same_snapshot_is_fenced(world):
 
 
 def test_late_row_does_not_overwrite_a_window_whose_rows_have_expired(world):
-    world.start()
     world.retention_s = {"readings": 8 * 3600}
     world.write((FIRST - 9 * HOUR, 10))
     world.write((FIRST, 20))
     world.expire()
-    assert world.lake.snapshot().rows("readings") == 1, "a table that has never been refreshed holds nothing back"
+    assert world.lake.snapshot().rows("readings") == 1
+    world.start()
     world.write((FIRST - 5 * HOUR, 5))
     assert world.totals() == [5, 20]
     world.clock.advance(4 * 3600)
@@ -180,7 +180,9 @@ def test_retention_that_overtakes_lag_also_marks_the_later_results_whose_neighbo
     world.refresh()
     world.write((FIRST + HOUR, 2))
     world.write((FIRST + 50 * HOUR, 4), (FIRST + 55 * HOUR, 8))
-    world.clock.advance(60 * 3600)
+    world.clock.advance(54 * 3600)
+    world.expire()
+    world.clock.advance(6 * 3600)
     world.expire()
     assert world.totals() == [None, None, 4]
     assert " to 2026-01-03 02:00:00Z may be incomplete" in list_warnings(world.status().progress)[0]
@@ -192,7 +194,9 @@ def test_retention_that_overtakes_a_stopped_engine_marks_the_results_incomplete(
     world.write((FIRST, 1))
     assert world.totals() == [1]
     world.write((FIRST, 2))
-    world.clock.advance(11 * 3600)
+    world.clock.advance(9 * 3600)
+    world.expire()
+    world.clock.advance(2 * 3600)
     world.expire()
     assert world.read(merged=True) == world.totals() == [1]
     assert "may be incomplete" in list_warnings(world.status().progress)[0]

@@ -1,0 +1,85 @@
+"""The derived tables and stateful steps as readers of other tables: which rows they still need, and how many."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from edgewater.errors import RejectError
+from lake.derived.catalog import CatalogEntry, find_owners
+from lake.derived.progress import SLOTS, Progress
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region
+
+if TYPE_CHECKING:
+    from lake.snapshot import Snapshot
+
+__all__ = ["Reader", "is_input_backfilling", "list_readers", "measure_backlog_s"]
+
+
+@dataclass(frozen=True, slots=True)
+class Reader:
+    """A stored table, a final table or the first table of a stateful step, with the progress of each of its slots."""
+
+    entry: CatalogEntry
+    slots: tuple[Progress, ...]
+
+    @classmethod
+    def read(cls, snapshot: Snapshot, entry: CatalogEntry) -> Reader:
+        slots = range(SLOTS if entry.kind == "keyed" else 1)
+        store = snapshot.progress
+        return cls(entry, tuple(store.read_progress(entry.progress_name, slot) or Progress() for slot in slots))
+
+    def find_keep_from(self, table: str) -> int:
+        """Return the time from which the rows of an input are needed. One that was never read is needed whole."""
+        return min(progress.keep_from.get(table, BEFORE_ALL) for progress in self.slots)
+
+    def needs_table(self, snapshot: Snapshot, table: str) -> bool:
+        """Return True if `table` is an input of the definition that ran last, or of one that has yet to run."""
+        if any(table in progress.keep_from for progress in self.slots):
+            return True
+        from lake.derived.planner import plan_in_snapshot  # It loads DuckDB, which a small lake does not need.
+
+        try:
+            plan = plan_in_snapshot(snapshot, self.entry.name, self.entry.select)
+        except RejectError:
+            return self.entry.reads_table(table)  # The table's status has the error.
+        # A final table reads a table without a time range as it is, and so does not need its past.
+        scans = [scan for scan in plan.scans if scan.reach is not None or self.entry.kind != "final"]
+        return any(table in scan.source.tables for scan in scans)
+
+
+def list_readers(snapshot: Snapshot) -> list[Reader]:
+    owners = find_owners(snapshot.catalog).values()
+    return [Reader.read(snapshot, entry) for entry in owners if entry.name == entry.progress_name]
+
+
+def measure_backlog_s(snapshot: Snapshot, reader: Reader, table: str) -> int:
+    """Return a number that falls whenever `reader`, or a derived table that feeds it, advances through `table`."""
+    backlog_us = sum(AFTER_ALL - progress.keep_from.get(table, BEFORE_ALL) for progress in reader.slots)
+    for progress in _list_chain_progress(snapshot, [reader.entry.name]):
+        backlog_us += sum(span.end - span.start for span in _get_unfinished(progress))
+    return backlog_us // 1_000_000
+
+
+def is_input_backfilling(snapshot: Snapshot, tables: Iterable[str], before: int) -> bool:
+    """Return True if a derived table among `tables`, or one that feeds them, still has to write earlier results."""
+    working = [progress for progress in _list_chain_progress(snapshot, tables) if not progress.error]
+    return any(span.start < before for progress in working for span in _get_unfinished(progress))
+
+
+def _get_unfinished(progress: Progress) -> Region:
+    return progress.invalid if progress.definition else EVERYTHING
+
+
+def _list_chain_progress(snapshot: Snapshot, tables: Iterable[str]) -> list[Progress]:
+    """Return the progress of the derived tables among `tables`, and of all those that feed them."""
+    unvisited = find_owners(snapshot.catalog)
+    pending = [*tables]
+    chain: list[Progress] = []
+    while pending:
+        if (entry := unvisited.pop(pending.pop(), None)) is not None:
+            slots = Reader.read(snapshot, entry).slots
+            chain += slots
+            pending += {table for progress in slots for table in progress.keep_from}
+    return chain

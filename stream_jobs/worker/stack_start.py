@@ -1,0 +1,26 @@
+"""Keep retention from deleting rows before the jobs that `edgewater up` was given are in the catalog."""
+
+from __future__ import annotations
+
+from edgewater.system.process_state import is_alive
+from edgewater.system.status_file import read_status
+
+__all__ = ["StackStart"]
+
+
+class StackStart:
+    """Follows the status of the `up` in `run_dir`, which is "running" only after all its jobs have registered."""
+
+    def __init__(self, run_dir: str) -> None:
+        self._run_dir = run_dir
+        status = read_status(run_dir, "up") if run_dir else None
+        self._is_starting = (
+            status is not None and status.get("state") == "starting" and is_alive(status["pid"], status["at"])
+        )
+
+    def is_complete(self) -> bool:
+        """Return True if `up` has started, or this worker runs without one. An `up` that fails never completes."""
+        if self._is_starting:
+            status = read_status(self._run_dir, "up") or {}
+            self._is_starting = status.get("state") != "running"
+        return not self._is_starting
