@@ -34,6 +34,7 @@ from .hosting.shared_engine import SharedEngine
 from .hosting.status_files import can_share_engine, get_engine_name, merge_fields
 from .log_connection import check_group, check_topics, connect_to_log
 from .settings import WorkerSettings
+from .stack_start import StackStart
 from .unowned_partitions import watch_unowned_partitions
 
 if TYPE_CHECKING:
@@ -215,6 +216,7 @@ class _WorkerProcess:
         """These wait for an engine, so they run after the last transaction."""
         self._stop = asyncio.Event()
         self._retention_s = parse_retention(settings.retention)
+        self._stack_start = StackStart(settings.run_dir)
         self._status = StatusFile(settings.run_dir or None, settings.name)
 
     async def run(self) -> int:
@@ -349,6 +351,8 @@ class _WorkerProcess:
             fields["notices"] = views.list_notices(fields["warnings"] or ())
             if engine is not None:
                 fields = merge_fields(fields, engine.fields())
+            if maintenance is not None:
+                fields["notices"] = [*maintenance.list_notices(), *fields["notices"]]
             upkeep = {"upkeep": maintenance.fields()} if maintenance else {}
             self._status.write(**{**fields, "stalled": _describe_stall()}, **retention, **upkeep)
 
@@ -366,7 +370,7 @@ class _WorkerProcess:
         if settings.upkeep:
             trimmer = LogTrimmer(open_log, list_current_positions, settings.log_kept_s, SystemClock())
             maintenance = MaintenanceThread(
-                lambda: commits.maintenance(self._retention_s),
+                lambda: commits.maintenance(self._retention_s, self._stack_start.is_complete),
                 settings.upkeep_share,
                 SystemClock(),
                 service.raise_alert,

@@ -347,11 +347,14 @@ def test_total_survives_retention_and_older_rows_are_reported(world: StepWorld, 
 
 def test_retention_waits_for_a_stopped_step_and_then_leaves_its_total_alone(world: StepWorld) -> None:
     job = Totals().job
-    for day in (0, 1, 9, 39):
+    for day in (0, 1, 12, 39):
         world.send(day * DAY)
     catch_up(world.start(job))
     expire(world.lake, timedelta(days=30))
-    assert world.column("SELECT day(ts) FROM readings ORDER BY ts") == [10, 9]  # The days 9 and 39.
+    assert world.column("SELECT count(*) FROM readings") == [4]
+    world.clock.advance(7.5 * 86_400)
+    expire(world.lake, timedelta(days=30))
+    assert world.column("SELECT day(ts) FROM readings ORDER BY ts") == [13, 9]  # The days 12 and 39.
     world.send(0.5 * DAY, 38 * DAY)
     catch_up(world.start(job))
     assert world.column(TOTALS) == [1, 2, 3, 4, 5]
