@@ -5,7 +5,7 @@ about their devices, so that a silent device stays silent and one that never ret
 at its start, for the previous process of its name.
 
 Limits: a list of N devices is followed by a pause of N / DEVICES_PER_S seconds, but of at most _PAUSE_MAX_S. The topic
-is read in a thread, and its history reaches back LIVE_WINDOW_S.
+is read in a thread, and its history reaches back ROSTER_WINDOW_S.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ import logging
 import queue
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
 
 from edgewater.errors import DecodeError, EdgewaterError, SettingsError
 from edgewater.protocol.sharding import shard_of
@@ -25,6 +26,9 @@ from stream_jobs.shared_status import records
 from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher
 
 from .tracker import PresenceRecord, PresenceTracker
+
+if TYPE_CHECKING:
+    from stream_jobs.kafka_client import LogRecord
 
 __all__ = ["SharedPresence", "share_presence"]
 
@@ -67,7 +71,7 @@ class SharedPresence:
         gained, self._shards = shards - self._shards, shards
         if gained or not (self._has_started or self._get_shards):
             self._has_started = self._is_reading = True
-            threading.Thread(target=self._read_previous, args=(gained,), name="presence", daemon=True).start()
+            threading.Thread(target=self._read_previous, args=(gained, now_us), name="presence", daemon=True).start()
         elif time.monotonic() >= self._due_s:
             self._queue_list(now_us)
 
@@ -82,15 +86,33 @@ class SharedPresence:
         self._publisher.put_devices(DeviceList(devices, now_us / 1e6, is_complete))
         self._due_s = now_s + min(len(devices) / DEVICES_PER_S, _PAUSE_MAX_S)
 
-    def _read_previous(self, shards: frozenset[int]) -> None:
+    def _read_topic(self, partition: int, window_s: float) -> Iterator[LogRecord]:
         from stream_jobs.kafka_client.status_topic import StatusReader
 
+        with contextlib.closing(StatusReader(self._publisher.connection)) as reader:
+            yield from reader.read(partition, window_s)
+
+    def _find_predecessor_time(self, shards: frozenset[int]) -> float | None:
+        """Return the log's time since which every last owner of the devices has been heard, if the roster has one."""
+        heard_s: dict[int | str, float] = {}
+        for entry in self._read_topic(records.ROSTER, records.ROSTER_WINDOW_S):
+            with contextlib.suppress(DecodeError, SettingsError):
+                record = records.decode_record(entry.value)
+                if record.kind == records.STATUS and record.instance != self._publisher.instance:
+                    owned = shards & _parse_owned_shards(record) if shards else {self._name} & {record.name}
+                    heard_s.update(dict.fromkeys(owned, entry.append_time_ms / 1000))
+        return min(heard_s.values(), default=None)
+
+    def _read_previous(self, shards: frozenset[int], now_us: int) -> None:
         devices: list[PresenceRecord] = []
         try:
-            with contextlib.closing(StatusReader(self._publisher.connection)) as reader:
-                values = (record.value for record in reader.read(records.LIVE, records.LIVE_WINDOW_S))
-                merged = _merge_device_lists(values, shards, self._name)
-            shift_us = -round(self._publisher.log_clock.get_offset_s() * 1e6)
+            offset_s = self._publisher.log_clock.get_offset_s()
+            window_s = records.LIVE_WINDOW_S
+            merged, is_complete = _merge_device_lists(self._read_topic(records.LIVE, window_s), shards, self._name)
+            if not is_complete and (heard_s := self._find_predecessor_time(shards)) is not None:
+                window_s += max(0.0, now_us / 1e6 + offset_s - heard_s)  # Nobody has listed them for a while.
+                merged, _ = _merge_device_lists(self._read_topic(records.LIVE, window_s), shards, self._name)
+            shift_us = -round(offset_s * 1e6)
             devices = [device.shift(shift_us) for device in merged]
         except EdgewaterError as error:
             _log.warning("devices that are silent now may not be reported, since their past is unknown: %s", error)
@@ -105,19 +127,26 @@ def share_presence(
     return SharedPresence(sink, name, tracker, get_shards) if isinstance(sink, StatusPublisher) else None
 
 
-def _merge_device_lists(values: Iterable[bytes], shards: frozenset[int], name: str) -> Iterable[PresenceRecord]:
-    """Return the latest record of each device, in the log's time.
+def _parse_owned_shards(record: records.StatusRecord) -> frozenset[int]:
+    return parse_shards(str(records.decode_status(record.body).get("shard_ranges", "")))
+
+
+def _merge_device_lists(
+    entries: Iterable[LogRecord], shards: frozenset[int], name: str
+) -> tuple[Iterable[PresenceRecord], bool]:
+    """Return the latest record of each device, in the log's time, and whether a complete list was among the entries.
 
     The devices are those of `shards` that a bridge has listed, or without shards those that the service `name` has.
     """
     latest: dict[str, PresenceRecord] = {}
     owners: set[str] = set()
-    for value in values:
+    is_complete = False
+    for entry in entries:
         # Readers of the status report damaged records. A service without shards raises SettingsError.
         with contextlib.suppress(DecodeError, SettingsError):
-            record = records.decode_record(value)
+            record = records.decode_record(entry.value)
             if record.kind == records.STATUS and shards and record.instance not in owners:
-                if shards & parse_shards(str(records.decode_status(record.body).get("shard_ranges", ""))):
+                if shards & _parse_owned_shards(record):
                     owners.add(record.instance)
             elif record.kind == records.DEVICES and (record.instance in owners if shards else record.name == name):
                 shift_us = round(record.clock_offset_s * 1e6)
@@ -126,4 +155,5 @@ def _merge_device_lists(values: Iterable[bytes], shards: frozenset[int], name: s
                     is_newer = other is None or other.seen_us <= device.seen_us + shift_us
                     if is_newer and (not shards or shard_of(device.device) in shards):
                         latest[device.device] = device.shift(shift_us)
-    return latest.values()
+                        is_complete |= record.is_complete and record.part == 0
+    return latest.values(), is_complete

@@ -70,7 +70,7 @@ class StatusPublisher:
         self.needs_complete_list = True
         self._open_writer = open_writer
         self._clock = clock
-        self._instance = secrets.token_hex(8)
+        self.instance = secrets.token_hex(8)
         self._started_s = clock.monotonic_s()
         self._name = ""
         self._status = b""
@@ -169,7 +169,7 @@ class StatusPublisher:
             records.VERSION,
             kind,
             self._name,
-            self._instance,
+            self.instance,
             socket.gethostname(),
             self._clock.monotonic_s() - self._started_s,
             self.log_clock.get_offset_s(),

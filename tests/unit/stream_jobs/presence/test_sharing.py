@@ -27,6 +27,7 @@ class Service:
 
     def __init__(self, cluster: FakeCluster, name: str, shards: set[int] | None) -> None:
         self.connection = None
+        self.instance = "new"
         self.log_clock = LogClock(ManualClock())
         self.accepts_devices = self.needs_complete_list = True
         self.lists: list[DeviceList] = []
@@ -111,6 +112,23 @@ def test_mapping_takes_over_only_from_the_previous_process_of_its_name(cluster: 
     for name in ("mapping", "mapping-2"):
         cluster.start(name).list_devices([PresenceRecord(f"plug-of-{name}", round(cluster.now_s * 1e6), silent=True)])
     assert Service(cluster, "mapping", None).publish() == {"plug-of-mapping": True}
+
+
+@pytest.mark.parametrize("shards", [{shard_of("pump"), shard_of("fan")}, None], ids=["bridge", "mapping"])
+@pytest.mark.parametrize("stopped_s", [120, 7200])
+def test_service_takes_over_all_devices_after_a_long_stop(
+    cluster: FakeCluster, shards: set[int] | None, stopped_s: int
+) -> None:
+    old = cluster.start("service", **BRIDGE)
+    seen_us = round(cluster.now_s * 1e6)
+    old.list_devices([PresenceRecord("pump", seen_us, silent=True), PresenceRecord("fan", seen_us)])
+    cluster.run(50)
+    old.list_devices([PresenceRecord("fan", seen_us + 1)], is_complete=False)
+    old.stop()
+    cluster.run(stopped_s, 60)
+    new = Service(cluster, "service", shards)
+    new.instance = cluster.start("service", **BRIDGE).instance
+    assert new.publish() == {"pump": True, "fan": False}
 
 
 def test_bridge_that_may_not_read_the_topic_still_publishes(
