@@ -4,7 +4,7 @@ Each result row means that the condition currently holds for a device. Queries r
 and their alarms are never retracted. `for` and `ends_after` are measured in steady time, from one run of the query to
 another, and are stored so that they continue after a restart.
 
-Limits: a query may run for TIMEOUT_S, and each rule uses at most a tenth of the elapsed time.
+Limits: a query may run for TIMEOUT_S, and its rule then pauses nine times as long, but at most a minute.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock
+from edgewater.system.pacing import compute_period_s
 from lake.names.references import is_missing_name_error
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
@@ -165,7 +166,9 @@ class QueryEvaluator:
                         self.problems.pop(alarm.name, None)
                     else:
                         self.problems[alarm.name] = f"alarm {alarm.name}: {error}"
-                self._due_s[alarm.name] = started_s + max(alarm.every_s, 10 * (self._clock.monotonic_s() - started_s))
+                self._due_s[alarm.name] = started_s + max(
+                    alarm.every_s, compute_period_s(self._clock.monotonic_s() - started_s)
+                )
         return [*self._raised.values(), *filter(None, ended)]
 
     def _apply_result(self, alarm: AlarmRule, occurrences: list[Occurrence]) -> list[Occurrence | None]:

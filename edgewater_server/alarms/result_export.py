@@ -7,7 +7,8 @@ Each address of a receiver makes its own progress. A new address does not get th
 Guarantees: a row is retried until the receiver accepts it, rejects its content or is removed from the settings. It may
 arrive more than once.
 
-Limits: ROWS_MAX rows are queued for each address. Scanning for its new rows uses at most a tenth of the elapsed time.
+Limits: ROWS_MAX rows are queued for each address. After a scan for new rows it pauses nine times as long, but at most
+a minute.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError
 from edgewater.system.clock import Clock
+from edgewater.system.pacing import compute_period_s
 from lake.names.references import is_missing_name_error
 from lake.query.engine import run_query
 from lake.query.output_formats import write_json
@@ -108,7 +110,7 @@ class _DestinationExport:
         else:
             self.problem = ""
         self._scanned_version = state if is_complete else None
-        self._due_s = started_s + 10 * (self._clock.monotonic_s() - started_s)
+        self._due_s = started_s + compute_period_s(self._clock.monotonic_s() - started_s)
         delivered_ids = {
             record["id"] for record in self._delivered if record["destination"] in (None, self._destination.label)
         }

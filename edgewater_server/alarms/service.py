@@ -27,6 +27,7 @@ from edgewater.errors import RetryError, SettingsError
 from edgewater.system.clock import Clock, SystemClock, read_utc
 from edgewater.system.file_versions import file_version
 from edgewater.system.last_good_files import locate
+from edgewater.system.pacing import compute_period_s
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.plurals import count_of
@@ -225,7 +226,9 @@ class AlarmService:
         if self._alarms_table_version != snapshot.versions.get(ALARMS):
             self._alarms_table_version = snapshot.versions.get(ALARMS)
             tracker.load_user_actions(snapshot, now)
-        self._next_status_check_s = started_s + INTERVAL_S * max(0.9, 10 * (self._clock.monotonic_s() - started_s))
+        self._next_status_check_s = started_s + INTERVAL_S * max(
+            0.9, compute_period_s(self._clock.monotonic_s() - started_s)
+        )
         committed_until = None if disconnected else self._get_committed_until(document, now)
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
             tracker.update_kind("asked", self._queries.evaluate(snapshot), now)
