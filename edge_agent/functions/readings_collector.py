@@ -156,6 +156,9 @@ class ReadingsCollector:
             return iter(())
         if isinstance(result, Readings):
             return self._add_columns(result, ts_us)
+        if is_row(result):
+            result = get_row_fields(result)
+            self.notes.check_reading_names(result)
         numbers: list[tuple[int, str, float]] = []
         texts: list[tuple[int, str, str]] = []
         for raw_reading in list(iterate_raw_readings(result, self._function)):

@@ -5,7 +5,9 @@ Limits: a process issues at most WARNINGS_MAX distinct warnings.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.time_units import TIME_UNITS, TimeUnit, guess_time_unit, microseconds_since_1970
@@ -16,6 +18,20 @@ WARNINGS_MAX = 100
 SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_TIME_HINT = "does not set the time; for that, return [(ts, name, value), ...]"
+_DEVICE_HINT = "does not set the device: all rows belong to the agent's device; put it into the readings' names"
+_NAME_HINTS = {
+    "ts": _TIME_HINT,
+    "timestamp": _TIME_HINT,
+    "time": _TIME_HINT,
+    "device": _DEVICE_HINT,
+    "device_id": _DEVICE_HINT,
+}
+
+
+def _is_duration(value: object) -> bool:
+    """Return True for a number that is too small to be a Unix time after 2001."""
+    return isinstance(value, (int, float)) and value < 1e9
 
 
 def _guess_unit_from_clock(number: float, clock_us: int) -> TimeUnit:
@@ -38,6 +54,12 @@ class ValueWarnings:
         self.dropped_count += 1
         self.last_reason = str(error)
         self._warn_once(name if isinstance(name, str) else None, f"{self.last_reason}; it is left out")
+
+    def check_reading_names(self, fields: Mapping[Any, object]) -> None:
+        """Warn of keys that seem meant to say when or where the other readings of a mapping were taken."""
+        for name, hint in _NAME_HINTS.items():
+            if name in fields and not (name == "time" and _is_duration(fields[name])):
+                self._warn_once(("key", name), f"the key {quote_value(name)} is taken as a reading, and {hint}")
 
     def convert_timestamp(self, number: float, clock_us: int) -> int:
         """Convert a Unix time of unknown unit to microseconds, and warn if it was in another unit.
