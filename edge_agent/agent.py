@@ -50,6 +50,7 @@ from edgewater.text.plurals import count_of
 from edgewater.tls.identity import client_context
 
 from .clock.correction import create_clock_corrector
+from .functions.function_status import describe_stuck_call
 from .functions.http_ports import HttpSettings
 from .functions.loader import check_syntax
 from .functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
@@ -173,6 +174,7 @@ class Agent:
         self._renew = False
         self._status = StatusFile(settings.run_dir or None, f"agent-{self.device}")
         self._status_at_s = 0.0
+        self._stuck_functions: set[str] = set()
         self._notifier = SystemdNotifier()
         self._sender_iterations = 0
         self._stop_signal_count = 0
@@ -297,7 +299,7 @@ class Agent:
         sender = self.sender.status
         bridge_state = "a bridge answers" if sender.session_answered else "no bridge has answered yet"
         text = f"connected to {sender.connected_url}, {bridge_state}" if sender.connected_url else "not connected"
-        problem = sender.last_error or self._supervisor.problem
+        problem = sender.last_error or self._supervisor.problem or self.sender.health_reporter.stuck_call
         self._notifier.notify_status(f"{self.device}: {text}" + (f"; {problem}" if problem else ""), now_s)
 
     def _drain(self) -> int:
@@ -327,7 +329,16 @@ class Agent:
         self.sender.health_reporter.other_problem = (
             certificate_problem or self._supervisor.problem or deployment_problem
         )
+        self._report_stuck_calls()
         self._status.write(**self.get_status_fields(state))
+
+    def _report_stuck_calls(self) -> None:
+        functions = self._supervisor.functions
+        stuck = {function.name: describe_stuck_call(function) for function in functions if function.stuck_s}
+        for name in stuck.keys() - self._stuck_functions:
+            log.warning("function %s", stuck[name])
+        self._stuck_functions = set(stuck)
+        self.sender.health_reporter.stuck_call = "; ".join(stuck.values())
 
     def get_status_fields(self, state: str) -> dict[str, Any]:
         """Return the fields of the status file. Counters start with the process, except for the spool's contents."""
