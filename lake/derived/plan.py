@@ -94,6 +94,7 @@ class Plan:
         device: The result column that holds the device, or None.
         columns: The names of the result's columns, or of all input columns if the planner cannot tell.
         full_refresh_reason: Why any change makes the engine recompute all times. It is empty for an incremental plan.
+        stored_shape: The value of `shape`, if it does not follow from the scans.
     """
 
     sql: str
@@ -102,6 +103,7 @@ class Plan:
     device: str | None
     columns: tuple[str, ...]
     full_refresh_reason: str = ""
+    stored_shape: str = ""
 
     @property
     def sources(self) -> dict[str, Source]:
@@ -154,11 +156,14 @@ class Plan:
             for name, kind in zip(source.columns, source.types, strict=False)
             if name.lower() in text
         ]
-        return _digest((self.sql, self.columns, inputs, types, self.shape))
+        return _digest((self.sql, self.columns, inputs, types, self._digest_reaches()))
 
     @property
     def shape(self) -> str:
         """A value that changes with the windows, and so with the meaning of a horizon."""
+        return self.stored_shape or self._digest_reaches()
+
+    def _digest_reaches(self) -> str:
         reaches = {
             (scan.source.name, *((step.low, step.high) if isinstance(step, Shift) else step.rows for step in reach))
             for scan in self.scans
@@ -169,11 +174,11 @@ class Plan:
     def without_reach(self, reason: str) -> Plan:
         """Return a plan that recomputes the whole table after every change."""
         scans = tuple(replace(scan, reach=None, by_device=False) for scan in self.scans)
-        return replace(self, scans=scans, time=None, device=None, full_refresh_reason=reason)
+        return replace(self, scans=scans, time=None, device=None, full_refresh_reason=reason, stored_shape="")
 
     def _list_names(self) -> str:
         """Return a lower-case text that contains the name of every input column that the query uses."""
-        return " ".join((self.sql, *self.columns)).lower()
+        return " ".join((self.sql, *self.columns)).lower().replace('""', '"')
 
 
 def _digest(value: object) -> str:

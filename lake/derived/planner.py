@@ -7,6 +7,7 @@ result. The rules for joins are in `joins.py`, and those for window functions an
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,7 @@ from lake.derived.lineage import Column, Lineage, Scope, Trace
 from lake.derived.neighbor_rules import Partitioning, apply_partitionings, plan_series, plan_session, plan_window
 from lake.derived.plan import Plan, Scan, Shift, sum_shifts
 from lake.derived.sources import Source, describe_source
-from lake.derived.time_expressions import read_interval
+from lake.derived.time_expressions import read_interval, without_inferred_margins
 from lake.devices.registry_tables import DEVICE_READINGS, DEVICE_READINGS_SQL
 from lake.query.latest_view import LATEST, LATEST_SQL, has_latest_view
 from lake.query.macros import WINDOW_MACROS
@@ -76,6 +77,14 @@ def _list_source_names(table: str, query: str, views: _Views) -> tuple[str, ...]
 @lru_cache(_CACHED_PLANS_MAX)
 def _build_plan(table: str, query: str, views: _Views, sources: tuple[Source, ...]) -> Plan:
     node = _inline(table, query, views)
+    plan = _plan_node(node, sources)
+    # Version 0.2 stored shapes without these margins, and another shape would pause a table that has frozen results.
+    if (bare := without_inferred_margins(node)) is not None:
+        return replace(plan, stored_shape=_plan_node(bare, sources).shape)
+    return plan
+
+
+def _plan_node(node: Node, sources: tuple[Source, ...]) -> Plan:
     by_name = {source.name: source for source in sources}
     scanned = [by_name[scan["source"]] for scan in list_scans(node)]
     result = _Planner(by_name).plan_query(node)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import copy
 from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
 
+from edgewater.errors import RejectError
 from lake.derived.plan import DAY_US, HOUR_US, Shift
-from lake.query.engine import evaluate_interval
+from lake.query.engine import evaluate_interval, open_in_memory_session
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
 __all__ = [
@@ -18,6 +20,7 @@ __all__ = [
     "read_interval",
     "shift_of_bucket",
     "unwrap_time",
+    "without_inferred_margins",
     "without_locations",
 ]
 
@@ -26,6 +29,9 @@ _ZONE_MARGIN_US = 16 * HOUR_US
 _CLOCK_CHANGE_MARGIN_US = 3 * HOUR_US
 """A local day can be longer than 24 hours, and its start can be ambiguous."""
 _MONTH_MARGIN_US = 3 * DAY_US
+_MARGINS_BY_TYPE_US = {"VARCHAR": _CLOCK_CHANGE_MARGIN_US, "INTERVAL": _MONTH_MARGIN_US}
+"""The third argument of `time_bucket()` is a zone or an offset. Otherwise it is an origin, which needs no margin."""
+_NO_MARGIN = "has_no_inferred_margin"
 _CACHED_INTERVALS_MAX = 1024
 _TIMESTAMP_TYPES = {"timestamp", "datetime", "timestamptz", "timestamp with time zone"}
 _CONSTANT_CLASSES = {"CONSTANT", "CAST", "TYPE", "FUNCTION"}
@@ -129,7 +135,31 @@ def shift_of_bucket(length: Interval | None, rest: list[Node]) -> Shift | None:
         margin = _CLOCK_CHANGE_MARGIN_US
     elif rest and (offset := read_interval(rest[0])):
         margin = offset.longest - offset.shortest
+    elif rest and _NO_MARGIN not in rest[0]:
+        margin = _infer_margin(msgspec.json.encode(without_locations(rest[0])))
     return Shift(-margin, length.longest - 1 + margin, length.longest)
+
+
+@lru_cache(_CACHED_INTERVALS_MAX)
+def _infer_margin(encoded: bytes) -> int:
+    """Return the margin for a bucket's third argument from its type, however the constant is written."""
+    select = parse_template("SELECT typeof(1)")
+    select["select_list"][0]["arguments"][0]["expression"] = msgspec.json.decode(encoded)
+    try:
+        with open_in_memory_session([]) as execute:
+            return _MARGINS_BY_TYPE_US.get(execute(format_query(select), None)[0][0].as_py(), 0)
+    except RejectError:
+        return _MONTH_MARGIN_US  # Running the query will report the error.
+
+
+def without_inferred_margins(query: Node) -> Node | None:
+    """Return a copy of `query` in which `_infer_margin()` adds nothing, or None if it is never called for it."""
+    marked = copy.deepcopy(query)
+    buckets = [node for node in walk_syntax_tree(marked) if node.get("function_name") == "time_bucket"]
+    arguments = [argument for bucket in buckets for argument in get_arguments(bucket)[2:] if not _read_text(argument)]
+    for argument in arguments:
+        argument[_NO_MARGIN] = True
+    return marked if arguments else None
 
 
 def _read_text(node: Node) -> str:
