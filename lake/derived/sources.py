@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import PARTIALS_SUFFIX, READINGS, READINGS_TEXT, UNSET_CLOCK
 from lake.derived.catalog import find_owners
-from lake.derived.progress import REFRESH, Progress
+from lake.derived.pinned_columns import list_reader_columns
 from lake.devices.registry_tables import DEVICE_FIELDS, DEVICES, LIMITS, get_labels, limits_schema
 from lake.query.engine import QueryLimits
-from lake.query.saved_queries import find_required_queries
 from lake.query.wide_selection import select_wide_columns
-from lake.query.wide_view import WIDE, WideColumn, wide_columns, wide_sql
+from lake.query.wide_view import WIDE, WideColumn, wide_sql
 from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import BUILTIN_TABLES, DROPPED
 from lake.tables.sql_quoting import quote_identifier
@@ -86,7 +85,9 @@ def describe_source(snapshot: Snapshot, name: str, reader: str | None = None, qu
             return replace(source, select=f"FROM {quote_identifier(name)}", is_stream=False)
         return source
     if name == WIDE:
-        return describe_wide(_list_wide_columns(snapshot, reader, query))
+        if reader is None:
+            return describe_wide(select_wide_columns(snapshot, snapshot.wide_columns(), query))
+        return describe_wide(list_reader_columns(snapshot, reader, query))
     if name == "devices":
         labels = ("label",) if get_labels(snapshot.stored_columns(DEVICES)) else ()
         # The view also has a row for each device that has readings but no entry in the registry.
@@ -96,18 +97,6 @@ def describe_source(snapshot: Snapshot, name: str, reader: str | None = None, qu
     if name == LIMITS:
         return Source(name, tuple(limits_schema().names), f"FROM {LIMITS}", (LIMITS,), device="device")
     return describe_missing(name)
-
-
-def _list_wide_columns(snapshot: Snapshot, reader: str | None, query: str) -> list[WideColumn]:
-    """Return the columns of `wide`, including those that `reader` uses and whose rows have all been deleted."""
-    store, columns = snapshot.progress, {*snapshot.wide_columns()}
-    if reader is not None:
-        for slot in store.list_slots(reader + REFRESH):
-            columns.update((store.read_progress(reader, slot) or Progress()).readings)
-    numbers = {column.reading for column in columns if column.reading and not column.is_text}
-    texts = {column.reading for column in columns if column.is_text}
-    sql = "\n".join([query, *(saved.query for saved in find_required_queries(query, snapshot.saved_queries))])
-    return select_wide_columns(snapshot, wide_columns(sorted(numbers), sorted(texts)), sql)
 
 
 def _replaces_dropped_stream(snapshot: Snapshot, table: str) -> bool:

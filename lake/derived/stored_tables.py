@@ -149,7 +149,6 @@ class _Refresh:
         if self.progress.definition != plan.fingerprint:
             self._start_definition(plan, retentions)
             cuts.clear()
-        self.progress = replace(self.progress, readings=plan.readings)
         provisional = self._collect_changes(plan)
         if (lost := find_lost_horizon(plan, retentions)) > self.progress.horizon:
             self._skip_expired(plan, retentions, lost)
@@ -158,6 +157,8 @@ class _Refresh:
             self._recompute(plan, cuts)
         else:
             self.progress = replace(self.progress, error="")
+        if self._replacement or not self.progress.failed:  # A query that has never worked pins no column.
+            self.progress = replace(self.progress, readings=plan.readings)
         self.progress = replace(self.progress, provisional=clip_region(provisional, self.progress.horizon))
         now_us = self._context.clock.time_us()
         cutoffs = {table: find_next_cutoff(item.age_s, now_us) for table, item in retentions.items() if item.age_s}

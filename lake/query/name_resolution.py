@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 import time
 from dataclasses import replace
@@ -11,11 +12,12 @@ from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.engine import QueryLimits, QueryParameters
 from lake.query.latest_view import LATEST, build_latest_relations, has_latest_view
 from lake.query.relations import Relation
-from lake.query.saved_queries import find_required_queries
-from lake.query.syntax_tree import name_macro_inputs
+from lake.query.saved_queries import SavedQuery, find_required_queries, parse_query
+from lake.query.syntax_tree import format_query, name_macro_inputs, walk_syntax_tree
 from lake.query.wide_selection import select_wide_columns
-from lake.query.wide_view import WIDE, wide_sql
+from lake.query.wide_view import WIDE, WideColumn, apply_pins, wide_sql
 from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
+from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
@@ -59,8 +61,9 @@ def resolve_names(snapshot: Snapshot, sql: str, timezone: str = "UTC") -> list[R
         is_named = table in text or (uses_wide and table in (READINGS, READINGS_TEXT))
         is_named = is_named or (uses_registry and table in (READINGS, "edgewater_devices", "edgewater_limits"))
         relations[table] = snapshot.relation_with_files(table, snapshot.files(table) if is_named else None)
+    wide_columns = snapshot.wide_columns() if uses_wide else []
     if uses_wide:
-        relations[WIDE] = _build_wide_relation(snapshot, text)
+        relations[WIDE] = _build_wide_relation(snapshot, wide_columns, text)
     elif WIDE not in tables and (relations[READINGS].files or relations[READINGS].rows is not None):
         relations[READINGS] = replace(relations[READINGS], names=lambda: snapshot.distinct_values(READINGS))
     views = [*hours]
@@ -74,7 +77,8 @@ def resolve_names(snapshot: Snapshot, sql: str, timezone: str = "UTC") -> list[R
         views += merged_table.build_relations(
             relations.pop(merged_table.entry.name, None), materialize=timezone != "UTC"
         )
-    views += [Relation(query.name, (), None, select=name_macro_inputs(query.query), job=query.job) for query in saved]
+    for query in saved:
+        views += _build_saved_relations(snapshot, query, wide_columns, text)
     if timezone == "UTC":
         return [*relations.values(), *views]
     from lake.query.utc_views import keep_views_in_utc
@@ -89,8 +93,36 @@ def _build_hours_relations(snapshot: Snapshot) -> list[Relation]:
     return [] if is_hours_name_taken(snapshot) else [Relation(HOURS, (), None, select=select_hours(snapshot))]
 
 
-def _build_wide_relation(snapshot: Snapshot, sql: str) -> Relation:
-    reading_columns = select_wide_columns(snapshot, snapshot.wide_columns(), sql)
+def _build_saved_relations(snapshot: Snapshot, query: SavedQuery, usual: list[WideColumn], sql: str) -> list[Relation]:
+    """Return a job's view, after a `wide` of its own if it has pinned columns that are not among the `usual` ones."""
+    view = Relation(query.name, (), None, select=name_macro_inputs(query.query), job=query.job)
+    if WIDE not in query.reads or WIDE in snapshot.tables:
+        return [view]
+    from lake.derived.pinned_columns import get_pins
+
+    pins = [column for entry in snapshot.catalog if entry.name == query.name for column in get_pins(entry)]
+    if {*pins} <= {*usual}:
+        return [view]
+    wide = _build_wide_relation(snapshot, apply_pins(usual, pins, query.query.lower()), sql)
+    name = f"{WIDE} of {query.name}"
+    return [replace(wide, name=name), replace(view, select=_redirect_wide(query, name))]
+
+
+def _redirect_wide(query: SavedQuery, name: str) -> str:
+    """Return the view's SELECT so that it reads the relation `name` in place of `wide`."""
+    root = copy.deepcopy(parse_query(query.name, query.query)["statements"][0]["node"])
+    for node in walk_syntax_tree(root):
+        # The CTE below does not hide `main.wide`.
+        is_wide = node.get("type") == "BASE_TABLE" and node["table_name"].lower() == WIDE
+        if is_wide and len(node["qualified_name"]["path"]) > 1:
+            node.update(table_name=name, qualified_name={"path": [name]}, alias=node["alias"] or WIDE)
+        elif [part.lower() for part in node.get("column_names", ())[:2]] == ["main", WIDE]:
+            del node["column_names"][0]
+    return f"WITH {WIDE} AS NOT MATERIALIZED (FROM {quote_identifier(name)}) FROM ({format_query(root)})"
+
+
+def _build_wide_relation(snapshot: Snapshot, available: list[WideColumn], sql: str) -> Relation:
+    reading_columns = select_wide_columns(snapshot, available, sql)
     columns = [Column("device", "string"), Column("ts", "timestamp")]
     columns += [Column(column.name, "string" if column.is_text else "double") for column in reading_columns]
     return Relation(WIDE, tuple(columns), None, select=wide_sql(reading_columns))

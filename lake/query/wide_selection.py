@@ -7,7 +7,6 @@ each row that have no column. So a device with thousands of names does not affec
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.engine import QueryLimits
-from lake.query.wide_view import NAMES_MAX, WideColumn, count_column
+from lake.query.wide_view import NAMES_MAX, WideColumn, count_column, is_named
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
@@ -30,7 +29,7 @@ def select_wide_columns(snapshot: Snapshot, columns: Sequence[WideColumn], sql: 
         return [*columns]
     text = sql.lower()
     sizes = Counter(column.reading for column in columns)
-    shown = {column.reading for column in columns if _is_named(column.name.replace('"', '""'), text)}
+    shown = {column.reading for column in columns if is_named(column, text)}
     room = NAMES_MAX - sum(sizes[name] for name in shown)
     names = _list_names_by_device(snapshot)
     for device in sorted(names, key=lambda device: (f"'{device.lower()}'" not in text, len(names[device]), device)):
@@ -39,11 +38,6 @@ def select_wide_columns(snapshot: Snapshot, columns: Sequence[WideColumn], sql: 
             shown |= names[device]
             room -= needed
     return [*(column for column in columns if column.reading in shown), count_column(columns)]
-
-
-def _is_named(name: str, text: str) -> bool:
-    name = name.lower()
-    return name in text and re.search(rf"(?<!\w){re.escape(name)}(?!\w)", text) is not None
 
 
 def _list_names_by_device(snapshot: Snapshot) -> dict[str, set[str]]:

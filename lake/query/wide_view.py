@@ -4,20 +4,23 @@
 
 Its columns come from the data (see `distinct_values`). Where a name was given twice at one time, the later value
 counts. A name that is there as number and as text has two columns, `state` and `state_text`; one that would be a column
-twice (`ts`, or `Temp` beside `temp`) gets a number: `ts_2`.
+twice (`ts`, or `Temp` beside `temp`) gets a number: `ts_2`. Jobs keep the names that they began with (see
+`derived/pinned_columns.py`).
 
 Limits: with more than NAMES_MAX names, a query gets only some of the columns (see `wide_selection.py`).
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from edgewater import limits
+from edgewater.errors import quote_value
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-__all__ = ["NAMES_MAX", "WIDE", "WideColumn", "count_column", "wide_columns", "wide_sql"]
+__all__ = ["NAMES_MAX", "WIDE", "WideColumn", "apply_pins", "count_column", "is_named", "wide_columns", "wide_sql"]
 
 WIDE = "wide"
 """The name of the view. A table of that name hides it."""
@@ -38,6 +41,14 @@ class WideColumn(NamedTuple):
     reading: str
     is_text: bool
 
+    @property
+    def source(self) -> tuple[str, bool]:
+        """The values that the column shows, whatever its name."""
+        return self.reading, self.is_text
+
+    def describe(self) -> str:
+        return f"the {'texts' if self.is_text else 'numbers'} of {quote_value(self.reading)}"
+
 
 def wide_columns(numbers: Sequence[str], texts: Sequence[str]) -> list[WideColumn]:
     """A column for each name of `numbers` (in `readings`) and `texts` (in `readings_text`)."""
@@ -53,6 +64,43 @@ def wide_columns(numbers: Sequence[str], texts: Sequence[str]) -> list[WideColum
         taken.add(name.lower())
         found.append(column._replace(name=name))
     return found
+
+
+def apply_pins(columns: Sequence[WideColumn], pins: Sequence[WideColumn], text: str) -> list[WideColumn]:
+    """Return the lake's `columns` for a query with the lower-case SQL `text`, which keeps the columns `pins`.
+
+    No other name gets a new meaning: a reading whose name is pinned to another gets a number that is still free, and a
+    pinned reading also has its usual name if the query uses that.
+    """
+    sources = {column.source for column in (*columns, *pins)}
+    numbers = [reading for reading, is_text in sources if not is_text]
+    texts = [reading for reading, is_text in sources if is_text]
+    usual = wide_columns(numbers, texts)
+    pins_by_source: dict[tuple[str, bool], list[WideColumn]] = {}
+    for pin in pins:
+        pins_by_source.setdefault(pin.source, []).append(pin)
+    pinned_names = {pin.name.lower() for pin in pins}
+    taken = pinned_names | {column.name.lower() for column in usual}
+    result = []
+    for column in usual:
+        own = pins_by_source.get(column.source, [])
+        if column.name.lower() not in pinned_names:
+            if not own or is_named(column, text):
+                own.append(column)
+        elif not own:
+            number = 2
+            while f"{column.name}_{number}".lower() in taken:
+                number += 1
+            own.append(column._replace(name=f"{column.name}_{number}"))
+            taken.add(own[0].name.lower())
+        result += sorted(own)
+    return result
+
+
+def is_named(column: WideColumn, text: str) -> bool:
+    """Return True if the lower-case SQL `text` has the column's name as a word."""
+    name = column.name.replace('"', '""').lower()
+    return name in text and re.search(rf"(?<!\w){re.escape(name)}(?!\w)", text) is not None
 
 
 def count_column(columns: Sequence[WideColumn]) -> WideColumn:

@@ -22,6 +22,7 @@ from lake.derived.catalog_change import CatalogChange, change_catalog
 from lake.derived.determinism import check_determinism
 from lake.derived.horizons import find_refusal, read_retentions
 from lake.derived.inlining import inline_query
+from lake.derived.pinned_columns import inherit_pins
 from lake.derived.planner import list_views
 from lake.derived.progress import SLOTS, Progress
 from lake.derived.release import (
@@ -33,6 +34,7 @@ from lake.derived.release import (
     release_table,
     resume_table,
 )
+from lake.derived.view_pins import record_view_pins
 from lake.query.saved_queries import find_referenced_tables
 from lake.query.syntax_tree import format_query
 from lake.snapshot import WIDE
@@ -72,6 +74,11 @@ def register_job(
     change = change_catalog(lake, lambda change: plan_registration(change, job, retention_s or {}, clock))
     for warning in change.warnings:
         _log.warning("%s", warning)
+    if any(entry.job_name == job.name and entry.kind == "view" and WIDE in entry.reads for entry in change.entries):
+        try:
+            record_view_pins(lake, lake.snapshot())
+        except RejectError as error:
+            _log.warning("cannot pin the columns of wide for the views of job %s yet: %s", job.name, error)
     return find_job_id(change.entries, job.name) or job.name
 
 
@@ -106,6 +113,7 @@ class _Registration:
         if definitions and has_old_state(self._snapshot, self._id):
             self._migrate(definitions, now_us)
         entries = self._merge_definitions(map(self._continue_entry, definitions))
+        entries = [inherit_pins(self._snapshot, entry, self._previous.get(entry.name)) for entry in entries]
         unchanged = {entry.name for entry in entries if entry == self._previous.get(entry.name)}
         checker = QueryChecker(self._job, self._snapshot)
         if any(entry.kind == "final" or entry.name not in unchanged for entry in entries):

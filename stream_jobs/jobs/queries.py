@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pyarrow as pa
 
@@ -21,7 +22,7 @@ from lake.derived.sources import Source, describe_missing, describe_source, desc
 from lake.query.engine import Relation, open_in_memory_session
 from lake.query.saved_queries import check_query, find_referenced_tables
 from lake.query.syntax_tree import name_macro_inputs
-from lake.snapshot import Snapshot
+from lake.snapshot import WIDE, Snapshot
 from lake.stores.storage import DirectoryStorage
 from lake.tables.schema import BUILTIN_TABLES, HOURS, MERGE_RULE_KEY, READINGS, arrow_schema, columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
@@ -103,7 +104,7 @@ class QueryChecker:
 
     def plan(self, table: str, query: str) -> Plan:
         """Plan a query over the tables checked so far. Raise RejectError if its results could not be stored."""
-        plan = plan_query(table, query, self._views, self._describe)
+        plan = plan_query(table, query, self._views, partial(self._describe, table, query))
         check_determinism(table, plan.sql)
         return plan
 
@@ -122,7 +123,7 @@ class QueryChecker:
         else:
             self._views[name] = query.text
         try:
-            schema = self._bind(query.text, reads)
+            schema = self._bind(name, query.text, reads)
         except RejectError as error:
             may_heal = "there is no column" in str(error) and not all(map(self._is_complete, reads))
             if is_fixed or (plan is not None and not may_heal):
@@ -132,7 +133,7 @@ class QueryChecker:
         if plan is not None and schema is not None:
             schema = arrow_schema(find_storable_columns(schema, name))
         if query.final_s is not None:
-            final = plan_final_query(name, query.text, self._views, self._describe)
+            final = plan_final_query(name, query.text, self._views, partial(self._describe, name, query.text))
             self._views[name + LATE_SUFFIX] = late_view(final, final_options(None, None, query.final_s))
         self.checked[name] = CheckedQuery(plan, schema, final)
 
@@ -143,7 +144,7 @@ class QueryChecker:
         is_users = is_users and name not in self._job.tables and not describe_source(snapshot, name).is_stream
         return is_users or name in self._fixed
 
-    def _describe(self, name: str) -> Source:
+    def _describe(self, reader: str, query: str, name: str) -> Source:
         own = self.checked.get(name)
         if own is not None and own.plan is not None:
             if own.schema is not None:
@@ -152,13 +153,16 @@ class QueryChecker:
             return replace(missing, columns=plan.columns, time=plan.time, device=plan.device, is_derived=True)
         if name in self._declared and name not in self._snapshot.tables:
             return describe_table(name, columns_from_schema(self._declared[name], name))
-        return describe_source(self._snapshot, name)
+        return describe_source(self._snapshot, name, reader, query)
 
-    def _find_schema(self, name: str) -> pa.Schema | None:
+    def _find_schema(self, reader: str, query: str, name: str) -> pa.Schema | None:
         if name in self.checked:
             return self.checked[name].schema
         if name in BUILTIN_TABLES or name in self._declared:
             return BUILTIN_TABLES.get(name) or self._declared[name]
+        if name == WIDE:
+            source = self._describe(reader, query, name)
+            return arrow_schema([*map(Column, source.columns, source.types)])
         if name not in self._views and describe_source(self._snapshot, name).is_missing:
             return None
         try:
@@ -166,11 +170,11 @@ class QueryChecker:
         except RejectError:
             return None  # It is a view whose own inputs are missing.
 
-    def _bind(self, text: str, reads: list[str]) -> pa.Schema | None:
+    def _bind(self, reader: str, text: str, reads: list[str]) -> pa.Schema | None:
         """Return the columns of a query's result, or None if an input is missing."""
         relations = []
         for name in reads:
-            if (schema := self._find_schema(name)) is None:
+            if (schema := self._find_schema(reader, text, name)) is None:
                 return None
             rows = schema.empty_table()
             relations.append(Relation(name, _describe_columns(rows), None, rows=rows))

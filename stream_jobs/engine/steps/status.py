@@ -32,6 +32,7 @@ def combine_progress(items: Sequence[Progress]) -> Progress:
     earliest = min(items, key=lambda item: item.horizon)
     return Progress(
         definition=items[0].definition if len({item.definition for item in items}) == 1 else "",
+        readings=tuple(dict.fromkeys(column for item in items for column in item.readings)),
         processed=min(item.processed for item in items),
         provisional=merge_spans(span for item in items for span in item.provisional),
         error=max(item.error for item in items),
