@@ -183,7 +183,10 @@ def _find_device_problems(document: StatusReport) -> Iterator[StackProblem]:
                 StackProblem(device["part"], subject, text, device=device["device"], mild=True, about=about)
             )
     yield from problems[:NAMED_MAX]
-    unnamed = max(len(problems), devices["silent"]) - NAMED_MAX
+    # The report lists only some devices. Of the others, one may be counted both as silent and as having a problem.
+    unlisted_silent = devices["silent"] - sum(device["silent"] for device in devices["devices"])
+    unlisted_failing = devices["with_problem"] - sum(bool(device["problem"]) for device in devices["devices"])
+    unnamed = len(problems) + max(0, unlisted_silent, unlisted_failing) - NAMED_MAX
     if problems and unnamed > 0:
         yield StackProblem(
             problems[0].part,

@@ -147,6 +147,11 @@ class LinkProxy:
 
         return self._run(half_open())
 
+    def end_half_open(self) -> None:
+        """End `half_open()` early."""
+        self._half_open_until_s = 0.0
+        self._loop.call_soon_threadsafe(self._reset_vanishing)
+
     def _reset_vanishing(self) -> None:
         for link in list(self._links):
             if link.vanishing:
