@@ -6,8 +6,8 @@ peer.
 
 Guarantees: a PUBACK is sent only after the broker has passed the message to every connected subscriber.
 
-Limits: the packet size, pending requests and QoS 2 messages in flight are limited. A packet must arrive completely
-within `_PACKET_TIMEOUT_S`.
+Limits: the packet size, pending requests and QoS 2 messages in flight are limited. A packet may take any time,
+as long as it keeps arriving at `_PACKET_BYTES_PER_S_MIN`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ _log = logging.getLogger(__name__)
 _CLOSE_FLUSH_S = 2.0
 _KEEP_ALIVE_FACTOR = 1.5
 _PACKET_TIMEOUT_S = 60.0
-"""The time allowed from the start of a packet to its end. It also applies to clients without a keep-alive."""
+"""How far a packet may fall behind the minimum rate. It also applies to clients without a keep-alive."""
+_PACKET_BYTES_PER_S_MIN = 100
 _PENDING_REQUESTS_MAX = 16
 _TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS handshake. An MQTT CONNECT starts with 0x10."""
@@ -156,7 +157,7 @@ class ClientConnection(AmqttHandler):
         self.certified = writer.certified
         self.trust = writer.trust
         self.read_at = self._loop_time()
-        self.packet_started_at = math.inf
+        self._packet_deadline = math.inf
 
     def attach(self, session: Any, reader: Any, writer: Any) -> None:
         super().attach(session, reader, writer)
@@ -170,7 +171,7 @@ class ClientConnection(AmqttHandler):
 
         The limits are 1.5 times the keep-alive (MQTT 3.1.1 section 3.1.2.10) and `_PACKET_TIMEOUT_S`, respectively.
         """
-        if self._loop_time() - self.packet_started_at > _PACKET_TIMEOUT_S:
+        if self._loop_time() > self._packet_deadline:
             return True
         keep_alive = self.session.keep_alive
         return bool(keep_alive) and self._loop_time() - self.read_at > keep_alive * _KEEP_ALIVE_FACTOR
@@ -233,7 +234,8 @@ class ClientConnection(AmqttHandler):
     async def _read_packet(self) -> bool:
         """Read and handle one control packet. Return False after DISCONNECT."""
         first_byte, length = await self._stream.readexactly(2)
-        self.packet_started_at = self._loop_time()
+        self.read_at = self._loop_time()
+        self._packet_deadline = self.read_at + _PACKET_TIMEOUT_S
         if length & 0x80:
             length &= 0x7F
             for shift in (7, 14, 21):
@@ -250,9 +252,8 @@ class ClientConnection(AmqttHandler):
                 self._broker.settings.packet_bytes_max,
                 "send smaller batches or raise mqtt.packet_bytes_max",
             )
-        body = await self._stream.readexactly(length) if length else b""
-        self.read_at = self._loop_time()
-        self.packet_started_at = math.inf
+        body = await self._read_body(length)
+        self._packet_deadline = math.inf
         kind = first_byte >> 4
         if kind == PUBLISH and first_byte & 0x06 != 0x04:
             await self._on_publish(first_byte, body)
@@ -261,6 +262,21 @@ class ClientConnection(AmqttHandler):
         else:
             await self._on_other_packet(first_byte, body)
         return kind != 14
+
+    async def _read_body(self, length: int) -> bytes:
+        """Read a packet's body. Arriving bytes count as life, because a client cannot ping within a packet."""
+        body = bytearray()
+        while len(body) < length:
+            chunk = await self._stream.read(length - len(body))
+            if not chunk:
+                raise asyncio.IncompleteReadError(b"", length)
+            self.read_at = self._loop_time()
+            if len(chunk) == length:
+                return chunk
+            body += chunk
+            earned_s = len(chunk) / _PACKET_BYTES_PER_S_MIN
+            self._packet_deadline = min(self._packet_deadline + earned_s, self.read_at + _PACKET_TIMEOUT_S)
+        return bytes(body)
 
     async def _on_publish(self, first_byte: int, body: bytes) -> None:
         """Deliver a QoS 0 or 1 PUBLISH to all subscribers, then send PUBACK for QoS 1."""

@@ -26,7 +26,7 @@ from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, serve
 __all__ = ["HandshakeFailedCallback", "TlsListener", "common_name"]
 
 _log = logging.getLogger(__name__)
-HANDSHAKE_TIMEOUT_S = 10.0
+HANDSHAKE_TIMEOUT_S = 30.0
 CLOSE_TIMEOUT_S = 2.0
 ALERT_FLUSH_S = 0.5
 """After a failed handshake, the connection stays open this long so that the TLS alert can be sent."""
