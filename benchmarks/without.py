@@ -42,49 +42,25 @@ def take_out_acknowledgement() -> None:
     from edge_agent.uplink.mqtt_connection import SendQueueReady, UplinkConnection
     from edge_agent.uplink.sender import Sender
 
-    publish, settle, acknowledged, turn = (
-        UplinkConnection.publish,
-        UplinkConnection._apply_pubacks,
-        UplinkConnection._on_publish,
-        Sender.run_once,
-    )
-    under_way: dict[int, tuple[int, int]] = {}
-    done: deque[tuple[int, int]] = deque()
+    on_publish = UplinkConnection._on_publish
+    apply_pubacks = Sender._apply_pubacks
 
-    def published(self: Any, topic: str, payload: bytes, expires_s: int = 0) -> bool:
-        if not publish(self, topic, payload, expires_s):
-            return False
-        self.last_mid = next(reversed(self._queued))
-        return True
-
-    def settled(self: Any) -> None:
-        done.extend(under_way.pop(mid) for mid in list(self._acknowledged) if mid in under_way)
-        settle(self)
-
-    def woken(self: Any, *arguments: Any) -> None:
-        acknowledged(self, *arguments)
+    def wake_sender(self: Any, *arguments: Any) -> None:
+        on_publish(self, *arguments)
         self._deliver(SendQueueReady(self))
 
-    def sent(self: Any, held: list[Any], now_s: float) -> bool:
-        for each in held:
-            if not self.failover.publish(self._batch_topic, each.message):
-                return False
-            under_way[self.failover.connection.last_mid] = (each.epoch, each.seq_last)
-            self.send_window.on_sent(each.epoch, each.seq_last, len(each.message), now_s)
-            self._count_sent(each)
-        return True
+    def trim_on_pubacks(self: Any) -> None:
+        apply_pubacks(self)
+        window = self.send_window
+        for session in window._ordered:
+            while session.in_flight and session.in_flight[0].number <= window.received_number:
+                seq = session.in_flight[0].seq_last
+                window._acknowledge(session, seq, self._clock.monotonic_s())
+                self._trimmer.acknowledged[session.epoch] = seq
+                self.delivery.on_batches_acknowledged()
 
-    def turned(self: Any, things: Any) -> None:
-        if self.failover.connection is not None:
-            self.failover.connection._apply_pubacks()
-        while done:
-            number, seq = done.popleft()
-            self.send_window._acknowledge(self.send_window._epochs[number], seq, self._clock.monotonic_s())
-            self._trimmer.acknowledged[number] = seq
-        turn(self, things)
-
-    UplinkConnection.publish, UplinkConnection._apply_pubacks, UplinkConnection._on_publish = published, settled, woken
-    Sender._publish_messages, Sender.run_once = sent, turned
+    UplinkConnection._on_publish = wake_sender
+    Sender._apply_pubacks = trim_on_pubacks
 
 
 def take_out_acknowledgement_of_the_bridge() -> None:

@@ -75,6 +75,11 @@ class DeviceSender:
         """Return True if everything that was submitted is durable in the log."""
         return self.sender.idle
 
+    @property
+    def progress(self) -> int:
+        """A number that increases while batches become durable, or a slow link is still carrying one."""
+        return self.spool.counts.trimmed_batches + self.sender.delivery.progress_count
+
     def close(self) -> None:
         """Stop the sender and close the spool."""
         if self._started:
@@ -100,7 +105,7 @@ class DeviceSenderPool:
         self._clock = clock
         self._changed = threading.Event()
         self._senders: dict[str, DeviceSender] = {}
-        self._batches_done = 0
+        self._closed_progress = 0
         self._progress = 0
         self._progress_at_s = clock.monotonic_s()
         self._endpoints = parse_mqtt_endpoints(settings.mqtt, "--mqtt")
@@ -166,7 +171,7 @@ class DeviceSenderPool:
     def close(self, device_sender: DeviceSender) -> None:
         """Close one device's sender and remove it from the pool."""
         del self._senders[device_sender.device]
-        self._batches_done += device_sender.spool.counts.trimmed_batches
+        self._closed_progress += device_sender.progress
         device_sender.close()
 
     def close_all(self) -> None:
@@ -207,9 +212,7 @@ class DeviceSenderPool:
                     f"the spool of {device_sender.device} permanently rejected a batch: "
                     f"{device_sender.rejection_reason}"
                 )
-        progress = self._batches_done + sum(
-            device_sender.spool.counts.trimmed_batches for device_sender in self._senders.values()
-        )
+        progress = self._closed_progress + sum(device_sender.progress for device_sender in self._senders.values())
         pending = [device_sender for device_sender in self._senders.values() if not device_sender.drained]
         if progress != self._progress or not pending:
             self._progress = progress

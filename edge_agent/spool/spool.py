@@ -16,6 +16,7 @@ happens when the spool is full.
 
 from __future__ import annotations
 
+import functools
 import sqlite3
 import struct
 import zlib
@@ -28,7 +29,7 @@ from edge_agent.spool_file import SpoolFile, read_ledger
 from edgewater import limits
 from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.protocol import wire
-from edgewater.protocol.batch_splitting import split_body
+from edgewater.protocol.batch_splitting import split_body, split_to_target
 from edgewater.protocol.names import check_device
 from edgewater.protocol.wire import GapReason, Kind
 from edgewater.system.clock import Clock
@@ -121,6 +122,8 @@ class Spool:
         """Rewrites batches that have never been sent."""
         self.message_bytes_max: int | None = None
         """The largest message that the brokers accept, if they announce a limit. Larger batches are split on append."""
+        self.message_bytes_target = limits.BATCH_BYTES_MAX
+        """Larger batches are split on append where that is possible, so that none occupies a slow link for long."""
         try:
             self._load()
         except sqlite3.Error as error:
@@ -220,10 +223,9 @@ class Spool:
         epoch = existing_session or self._sessions.create(batch.priority)
         first_seq = change.last_seqs.get(epoch.epoch, epoch.last_seq) + 1
         try:
-            parts = [part for member in (batch, *batch.followers) for part in self._split_to_fit(member)]
             if not 0 <= batch.priority < PRIORITIES:
                 raise RejectError(f"priority {batch.priority}; use 0 (most important) to {PRIORITIES - 1}")
-            messages = [self._encode_message(member, epoch.epoch, seq) for seq, member in enumerate(parts, first_seq)]
+            parts, messages = self._encode_parts(batch, epoch.epoch, first_seq)
             needed_bytes = sum(len(message) + OVERHEAD_BYTES for message in messages)
             epochs = (*self._sessions.by_epoch.values(), *change.new_sessions.values())
             self._overflow.ensure_space(needed_bytes, batch.priority, epochs, change)
@@ -239,26 +241,40 @@ class Spool:
         change.last_seqs[epoch.epoch] = last_seq
         return SpoolPosition(epoch.epoch, last_seq, batch.priority, sum(map(len, messages)))
 
+    def _encode_parts(self, batch: NewBatch, epoch: int, first_seq: int) -> tuple[list[NewBatch], list[_Message]]:
+        """Split a batch and its followers as needed, and return the parts and their messages."""
+        parts: list[NewBatch] = []
+        messages: list[_Message] = []
+        for member in (batch, *batch.followers):
+            for fitting in self._split_to_fit(member):
+                encode = functools.partial(self._encode_part, fitting, epoch)
+                seq = first_seq + len(parts)
+                for part in split_to_target(fitting.body, fitting.rows, seq, encode, self.message_bytes_target):
+                    is_whole = part.rows == fitting.rows
+                    parts.append(fitting if is_whole else replace(fitting, body=part.body, rows=part.rows))
+                    messages.append(part.message)
+        return parts, messages
+
     def _split_to_fit(self, batch: NewBatch) -> list[NewBatch]:
         bytes_max = self.message_bytes_max
         if bytes_max is None or len(batch.body) + limits.HEADER_BYTES_MAX < bytes_max // 2:
             return [batch]
 
         def encoded_size(body: _Message, rows: int) -> int:
-            return len(self._encode_message(replace(batch, body=body, rows=rows), 1, 1))
+            return len(self._encode_part(batch, 1, body, rows, 1))
 
         return [
             replace(batch, body=body, rows=rows)
             for body, rows in split_body(batch.body, batch.rows, encoded_size, bytes_max)
         ]
 
-    def _encode_message(self, batch: NewBatch, epoch: int, seq: int) -> _Message:
+    def _encode_part(self, batch: NewBatch, epoch: int, body: _Message, rows: int, seq: int) -> _Message:
         return wire.encode_batch(
-            batch.body,
+            body,
             device=self.device,
             epoch=epoch,
             seq=seq,
-            rows=batch.rows,
+            rows=rows,
             stream=batch.stream,
             function=batch.function,
             function_version=batch.function_version,

@@ -4,6 +4,10 @@ One connection is active. A second one, the candidate, may be opened next to it,
 had failed or to reconnect with a new certificate. Once the broker accepts the candidate, it becomes active and the old
 connection is closed, so no message is missed.
 
+A connection is abandoned if a PUBACK is overdue while the link carries nothing. Some brokers count only complete
+packets as life, and a proxy can hide that bytes still move. So if a connection ends after a long wait for a large
+message, the next one gets twice the keep-alive, up to KEEPALIVE_MAX_S.
+
 Limits: there are at most two connections. `ReconnectPolicy` sets the backoff. A rejected new certificate is tried again
 after CERTIFICATE_RETRY_S.
 """
@@ -15,15 +19,19 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-from .mqtt_connection import Connected, ConnectionEvent, Disconnected, UplinkConnection
+from .mqtt_connection import KEEPALIVE_S, Connected, ConnectionEvent, Disconnected, UplinkConnection
 from .problems import ProblemTracker
 from .reconnect import ReconnectPolicy
+from .send_queue import QUEUE_S
 
 __all__ = ["BrokerFailover", "ConnectionFactory"]
 
 BRIDGE_RESPONSE_TIMEOUT_S = 15.0
 """If no bridge responds for this long and there are several brokers, another broker is tried."""
 CERTIFICATE_RETRY_S = 30.0
+PUBACK_TIMEOUT_S = 30.0
+KEEPALIVE_MAX_S = 1200
+"""The most that AWS IoT Core accepts."""
 
 log = logging.getLogger("edgewater.agent")
 
@@ -59,7 +67,10 @@ class BrokerFailover:
         self._reconnect_at_s: float | None = None
         """When to reconnect with a new certificate."""
         self._unanswered_since_s: float | None = None
-        """When the first hello was sent that no bridge has responded to."""
+        """When the broker received the first hello that no bridge has responded to."""
+        self._hello_number = 0
+        """That hello's number in the send queue."""
+        self._keepalive_s = KEEPALIVE_S
 
     def request_reconnect(self, now_s: float) -> None:
         """Reconnect with a new certificate. The current connection stays open until the new one is accepted."""
@@ -69,6 +80,11 @@ class BrokerFailover:
     def due_at_s(self) -> float | None:
         """The time of the next connection attempt, or None while there is a connection."""
         return self._reconnect.next_at_s if self.connection is None else None
+
+    @property
+    def usable_connection(self) -> UplinkConnection | None:
+        """The active connection, if the broker has accepted it."""
+        return self.connection if self.usable else None
 
     # -- events ------------------------------------------------------------------------------------------------
 
@@ -101,21 +117,32 @@ class BrokerFailover:
     def on_connected(self) -> None:
         """Record that the broker has accepted the active connection."""
         self.usable = True
+        self._unanswered_since_s = None
         self._problems.clear("connect")
         self._problems.clear("identity")
 
     def on_disconnected(self, connection: UplinkConnection, reason: str, now_s: float) -> None:
         """Record that the active connection has ended."""
+        self._adapt_keepalive(connection)
         self.connection = None
         self.usable = False
         self._unanswered_since_s = None
         self._reconnect.record_failure(connection.url, now_s)
         self._problems.record("connect", f"{connection.name}: {reason}; rows wait in the spool")
 
+    def _adapt_keepalive(self, ended: UplinkConnection) -> None:
+        if ended.send_queue.has_large_message:
+            if ended.send_queue.waited_s >= ended.keepalive_s:
+                self._keepalive_s = min(KEEPALIVE_MAX_S, 2 * ended.keepalive_s)
+        elif self.usable or ended.connect_refused:
+            # The long keep-alive was not needed, or it may be above this broker's limit.
+            self._keepalive_s = max(KEEPALIVE_S, self._keepalive_s // 2)
+
     def on_hello_sent(self, now_s: float) -> None:
-        """Start the timeout for a bridge's response, unless it is already running."""
-        if self._unanswered_since_s is None:
+        """Start the timeout for a bridge's response to the message just published, unless it is already running."""
+        if self._unanswered_since_s is None and self.connection is not None:
             self._unanswered_since_s = now_s
+            self._hello_number = self.connection.send_queue.last_number
 
     def on_bridge_message(self) -> None:
         """Record that a message from any bridge has arrived."""
@@ -143,42 +170,52 @@ class BrokerFailover:
             return False
         if not self.usable:
             return False
-        abandoned = self._switch_if_due(self.connection, now_s)
-        if not abandoned:
-            while self.resubscriptions:
-                self.connection.resubscribe(self.resubscriptions.popleft())
-            self.connection.listen(self.filters)
-        return abandoned
+        if reason := self._check_pubacks(self.connection) or self._check_bridge_response(self.connection, now_s):
+            self.connection.abort()
+            self.on_disconnected(self.connection, reason, now_s)
+            return True
+        self._open_candidate_if_due(self.connection, now_s)
+        while self.resubscriptions:
+            self.connection.resubscribe(self.resubscriptions.popleft())
+        self.connection.listen(self.filters)
+        return False
 
-    def _switch_if_due(self, connection: UplinkConnection, now_s: float) -> bool:
-        """Open a candidate if one is due. Abandon a broker through which no bridge responds, and return True in that
-        case.
-        """
+    def _check_pubacks(self, connection: UplinkConnection) -> str | None:
+        """Return the reason to abandon the connection if a PUBACK is overdue."""
+        stalled_s = connection.send_queue.stalled_s
+        if stalled_s <= PUBACK_TIMEOUT_S:
+            return None
+        if connection.send_queue.has_large_message and stalled_s <= 2 * connection.keepalive_s:
+            return None
+        return f"the broker has not acknowledged a message for {stalled_s:.0f} s"
+
+    def _check_bridge_response(self, connection: UplinkConnection, now_s: float) -> str | None:
+        """Return the reason to abandon the connection if no bridge responds and there is another broker."""
+        if self._unanswered_since_s is None or not self._reconnect.has_several_brokers:
+            return None
+        if connection.send_queue.received_number < self._hello_number:
+            self._unanswered_since_s = now_s
+        if now_s - self._unanswered_since_s <= BRIDGE_RESPONSE_TIMEOUT_S:
+            return None
+        return f"no bridge answers through this broker for {BRIDGE_RESPONSE_TIMEOUT_S:g} s"
+
+    def _open_candidate_if_due(self, connection: UplinkConnection, now_s: float) -> None:
         if self._candidate is None and self._reconnect_at_s is not None and now_s >= self._reconnect_at_s:
             self._reconnect_at_s = None
             self._candidate = self._open_connection(connection.url)
             self._candidate_has_new_certificate = True
-        if not self._reconnect.has_several_brokers:
-            return False
-        if self._unanswered_since_s is not None and now_s - self._unanswered_since_s > BRIDGE_RESPONSE_TIMEOUT_S:
-            connection.leave()
-            self.on_disconnected(
-                connection, f"no bridge answers through this broker for {BRIDGE_RESPONSE_TIMEOUT_S:g} s", now_s
-            )
-            return True
+        # A failback in the middle of a slow transfer would make it start again.
+        if not self._reconnect.has_several_brokers or connection.send_queue.waited_s > QUEUE_S:
+            return
         if self._candidate is None and (url := self._reconnect.pop_due_failback(now_s)):
             self._candidate = self._open_connection(url)
             self._candidate_has_new_certificate = False
-        return False
 
     def _open_connection(self, url: str) -> UplinkConnection:
         connection = self._connect(url, self._deliver)
+        connection.keepalive_s = self._keepalive_s
         connection.start()
         return connection
-
-    def has_room(self) -> bool:
-        """Return True if a message can be published now."""
-        return self.usable and self.connection is not None and self.connection.has_room()
 
     def publish(self, topic: str, payload: bytes, expires_s: int = 0) -> bool:
         """Publish a message on the active connection. Return False if it was not queued."""

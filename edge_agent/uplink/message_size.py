@@ -1,34 +1,55 @@
-"""Track the maximum message size that MQTT 5 brokers announce when they accept a connection.
+"""Keep messages within the size that the brokers accept, and near the size that the link carries in a few seconds.
 
-The limit is stored in the spool, so that batches accepted before the next connection fit too.
+MQTT 5 brokers announce their limit when they accept a connection. It is stored in the spool, so that batches accepted
+before the next connection fit too. The link's speed only sets a target for new batches: none is rejected for it, and
+none that has a seq is split for it.
 """
 
 from __future__ import annotations
 
+import itertools
 from contextlib import suppress
 
-from edge_agent.spool.spool import Spool
+from edge_agent.spool.spool import Spool, SpooledMessage
 from edgewater.errors import RetryError
+from edgewater.limits import KIB
+from edgewater.protocol import topics
 
 from .mqtt_connection import UplinkConnection
+from .problems import ProblemTracker
+from .send_window import SendWindow
+from .session_rotation import SessionRotator
 
 __all__ = ["MessageSizeLimit"]
 
+TARGET_BYTES_MIN = 16 * KIB
+"""The target until the link has proved to be faster. Smaller batches would compress badly."""
 _PREFIX = "broker:bytes_max:"
 
 
 class MessageSizeLimit:
     """Sets a spool's maximum message size. If the device has `several` brokers, batches must fit all of them."""
 
-    def __init__(self, spool: Spool, topic: str, *, several: bool) -> None:
+    def __init__(
+        self, spool: Spool, send_window: SendWindow, rotator: SessionRotator, problems: ProblemTracker, *, several: bool
+    ) -> None:
         self._spool = spool
-        self._topic = topic
+        self._send_window = send_window
+        self._session_rotator = rotator
+        self._problems = problems
+        self._topic = topics.batch_topic(spool.device)
         self._several = several
         self._limits = spool.properties(_PREFIX)
         self._apply_smallest_limit()
+        spool.message_bytes_target = TARGET_BYTES_MIN
+
+    def update_target(self, connection: UplinkConnection) -> None:
+        """Adapt the size of new batches to the measured speed of the link."""
+        self._spool.message_bytes_target = max(TARGET_BYTES_MIN, connection.send_queue.window_bytes)
 
     def on_connected(self, connection: UplinkConnection) -> None:
         """Record the limit that the broker announced for this connection, or that it announced none."""
+        self._problems.clear("size")
         previous = self._limits
         name = _PREFIX + connection.name
         self._limits = {key: value for key, value in previous.items() if self._several and key != name}
@@ -38,6 +59,37 @@ class MessageSizeLimit:
             with suppress(RetryError):  # If the disk is full, the limit is only kept in memory.
                 self._spool.write_properties({**dict.fromkeys(previous), **self._limits})
         self._apply_smallest_limit()
+
+    def select_fitting(self, connection: UplinkConnection, messages: list[SpooledMessage]) -> list[SpooledMessage]:
+        """Return the leading messages that are small enough for the broker.
+
+        If the first one is too large, it was spooled before the limit was known. It is split if it was never sent;
+        otherwise the log could get both the original and the parts. If it cannot be split, its session is held back and
+        the others continue.
+        """
+        bytes_max = connection.payload_bytes_max(self._topic)
+        if bytes_max is None:
+            return messages
+        fitting = list(itertools.takewhile(lambda item: len(item.message) <= bytes_max, messages))
+        if fitting:
+            return fitting
+        first = messages[0]
+        session = next(item for item in self._spool.list_sessions() if item.epoch == first.epoch)
+        if not self._send_window.may_have_been_sent(first.epoch, first.seq_first) and self._spool.rewriter.split_batch(
+            session, first.seq_first, bytes_max
+        ):
+            self._send_window.on_appended(session.epoch, session.priority, session.last_seq)
+            return []
+        if session.own:
+            self._session_rotator.end_session(session.epoch)
+        self._send_window.hold_back(session.epoch)
+        self._problems.record(
+            "size",
+            f"{connection.name} accepts messages of up to {bytes_max} bytes, but a spooled one has "
+            f"{len(first.message)} and cannot be split, because it may have been sent before or is a single row; "
+            "raise the broker's limit. New rows are still sent",
+        )
+        return []
 
     def _apply_smallest_limit(self) -> None:
         # A corrupt row may not hold a number.

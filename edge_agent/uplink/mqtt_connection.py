@@ -9,18 +9,19 @@ Guarantees: batches are published with QoS 1. A PUBACK only frees space in the s
 message log. A message for a function is acknowledged once `take` has received it. Messages published while the agent is
 disconnected are not kept for it.
 
-Limits: at most `queued_bytes_max` bytes and QUEUED_MESSAGES_MAX messages wait for a PUBACK (see `has_room`). The
-network thread runs neither SQLite nor functions. It blocks if the event queue is full, but never for a function. An
-incoming packet is truncated at about PACKET_BYTES_MAX, which is more than any consumer accepts, and the rest is
-discarded as it arrives.
+Limits: `SendQueue` limits the messages that wait for a PUBACK, to `queued_bytes_max` at most. The network thread runs
+neither SQLite nor functions. It blocks if the event queue is full, but never for a function. An incoming packet is
+truncated at about PACKET_BYTES_MAX, which is more than any consumer accepts, and the rest is discarded as it arrives.
 """
 
 from __future__ import annotations
 
 import contextlib
+import socket
 import ssl
+import struct
 import threading
-from collections import deque
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeAlias
@@ -38,9 +39,11 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.paho_adapter import TruncatingPahoClient
 from edgewater.tls.handshake_errors import explain_tls_error
 
+from .send_queue import SendQueue
 from .subscriptions import SubscriptionPlanner
 
 __all__ = [
+    "KEEPALIVE_S",
     "Connected",
     "ConnectionEvent",
     "Disconnected",
@@ -52,9 +55,11 @@ __all__ = [
     "ignore_message",
 ]
 
-CONNECT_TIMEOUT_S = 5.0
+CONNECT_TIMEOUT_S = 15.0
+"""For the TCP connect, and again for the TLS handshake, whose certificates take seconds on a slow link."""
+_ACCEPT_TIMEOUT_S = 30.0
+"""For CONNACK and SUBACK together. paho would wait for a whole keep-alive, which can be long."""
 KEEPALIVE_S = 15
-QUEUED_MESSAGES_MAX = 1024
 _IN_FLIGHT_MAX = 100
 _LOOP_S = 1.0
 PACKET_BYTES_MAX = MIB + 128 * KIB
@@ -158,15 +163,18 @@ class UplinkConnection:
         self._on_function_message = take
         self._own_message_id: int | None = None
         self._subscriptions = SubscriptionPlanner()
-        self._queued_bytes_max = queued_bytes_max
-        self._queued: dict[int, int] = {}
-        self._queued_bytes = 0
-        self._acknowledged: deque[int] = deque()
+        self.send_queue = SendQueue(queued_bytes_max, time.monotonic)
+        self.keepalive_s = KEEPALIVE_S
+        """Set this before `start()`."""
         self._full = False
         self._disconnect_reason = ""
         self._version = version
         self._packet_bytes_max: int | None = None
         self._connack_received = self._close_requested = False
+        self._accepted = False
+        self._aborted = False
+        self.connect_refused = False
+        """Whether the broker has answered CONNECT with an error."""
         self.refused = ""
         """The latest reason for which the broker rejected a message. Only MQTT 5 brokers report this."""
         self._client = self._make_client(client_id, version, tls)
@@ -191,6 +199,7 @@ class UplinkConnection:
         client.on_message = self._on_message
         client.on_publish = self._on_publish
         client.on_disconnect = self._on_disconnect
+        client.on_socket_close = self._on_socket_close
         return client
 
     def start(self) -> None:
@@ -199,7 +208,7 @@ class UplinkConnection:
 
     def close(self, timeout_s: float = 2.0) -> None:
         """Send DISCONNECT after the queued packets, and wait for the thread to exit."""
-        self._client.disconnect()
+        self.leave()
         if self._thread.is_alive():
             self._thread.join(timeout_s)
 
@@ -208,17 +217,17 @@ class UplinkConnection:
         self._close_requested = True
         self._client.disconnect()
 
+    def abort(self) -> None:
+        """Close the connection within _LOOP_S, and discard what it has not sent."""
+        self._aborted = True
+
     def has_room(self) -> bool:
         """Return True if `publish()` may be called. After False, a SendQueueReady event follows."""
         # Set the flag first, so that a concurrent PUBACK is either counted here or causes an event.
         self._full = True
-        self._apply_pubacks()
-        self._full = self._queued_bytes >= self._queued_bytes_max or len(self._queued) >= QUEUED_MESSAGES_MAX
+        self.send_queue.apply_pubacks()
+        self._full = not self.send_queue.room_bytes
         return not self._full
-
-    def _apply_pubacks(self) -> None:
-        while self._acknowledged:
-            self._queued_bytes -= self._queued.pop(self._acknowledged.popleft(), 0)
 
     def payload_bytes_max(self, topic: str) -> int | None:
         """Return the largest payload that the broker accepts on `topic`, or None if it has announced no limit."""
@@ -245,8 +254,7 @@ class UplinkConnection:
         info = self._client.publish(topic, payload, qos=1, properties=properties)
         if info.rc != MQTTErrorCode.MQTT_ERR_SUCCESS:
             return False
-        self._queued[info.mid] = len(payload)
-        self._queued_bytes += len(payload)
+        self.send_queue.on_published(info.mid, size)
         return True
 
     def tell(self, topic: str, payload: bytes) -> None:
@@ -282,10 +290,9 @@ class UplinkConnection:
     def _run(self) -> None:
         try:
             self._client.connect(
-                self._address.host, self._address.port, keepalive=KEEPALIVE_S, **self._get_connect_options()
+                self._address.host, self._address.port, keepalive=self.keepalive_s, **self._get_connect_options()
             )
-            while self._client.loop(_LOOP_S) == MQTTErrorCode.MQTT_ERR_SUCCESS:
-                pass
+            self._loop_until_closed()
         except ssl.SSLError as error:
             self._disconnect_reason = explain_tls_error(error)
         except (OSError, ValueError) as error:
@@ -295,6 +302,28 @@ class UplinkConnection:
         with contextlib.suppress(OSError):
             self._client.disconnect()
         self._deliver(Disconnected(self, self._disconnect_reason or "connection lost"))
+
+    def _loop_until_closed(self) -> None:
+        started_at_s = checked_at_s = time.monotonic()
+        while not self._aborted and self._client.loop(_LOOP_S) == MQTTErrorCode.MQTT_ERR_SUCCESS:
+            now_s = time.monotonic()
+            if now_s < checked_at_s + _LOOP_S:
+                continue
+            checked_at_s = now_s
+            if self._client.check_transfer():
+                self.send_queue.on_transfer()
+            if not self._accepted and now_s > started_at_s + _ACCEPT_TIMEOUT_S:
+                self._disconnect_reason = f"the broker has not accepted the connection within {_ACCEPT_TIMEOUT_S:g} s"
+                break
+        if (sock := self._client.socket()) is not None:
+            self._on_socket_close(self._client, None, sock)
+            sock.close()
+
+    def _on_socket_close(self, _client: paho.Client, _userdata: Any, sock: Any) -> None:
+        if self._accepted and not self._close_requested:
+            # Otherwise the kernel keeps sending what is queued, and takes the link away from the next connection.
+            with contextlib.suppress(OSError):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     def _get_connect_options(self) -> dict[str, Any]:
         """Return the arguments for CONNECT other than the credentials and the client id."""
@@ -310,6 +339,7 @@ class UplinkConnection:
     ) -> None:
         self._connack_received = True
         if reason.is_failure:
+            self.connect_refused = True
             self._disconnect_reason = f"the broker refuses the connection: {reason}; {advice_on_connect(reason.value)}"
             client.disconnect()
         elif getattr(properties, "MaximumQoS", 1) == 0:
@@ -336,6 +366,7 @@ class UplinkConnection:
             )
             client.disconnect()
         else:
+            self._accepted = True
             self._deliver(Connected(self))
 
     def _on_message(self, _client: paho.Client, _userdata: Any, message: paho.MQTTMessage) -> None:
@@ -351,7 +382,7 @@ class UplinkConnection:
         # paho holds the lock that `publish` needs, so this must not block. The publishing thread updates the totals.
         if not self._client.is_awaiting_puback(mid):
             return
-        self._acknowledged.append(mid)
+        self.send_queue.on_puback(mid)
         if self._version == "5" and reason.is_failure:
             self.refused = f"the broker refuses messages: {reason}; {advice_for_reason_code(reason.value)}"
         if self._full:

@@ -4,7 +4,8 @@ This module does no I/O. `sender.py` reports events to it together with the time
 the message that asks a bridge for the acknowledged seq of each epoch. Each connection has its own nonce.
 
 - After connecting, send a hello. When an epoch's acknowledged seq arrives, resume sending from the next seq.
-- If an epoch makes no progress for `stall_s` (doubling up to STALL_MAX_S, with jitter), send another hello.
+- If an epoch makes no progress for `stall_s` (doubling up to STALL_MAX_S, with jitter), send another hello. The
+  timer starts at the PUBACK of its oldest message. Resend only if the response shows no progress either.
 - If a bridge that has just been assigned the shard sends an invitation, send another hello immediately.
 
 A hello also lists drained epochs that are about to be closed, so that a bridge whose log was truncated learns what it
@@ -61,6 +62,13 @@ class SendRequest:
     alone: bool
 
 
+@dataclass(frozen=True, slots=True)
+class _SentMessage:
+    seq_last: int
+    size: int
+    number: int
+
+
 @dataclass(slots=True)
 class _SessionSendState:
     epoch: int
@@ -81,7 +89,7 @@ class _SessionSendState:
     unsent: bool = False
     stalls: int = 0
     stall_at_s: float | None = None
-    in_flight: deque[tuple[int, int]] = field(default_factory=deque)
+    in_flight: deque[_SentMessage] = field(default_factory=deque)
 
     @property
     def awaits_response(self) -> bool:
@@ -118,6 +126,8 @@ class SendWindow:
         """Epochs above this number are not sent yet, because their timestamps may still be corrected
         (`edge_agent/clock`).
         """
+        self.received_number = 0
+        """The number up to which the broker has received this connection's messages (see `SendQueue`)."""
         self.unacked_bytes = 0
         self.clone_detector = CloneDetector()
         self.rollback_detected = False
@@ -183,6 +193,7 @@ class SendWindow:
     def on_disconnected(self) -> None:
         """Record that the connection has ended. The messages in flight may or may not arrive."""
         self._nonce = None
+        self.received_number = 0
         self._session_answered = False
         for epoch in self._ordered:
             self._require_response(epoch)
@@ -236,12 +247,14 @@ class SendWindow:
         advanced = acknowledged > epoch.acknowledged
         epoch.acknowledged = max(acknowledged, epoch.acknowledged)
         is_first_response = not epoch.answered
-        if is_first_response:
-            epoch.answered = True
+        epoch.answered = True
+        # Nothing suggests a loss if a new session gets its first acknowledgement, or a stalled one advances after all.
+        was_only_late = advanced and epoch.stalls > 0 and bool(epoch.in_flight)
+        if is_first_response and not epoch.unsent and not was_only_late:
             epoch.position = epoch.acknowledged + 1
             self._clear_in_flight(epoch)
         epoch.position = max(epoch.position, epoch.acknowledged + 1)
-        while epoch.in_flight and epoch.in_flight[0][0] <= epoch.acknowledged:
+        while epoch.in_flight and epoch.in_flight[0].seq_last <= epoch.acknowledged:
             self._release_in_flight(epoch.in_flight.popleft())
         if advanced:
             epoch.stalls = 0
@@ -250,8 +263,8 @@ class SendWindow:
             self._reset_stall_timer(epoch, now_s)
         return advanced
 
-    def _release_in_flight(self, message: tuple[int, int]) -> None:
-        self.unacked_bytes -= message[1]
+    def _release_in_flight(self, message: _SentMessage) -> None:
+        self.unacked_bytes -= message.size
         self._unacked_messages -= 1
 
     def _clear_in_flight(self, epoch: _SessionSendState) -> None:
@@ -272,7 +285,12 @@ class SendWindow:
     # -- stalls ------------------------------------------------------------------------------------------------
 
     def _reset_stall_timer(self, epoch: _SessionSendState, now_s: float) -> None:
-        epoch.stall_at_s = now_s + self._stall_backoff.after_s(epoch.stalls + 1) if epoch.awaits_response else None
+        # A message that has not reached the broker is slow, not lost. `BrokerFailover` limits that wait.
+        is_in_transit = bool(epoch.in_flight) and epoch.in_flight[0].number > self.received_number
+        if epoch.awaits_response and not is_in_transit:
+            epoch.stall_at_s = now_s + self._stall_backoff.after_s(epoch.stalls + 1)
+        else:
+            epoch.stall_at_s = None
 
     def stall_at_s(self) -> float | None:
         """Return the latest time at which to call `check_stalls()`, or None."""
@@ -315,6 +333,14 @@ class SendWindow:
         """The last seq sent, for each epoch that has messages in flight."""
         return {epoch.epoch: epoch.position - 1 for epoch in self._ordered if epoch.in_flight}
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether there are unacknowledged batches, other than those that are held back."""
+        return any(epoch.acknowledged < epoch.last_seq and not self._is_held_back(epoch) for epoch in self._ordered)
+
+    def _is_held_back(self, epoch: _SessionSendState) -> bool:
+        return epoch.held_back or epoch.epoch > self.held_back_above
+
     def next_send_request(self) -> SendRequest | None:
         """Return what to send next, or None. The highest priority goes first, and within it the oldest epoch."""
         if not self._session_answered:
@@ -325,18 +351,18 @@ class SendWindow:
         if not alone and (bytes_left <= 0 or count_left <= 0):
             return None
         for epoch in self._ordered:
-            if epoch.epoch > self.held_back_above or epoch.held_back:
+            if self._is_held_back(epoch):
                 continue
             if epoch.position <= epoch.last_seq and (epoch.answered or epoch.unsent):
                 return SendRequest(epoch.epoch, epoch.position, max(0, bytes_left), count_left, alone)
         return None
 
-    def on_sent(self, epoch: int, seq_last: int, size: int, now_s: float) -> None:
-        """Record that a message of `size` bytes, ending at `seq_last`, is in flight."""
+    def on_sent(self, epoch: int, seq_last: int, size: int, now_s: float, number: int = 0) -> None:
+        """Record that a message of `size` bytes, ending at `seq_last`, is in flight. `number` is from `SendQueue`."""
         session = self._epochs[epoch]
         session.position = seq_last + 1
         session.sent_last = max(session.sent_last, seq_last)
-        session.in_flight.append((seq_last, size))
+        session.in_flight.append(_SentMessage(seq_last, size, number))
         self.unacked_bytes += size
         self._unacked_messages += 1
         if session.stall_at_s is None:

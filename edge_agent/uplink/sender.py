@@ -6,15 +6,15 @@ iteration of its loop does the following:
 1. Append new batches to the spool (`spool_writer.py`).
 2. Handle the connection's events, including acknowledgements.
 3. Delete acknowledged batches (`spool_trimming.py`).
-4. Send a hello if one is due, and up to ITERATION_BYTES_MAX of messages. `SendWindow` decides both.
-5. Send a health report if one is due (`health_reports.py`).
+4. Send a hello if one is due, and up to ITERATION_BYTES_MAX of messages. `SendWindow` decides both, and
+   `SendQueue` how much the link can take.
+5. Check that rows get through (`delivery_progress.py`), and send a health report if one is due (`health_reports.py`).
 
 Limits: the queue holds INBOX_MAX items. When it is full, the other threads block.
 """
 
 from __future__ import annotations
 
-import itertools
 import logging
 import queue
 import threading
@@ -32,6 +32,7 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 
 from .broker_failover import BrokerFailover, ConnectionFactory
+from .delivery_progress import DeliveryMonitor
 from .health_reports import HealthReporter
 from .message_size import MessageSizeLimit
 from .mqtt_connection import (
@@ -140,6 +141,7 @@ class Sender:
         self.spool_writer = SpoolWriter(spool, uplink, self._problems, answer, commit_interval_s)
         self._trimmer = SpoolTrimmer(spool, uplink, self._problems, commit_interval_s, closes=closes)
         self.health_reporter = HealthReporter(spool, clock, self._problems)
+        self.delivery = DeliveryMonitor(uplink, self._problems)
         self._inbox: queue.Queue[SubmittedBatch | ConnectionEvent | _Wake] = queue.Queue(INBOX_MAX)
         self._sent_up_to: dict[int, int] = {}
         self._more_to_send = False
@@ -148,7 +150,9 @@ class Sender:
         self._thread = threading.Thread(target=self.run, name="sender")
         self._batch_topic = topics.batch_topic(spool.device)
         self._hello_topic = topics.hello_topic(spool.device)
-        self._message_size = MessageSizeLimit(spool, self._batch_topic, several=reconnect.has_several_brokers)
+        self._message_size = MessageSizeLimit(
+            spool, uplink, self._session_rotator, self._problems, several=reconnect.has_several_brokers
+        )
         if spool.damage:
             self._problems.record("damage", spool.damage)
         for epoch in spool.list_sessions():
@@ -276,6 +280,7 @@ class Sender:
         if self.clock_corrector is not None:
             self._step_clock_corrector(self.clock_corrector, now_s)
         self._session_rotator.rotate_if_needed(now_s)
+        self._apply_pubacks()
         self.spool_writer.pending += [item for item in items if isinstance(item, SubmittedBatch)]
         self.spool_writer.write_if_due(self.clock_corrector, now_s)
         for item in items:
@@ -289,6 +294,7 @@ class Sender:
         self._trimmer.close_drained(self.failover)
         self._send_hello(self.send_window.check_stalls(now_s))
         self._send_backlog(now_s)
+        self.delivery.check(self.failover.usable_connection, now_s)
         self.health_reporter.send_if_due(self.failover, now_s)
 
     # -- a clock that is not set -------------------------------------------------------------------------------
@@ -316,6 +322,12 @@ class Sender:
 
     # -- events ------------------------------------------------------------------------------------------------
 
+    def _apply_pubacks(self) -> None:
+        if (connection := self.failover.usable_connection) is not None:
+            connection.send_queue.apply_pubacks()
+            self.send_window.received_number = connection.send_queue.received_number
+            self._message_size.update_target(connection)
+
     def _handle_event(self, event: ConnectionEvent, now_s: float) -> None:
         if isinstance(event, MessageReceived):
             self._handle_bridge_message(event.payload, now_s)
@@ -323,7 +335,6 @@ class Sender:
             log.info("connected to %s", event.connection.name)
             self.failover.on_connected()
             self._message_size.on_connected(event.connection)
-            self._problems.clear("size")
             self.status.connections += 1
             self.status.connected_url = event.connection.name
             self.status.session_answered = False
@@ -364,6 +375,7 @@ class Sender:
             self.failover.on_hello_answered(now_s)
         if advanced:
             self.failover.on_batches_acknowledged()
+            self.delivery.on_batches_acknowledged()
         for epoch, acknowledged in advanced:
             self._trimmer.acknowledged[epoch] = acknowledged
 
@@ -372,37 +384,42 @@ class Sender:
     def _send_hello(self, hello: acknowledgements.Hello | None) -> None:
         if hello is not None:
             self.status.hellos += 1
-            self.failover.on_hello_sent(self._clock.monotonic_s())
             crash_point("agent.hello.before")
             self.failover.publish(self._hello_topic, acknowledgements.encode(hello), _HELLO_EXPIRES_S)
             crash_point("agent.hello.after")
+            self.failover.on_hello_sent(self._clock.monotonic_s())
 
     def _send_backlog(self, now_s: float) -> None:
         budget_bytes = ITERATION_BYTES_MAX
         self._more_to_send = False
-        while self.failover.has_room():
+        connection = self.failover.usable_connection
+        while connection is not None and connection.has_room():
             request = self.send_window.next_send_request()
             if request is None:
                 return
             if budget_bytes <= 0:
                 self._more_to_send = True
                 return
-            messages = self._read_for_request(request, budget_bytes)
-            if not messages or not self._publish_messages(messages, now_s):
+            messages = self._read_for_request(connection, request, budget_bytes)
+            if not messages or not self._publish_messages(connection, messages, now_s):
                 return
             budget_bytes -= sum(len(spooled.message) for spooled in messages)
 
-    def _read_for_request(self, request: SendRequest, budget_bytes: int) -> list[SpooledMessage]:
+    def _read_for_request(
+        self, connection: UplinkConnection, request: SendRequest, budget_bytes: int
+    ) -> list[SpooledMessage]:
         """Return the requested messages that fit the window. The spool always returns one, even if it is too large."""
         try:
             messages = self.spool.read(
                 request.epoch,
                 request.seq,
-                min(request.bytes_max, budget_bytes),
+                min(request.bytes_max, budget_bytes, connection.send_queue.room_bytes),
                 min(request.count_max, _READ_MESSAGES_MAX),
             )
-            if messages and self.failover.connection is not None:
-                messages = self._limit_to_broker_size(self.failover.connection, messages)
+            if messages:
+                messages = self._message_size.select_fitting(connection, messages)
+                # After a split, or with one session held back, the next iteration has something else to send.
+                self._more_to_send = not messages
             self._problems.clear("read")
         except RetryError as error:
             self._problems.record("read", str(error))
@@ -411,41 +428,7 @@ class Sender:
             return []
         return messages
 
-    def _limit_to_broker_size(
-        self, connection: UplinkConnection, messages: list[SpooledMessage]
-    ) -> list[SpooledMessage]:
-        """Return the leading messages that are small enough for the broker.
-
-        If the first one is too large, it was spooled before the limit was known. It is split if it was never sent;
-        otherwise the log could get both the original and the parts. If it cannot be split, its session is held back and
-        the others continue.
-        """
-        bytes_max = connection.payload_bytes_max(self._batch_topic)
-        if bytes_max is None:
-            return messages
-        fitting = list(itertools.takewhile(lambda item: len(item.message) <= bytes_max, messages))
-        if fitting:
-            return fitting
-        first = messages[0]
-        session = next(item for item in self.spool.list_sessions() if item.epoch == first.epoch)
-        self._more_to_send = True
-        if not self.send_window.may_have_been_sent(first.epoch, first.seq_first) and self.spool.rewriter.split_batch(
-            session, first.seq_first, bytes_max
-        ):
-            self.send_window.on_appended(session.epoch, session.priority, session.last_seq)
-            return []
-        if session.own:
-            self._session_rotator.end_session(session.epoch)
-        self.send_window.hold_back(session.epoch)
-        self._problems.record(
-            "size",
-            f"{connection.name} accepts messages of up to {bytes_max} bytes, but a spooled one has "
-            f"{len(first.message)} and cannot be split, because it may have been sent before or is a single row; "
-            "raise the broker's limit. New rows are still sent",
-        )
-        return []
-
-    def _publish_messages(self, messages: list[SpooledMessage], now_s: float) -> bool:
+    def _publish_messages(self, connection: UplinkConnection, messages: list[SpooledMessage], now_s: float) -> bool:
         for spooled in messages:
             crash_point("agent.send.before")
             started_ns = tracing.begin() if spooled.rows else 0
@@ -453,7 +436,9 @@ class Sender:
                 return False
             crash_point("agent.send.after")
             tracing.record("agent", "send", started_ns, (self.spool.device, spooled.epoch, spooled.seq_last))
-            self.send_window.on_sent(spooled.epoch, spooled.seq_last, len(spooled.message), now_s)
+            number = connection.send_queue.last_number
+            self.send_window.on_sent(spooled.epoch, spooled.seq_last, len(spooled.message), now_s, number)
+            self.delivery.on_sent(spooled.epoch, spooled.seq_last)
             self._count_sent(spooled)
         return True
 

@@ -2,22 +2,37 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from array import array
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from edgewater.errors import LimitError
+from edgewater.errors import DecodeError, LimitError
 
 from .columns import Column
 from .wire import decode_body, encode_columns
 
-__all__ = ["slice_column", "split_body"]
+__all__ = ["EncodedPart", "slice_column", "split_body", "split_to_target"]
 
 _OFFSET_BYTES = 4
 _TYPECODE_BY_WIDTH = {1: "B", 2: "h", 4: "i"}
+_GROWTH_MAX = 1.1
+_FILL = 0.9
+"""Parts aim below the target, because they compress less well than the whole."""
+
+PartEncoder: TypeAlias = Callable[[bytes, int, int], bytes]
+"""Receives a body, its number of rows and its seq, and returns the message."""
+
+
+class EncodedPart(NamedTuple):
+    """Some consecutive rows of a batch."""
+
+    body: bytes
+    rows: int
+    message: bytes
 
 
 def _slice_bitmap(bitmap: bytes, start: int, end: int) -> bytes:
@@ -39,6 +54,8 @@ def _drop_unused_entries(column: Column) -> Column:
     used = sorted(set(codes))
     if not 0 <= used[0] <= used[-1] < len(column.names):
         return column  # The codes are out of range; the reader will report that.
+    if len(used) == len(column.names):
+        return column
     new_codes = {code: number for number, code in enumerate(used)}
     data = array(codes.typecode, [new_codes[code] for code in codes])
     if sys.byteorder == "big":
@@ -89,3 +106,36 @@ def split_body(body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_
             encode_columns([slice_column(column, start, end) for column in columns]), end - start, size, bytes_max
         )
     ]
+
+
+def split_to_target(body: bytes, rows: int, seq: int, encode: PartEncoder, bytes_target: int) -> list[EncodedPart]:
+    """Encode a batch as messages of up to `bytes_target` bytes, numbered from `seq`, as far as that is possible.
+
+    A larger row gets a message of its own. Each part repeats the names of its columns and readings, so the target is
+    doubled until the parts together are at most a tenth larger than the whole.
+    """
+    whole = EncodedPart(body, rows, encode(body, rows, seq))
+    while len(whole.message) > bytes_target:
+        try:
+            parts = _split_evenly(whole, seq, encode, bytes_target)
+        except DecodeError:
+            break  # The worker keeps such a batch as a dead letter.
+        if sum(len(part.message) for part in parts) <= _GROWTH_MAX * len(whole.message):
+            return parts
+        bytes_target *= 2
+    return [whole]
+
+
+def _split_evenly(whole: EncodedPart, seq: int, encode: PartEncoder, bytes_target: int) -> list[EncodedPart]:
+    if whole.rows <= 1 or len(whole.message) <= bytes_target:
+        return [whole]
+    columns = decode_body(whole.body, whole.rows)
+    part_count = math.ceil(len(whole.message) / (_FILL * bytes_target))
+    rows_per_part = math.ceil(whole.rows / part_count)
+    parts: list[EncodedPart] = []
+    for start in range(0, whole.rows, rows_per_part):
+        rows = min(rows_per_part, whole.rows - start)
+        body = encode_columns([slice_column(column, start, start + rows) for column in columns])
+        part_seq = seq + len(parts)
+        parts += _split_evenly(EncodedPart(body, rows, encode(body, rows, part_seq)), part_seq, encode, bytes_target)
+    return parts

@@ -9,6 +9,7 @@ import contextlib
 import socket
 import ssl
 import struct
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -28,6 +29,17 @@ _PUBACK = struct.Struct("!BBH")
 def _set_tcp_nodelay(_client: paho.Client, _userdata: Any, sock: Any) -> None:
     # Without this, Nagle's algorithm and delayed ACKs make each QoS 1 exchange take 44 ms.
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+def _count_undelivered_bytes(sock: Any) -> int:
+    """Return the written bytes that the peer's TCP has not acknowledged, or 0 if the system does not tell."""
+    if sys.platform == "linux" and sock is not None:
+        import fcntl
+        import termios
+
+        with contextlib.suppress(OSError):
+            return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    return 0
 
 
 class BasePahoClient(paho.Client):
@@ -72,6 +84,31 @@ class TruncatingPahoClient(BasePahoClient):
     def __init__(self, client_id: str, *, packet_bytes_max: int, **options: Any) -> None:
         super().__init__(client_id, **options)
         self._packet_bytes_max = packet_bytes_max
+        self._written_bytes = 0
+        self._previous_check = (0, 0, 0)
+
+    def check_transfer(self) -> bool:
+        """Return True if a transfer in either direction has advanced since the last call, but is still incomplete.
+
+        A ping waits behind such a transfer, so it does not time out in that case. Call this about once a second, from
+        the thread that runs the loop.
+        """
+        written_before, delivered_before, missing_before = self._previous_check
+        delivered = self._written_bytes - _count_undelivered_bytes(self.socket())
+        missing = self._in_packet["to_process"]
+        self._previous_check = self._written_bytes, delivered, missing
+        # Bytes that are delivered at once prove nothing, because the kernel of a hung broker accepts them too.
+        is_sending = delivered_before < delivered < written_before
+        is_receiving = 0 < missing < missing_before
+        if is_sending or is_receiving:
+            self._ping_t = 0.0  # paho has no way to extend a ping's timeout. This makes it send another ping instead.
+        return is_sending or is_receiving
+
+    def _sock_send(self, buf: Any) -> int:
+        # paho does not report how much it has written.
+        count = super()._sock_send(buf)
+        self._written_bytes += count
+        return count
 
     def is_awaiting_puback(self, message_id: int) -> bool:
         """Return True if the message was published with QoS 1. This is valid only inside `on_publish`."""

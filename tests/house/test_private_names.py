@@ -29,6 +29,7 @@ INHERITED_NAMES = {
         "_max_inflight_messages",
         "_out_messages",
         "_packet_queue",
+        "_ping_t",
         "_sock_recv",
         "_sock_send",
         "_ssl_wrap_socket",

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from edge_agent.uplink.mqtt_connection import SubscriptionResult, UplinkConnection
+from edge_agent.uplink.mqtt_connection import KEEPALIVE_S, SubscriptionResult, UplinkConnection
+from edge_agent.uplink.send_queue import SendQueue
+from edgewater.limits import UNACKED_BYTES_MAX_DEFAULT
 
 __all__ = ["PlayedConnection"]
 
@@ -19,6 +21,11 @@ class PlayedConnection(UplinkConnection):
         self.open = True
         self.refused = ""
         self.takes: int | None = None
+        self.connect_refused = False
+        self.keepalive_s = KEEPALIVE_S
+        # The link is infinitely fast, so the queue stays empty.
+        self.send_queue = SendQueue(UNACKED_BYTES_MAX_DEFAULT, lambda: 0.0)
+        self.send_queue.window_bytes = UNACKED_BYTES_MAX_DEFAULT
 
     def start(self) -> None:
         """Do nothing. The test reports when the connection is established."""
@@ -43,6 +50,9 @@ class PlayedConnection(UplinkConnection):
         return [self.asked[answer.message_id - 1]]
 
     def leave(self) -> None:
+        self.open = False
+
+    def abort(self) -> None:
         self.open = False
 
     def publish(self, topic: str, payload: bytes, expires_s: int = 0) -> bool:

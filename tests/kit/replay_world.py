@@ -40,6 +40,7 @@ class _DirectSender:
         self.spool = spool
         self.failure = None
         self.idle = True
+        self.delivery = SimpleNamespace(progress_count=0)
         self.status = SimpleNamespace(session_answered=True, connected_url="mqtt://here", last_error="")
         self._pool = pool
 

@@ -442,6 +442,7 @@ class TestSmallBrokers:
         return [(header.seq_first, header.rows) for header in headers]
 
     def test_unsent_batches_are_split_to_the_brokers_limit_even_after_a_restart(self, bench: Bench) -> None:
+        bench.spool.message_bytes_target = 1 << 20  # As after a connection over a fast link.
         bench.sender.run_once([SubmittedBatch(0, batch(rows=10_000)), SubmittedBatch(1, batch(rows=1))])
         self.connected(bench, 70_000)
         for _ in range(4):
