@@ -47,7 +47,9 @@ from edgewater.system.last_good_files import locate
 from edgewater.system.status_file import StatusFile
 from edgewater.system.stop_signals import handle_stop_signals
 from edgewater.text.plurals import count_of
+from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.identity import client_context
+from edgewater.tls.server_check import create_anonymous_context
 
 from .clock.correction import create_clock_corrector
 from .functions.function_status import describe_stuck_call
@@ -405,7 +407,10 @@ class AgentConnectionFactory:
         self._tls: ssl.SSLContext | None = None
         urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
         if any(parse_mqtt_url(url).tls for url in urls):
-            self._tls = client_context(Path(settings.identity)) if settings.identity else ssl.create_default_context()
+            if settings.identity:
+                self._tls = client_context(Path(settings.identity), MQTT_SERVICE)
+            else:
+                self._tls = create_anonymous_context(MQTT_SERVICE)
 
     def rotate_client_id(self) -> None:
         """Choose a new client id, so that the broker lets the next connection coexist with the current one."""

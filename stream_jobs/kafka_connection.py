@@ -16,6 +16,8 @@ from typing import ClassVar
 from edgewater.errors import SettingsError
 from edgewater.limits import CHECKPOINT_BYTES_MAX, LOG_RECORD_BYTES_MAX
 from edgewater.settings.loading import load_settings, setting
+from edgewater.tls.certificate_names import LOG_SERVICE
+from edgewater.tls.server_check import create_anonymous_context
 from edgewater.tls.service_context import get_service_context
 
 __all__ = [
@@ -146,11 +148,11 @@ class KafkaConnection:
         if not self.uses_tls:
             return None
         if self.identity:
-            return get_service_context(self.identity)
+            return get_service_context(self.identity, LOG_SERVICE)
         if not self.ca_file:
             return _load_system_context()
         try:
-            return ssl.create_default_context(cafile=Path(self.ca_file).expanduser())
+            return create_anonymous_context(LOG_SERVICE, Path(self.ca_file).expanduser())
         except OSError as error:
             reason = "it has no certificate in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
             raise SettingsError(f"{self.name_setting('ca_file')} {self.ca_file} cannot be used: {reason}") from None
@@ -159,7 +161,7 @@ class KafkaConnection:
 @functools.cache
 def _load_system_context() -> ssl.SSLContext:
     """Load the system's CAs once, because that is slow and an unreachable log is retried every second."""
-    return ssl.create_default_context()
+    return create_anonymous_context(LOG_SERVICE)
 
 
 def format_unreported_warning(settings: Sequence[str]) -> str:

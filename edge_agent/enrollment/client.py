@@ -28,14 +28,12 @@ import socket
 import ssl
 import time
 from pathlib import Path
-from typing import Any
 
-from edgewater.errors import DecodeError, RetryError, SettingsError, StopError, quote_value
+from edgewater.errors import DecodeError, RetryError, SettingsError, StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.tls.certificate import CertificateInfo
-from edgewater.tls.certificate_names import is_user
+from edgewater.tls.certificate_names import CA_SERVICE, is_user
 from edgewater.tls.enrollment_messages import (
-    CA_SERVICE,
     RESPONSE_BYTES_MAX,
     CertificateGrant,
     CertificateRefusal,
@@ -48,6 +46,7 @@ from edgewater.tls.enrollment_messages import (
     encode,
     parse_ca_url,
 )
+from edgewater.tls.handshake_errors import ServerRefusedError
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.identity_files import (
     AUTHORITIES,
@@ -60,6 +59,7 @@ from edgewater.tls.identity_files import (
     replace_file,
 )
 from edgewater.tls.join_token import JoinToken
+from edgewater.tls.server_check import ServerCheck
 
 from .openssl import make_key, make_request
 
@@ -140,6 +140,9 @@ def _enroll(token: EnrollmentToken, directory: Path, origin: str, device: str = 
     request = make_request(staging / KEY)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=_fetch_pinned_ca_certificate(token))
+    # A machine that enrolls for the first time has no revocation list yet, which is not worth a warning.
+    folders = (directory,) if (directory / REVOKED).exists() else ()
+    ServerCheck(CA_SERVICE, folders).install(context)
     granted = _ask(context, token.url, "/enrol", encode(EnrollRequest(token.secret, request, device)))
     for name, content in ((REVOKED, granted.revoked), (AUTHORITIES, granted.authorities), (RENEWAL, origin)):
         replace_file(staging / name, content)
@@ -176,7 +179,7 @@ def _read_if_exists(path: Path) -> str:
 
 def _request_renewal(directory: Path, url: str) -> CertificateGrant:
     trusted_digest = authorities_digest((directory / AUTHORITIES).read_text("utf-8"))
-    return _ask(client_context(directory), url, "/renew", encode(RenewRequest(trusted_digest)))
+    return _ask(client_context(directory, CA_SERVICE), url, "/renew", encode(RenewRequest(trusted_digest)))
 
 
 def describe_expired_certificate(holder: CertificateInfo, directory: Path) -> str:
@@ -248,15 +251,14 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Ce
     host, port = parse_ca_url(url)
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
     try:
-        connection.connect()
-        if context.verify_mode != ssl.CERT_NONE:
-            _check_ca_service(connection.sock, url)
         connection.request("GET" if body is None else "POST", path, body)
         response = connection.getresponse()
         data = response.read(RESPONSE_BYTES_MAX)
         if response.status != http.client.OK:
             raise StopError(f"the authority at {url} refuses: {decode(data, CertificateRefusal).reason}")
         return decode(data, CertificateGrant)
+    except ServerRefusedError as error:
+        raise RetryError(f"the server at {url} is not the CA service: {error}. No request was sent") from None
     except ssl.SSLError as error:
         raise RetryError(f"{url}: {_describe_tls_error(error)}") from None
     except socket.gaierror:
@@ -269,17 +271,6 @@ def _ask(context: ssl.SSLContext, url: str, path: str, body: bytes | None) -> Ce
         ) from None
     finally:
         connection.close()
-
-
-def _check_ca_service(connection: ssl.SSLSocket, url: str) -> None:
-    """Raise RetryError unless the verified certificate of the server is that of the CA service."""
-    subject: Any = (connection.getpeercert() or {}).get("subject", ())
-    names = [value for attributes in subject for key, value in attributes if key == "commonName"]
-    if names != [CA_SERVICE]:
-        raise RetryError(
-            f"the server at {url} is not the CA service: its certificate is for {quote_value(', '.join(names))}, not "
-            f"{CA_SERVICE}. No request was sent; check the address, and which program listens on that port"
-        )
 
 
 def _describe_tls_error(error: ssl.SSLError) -> str:

@@ -41,8 +41,10 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.loading import load_settings
 from edgewater.system.status_file import read_status
 from edgewater.text.plurals import count_of
+from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.handshake_errors import explain_tls_error
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, client_context, read_certificate_info
+from edgewater.tls.server_check import create_anonymous_context
 from edgewater.tls.sockets import start_tls
 
 from . import launch
@@ -115,7 +117,7 @@ def _probe_deployments(
         if broker.session == ""
     ]
     context = (
-        client_context(layout.resolve(Path(settings.identity)))
+        client_context(layout.resolve(Path(settings.identity)), MQTT_SERVICE)
         if settings.identity and any(broker.tls and broker.session == "" for broker in brokers)
         else None
     )
@@ -320,7 +322,7 @@ def _probe_broker(
     with plain:
         if address.tls:
             try:
-                context = ssl.create_default_context() if identity is None else client_context(identity)
+                context = client_context(identity, MQTT_SERVICE) if identity else create_anonymous_context(MQTT_SERVICE)
                 with start_tls(plain, context, address.host, STEP_TIMEOUT_S) as secure:
                     certificate = secure.getpeercert() or {}
                     fields |= {"handshake": "", "tls_version": secure.version() or ""}

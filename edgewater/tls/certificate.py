@@ -1,14 +1,14 @@
-"""Read the common name and validity period of an X.509 certificate, without a library that devices would have to
-install.
+"""Read X.509 certificates and revocation lists, without a library that devices would have to install.
 
-This parser is used only for the process's own certificate on local disk. Trust decisions are left to TLS. The layout is
-that of RFC 5280, section 4.1.
+This parser is used only for local files, and for certificates that OpenSSL has verified. The layouts are those of RFC
+5280, sections 4.1 and 5.1.
 
 Limits: only DER elements with one-byte tags and lengths of up to 4 bytes are supported.
 """
 
 from __future__ import annotations
 
+import base64
 import ssl
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,12 +16,14 @@ from datetime import UTC, datetime
 
 from edgewater.errors import DecodeError
 
-__all__ = ["CertificateInfo", "parse_certificate_info"]
+__all__ = ["CertificateId", "CertificateInfo", "is_revoked", "parse_certificate_id", "parse_certificate_info"]
 
 _SEQUENCE, _SET, _VERSION = 0x30, 0x31, 0xA0
 _UTC_TIME, _GENERALIZED_TIME = 0x17, 0x18
 _COMMON_NAME = bytes([0x06, 3, 0x55, 0x04, 0x03])
 _END = "-----END CERTIFICATE-----"
+_LIST_BEGIN = "-----BEGIN X509 CRL-----"
+_LIST_END = "-----END X509 CRL-----"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,20 +39,76 @@ class CertificateInfo:
         return self.from_s + fraction * (self.until_s - self.from_s)
 
 
+@dataclass(frozen=True, slots=True)
+class CertificateId:
+    """The common names of a certificate, which may be empty, and the DER values by which a list revokes it."""
+
+    name: str
+    issuer_name: str
+    issuer: bytes
+    serial: bytes
+
+
 def parse_certificate_info(pem: str) -> CertificateInfo:
     """Parse the first certificate in `pem`. Raise DecodeError if it is invalid."""
     try:
         der = ssl.PEM_cert_to_DER_cert(pem[: pem.index(_END) + len(_END)].strip())
-        _, certificate = next(_der_elements(der))
-        _, signed = next(_der_elements(certificate))
-        parts = [content for tag, content in _der_elements(signed) if tag != _VERSION]
-        _serial, _algorithm, _issuer, validity, subject = parts[:5]
+        _serial, _algorithm, _issuer, validity, subject = _certificate_fields(der)
         start, end = (_parse_time(tag, content) for tag, content in _der_elements(validity))
-        return CertificateInfo(_common_name(subject), start, end)
-    except StopIteration:
-        raise DecodeError("invalid certificate: it ends too early") from None
+        name = _common_name(subject)
     except ValueError as error:
         raise DecodeError(f"invalid certificate: {error}") from None
+    if not name:
+        raise DecodeError("invalid certificate: its subject has no common name")
+    return CertificateInfo(name, start, end)
+
+
+def parse_certificate_id(der: bytes) -> CertificateId:
+    """Parse a peer's certificate. Raise DecodeError if it is invalid."""
+    try:
+        serial, _algorithm, issuer, _validity, subject = _certificate_fields(der)
+        return CertificateId(_common_name(subject), _common_name(issuer), issuer, serial)
+    except ValueError as error:
+        raise DecodeError(f"invalid certificate: {error}") from None
+
+
+def is_revoked(certificate: CertificateId, pem: str) -> bool | None:
+    """Return whether a revocation list in `pem` has the certificate, or None if none of them is from its issuer.
+
+    The lists' dates are ignored. Raise DecodeError if a list is damaged, unless another one has the certificate.
+    """
+    revoked = None
+    damage = None
+    for block in pem.split(_LIST_BEGIN)[1:]:
+        try:
+            der = base64.b64decode(block.partition(_LIST_END)[0])
+            # A list that revokes nothing has no sequence of entries.
+            _algorithm, issuer, *entries = (content for tag, content in _signed_elements(der) if tag == _SEQUENCE)
+            if issuer != certificate.issuer:
+                continue
+            if any(_first_content(entry) == certificate.serial for _, entry in _der_elements(b"".join(entries))):
+                return True
+            revoked = False
+        except ValueError as error:
+            damage = error
+    if damage is not None:
+        raise DecodeError(f"invalid revocation list: {damage}")
+    return revoked
+
+
+def _certificate_fields(der: bytes) -> list[bytes]:
+    """Return the serial number, algorithm, issuer, validity period and subject."""
+    return [content for tag, content in _signed_elements(der) if tag != _VERSION][:5]
+
+
+def _signed_elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    return _der_elements(_first_content(_first_content(der)))
+
+
+def _first_content(data: bytes) -> bytes:
+    for _, content in _der_elements(data):
+        return content
+    raise ValueError("it ends too early")
 
 
 def _der_elements(data: bytes) -> Iterator[tuple[int, bytes]]:
@@ -86,6 +144,6 @@ def _common_name(subject: bytes) -> str:
     for tag, names in _der_elements(subject):
         for _, pair in _der_elements(names) if tag == _SET else ():
             if pair.startswith(_COMMON_NAME):
-                _, value = next(_der_elements(pair[len(_COMMON_NAME) :]))
-                return value.decode("utf-8")
-    raise ValueError("its subject has no common name")
+                # Other CAs may use older encodings.
+                return _first_content(pair[len(_COMMON_NAME) :]).decode("utf-8", "replace")
+    return ""

@@ -2,11 +2,44 @@
 
 from __future__ import annotations
 
-__all__ = ["CONSOLE_SERVICE", "CONTROLLER_SERVICE", "LOCAL_USER", "USER_PREFIX", "is_user"]
+__all__ = [
+    "AUTHORITY_PREFIX",
+    "BUILT_IN_SERVICES",
+    "CA_SERVICE",
+    "CONSOLE_SERVICE",
+    "CONTROLLER_SERVICE",
+    "GATEWAY_SERVICE",
+    "LOCAL_USER",
+    "LOG_SERVICE",
+    "MQTT_SERVICE",
+    "USER_PREFIX",
+    "is_user",
+]
 
 CONTROLLER_SERVICE = "service:controller"
 """The controller. Devices run only the code that a certificate with this name has signed."""
 CONSOLE_SERVICE = "service:console"
+CA_SERVICE = "service:ca"
+"""The CA's own server. The CA issues this name to nobody else."""
+GATEWAY_SERVICE = "service:gateway"
+LOG_SERVICE = "service:log"
+MQTT_SERVICE = "service:mqtt"
+BUILT_IN_SERVICES = (
+    CA_SERVICE,
+    CONSOLE_SERVICE,
+    CONTROLLER_SERVICE,
+    GATEWAY_SERVICE,
+    LOG_SERVICE,
+    MQTT_SERVICE,
+    "service:alarms",
+    "service:bridge",
+    "service:import",
+    "service:mapping",
+    "service:operator",
+    "service:worker",
+)
+AUTHORITY_PREFIX = "Edgewater authority "
+"""The beginning of the name of every CA that Edgewater creates."""
 USER_PREFIX = "user:"
 LOCAL_USER = "user:local"
 """The user of commands on the server itself. No token is issued for this name."""

@@ -30,7 +30,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
 __all__ = [
-    "CA_SERVICE",
     "REQUEST_BYTES_MAX",
     "RESPONSE_BYTES_MAX",
     "SECRET_BYTES",
@@ -46,8 +45,6 @@ __all__ = [
     "parse_ca_url",
 ]
 
-CA_SERVICE = "service:ca"
-"""The name in the certificate of the CA service. The CA issues it to nobody else."""
 REQUEST_BYTES_MAX = 16 * 1024
 RESPONSE_BYTES_MAX = 8 * 1024 * 1024
 """A response includes the revocation list, which takes about 40 bytes for each certificate."""

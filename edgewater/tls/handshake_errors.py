@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ssl
 
-__all__ = ["explain_tls_error", "is_unknown_ca", "is_without_tls"]
+__all__ = ["ServerRefusedError", "explain_tls_error", "is_unknown_ca", "is_without_tls"]
 
 _UNKNOWN_CA = (
     "was issued by an unknown CA; add that CA to authorities.pem in the identity folder, or join with the line that "
@@ -54,8 +54,22 @@ _MESSAGE_BY_REASON = {
 _NO_TLS = "it speaks no TLS on this port; give both sides an identity, or neither"
 
 
+class ServerRefusedError(ssl.SSLError):
+    """A server's certificate is revoked, or is that of another service. The message has the next step.
+
+    This is not an SSLCertVerificationError, because that is also a ValueError, which paho ignores while it writes.
+    """
+
+    reason = "CERTIFICATE_VERIFY_FAILED"
+
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
 def explain_tls_error(error: Exception) -> str:
     """Return the cause and the next step for an error from a handshake, or from the first read after it."""
+    if isinstance(error, ServerRefusedError):
+        return str(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         problem = _MESSAGE_BY_VERIFY_CODE.get(error.verify_code)
         return f"its certificate {problem}" if problem else f"its certificate is not accepted: {error.verify_message}"

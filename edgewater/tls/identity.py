@@ -1,10 +1,11 @@
 """Create SSL contexts from an identity: a folder with a process's key, its certificate and the CAs that it trusts.
 
-    key.pem            the private key, mode 0600; it never leaves the machine that generated it
-    certificate.pem    the certificate and any intermediates; the common name is the device or service
-    authorities.pem    the trusted CA, or two of them during a CA rotation
-    revoked.pem        the CAs' revocation lists, which servers enforce (optional)
-    renewal.url        where to renew the certificate, and a hash of the enrollment token (optional)
+    key.pem              the private key, mode 0600; it never leaves the machine that generated it
+    certificate.pem      the certificate and any intermediates; the common name is the device or service
+    authorities.pem      the trusted CA, or two of them during a CA rotation
+    revoked.pem          the CAs' revocation lists, which servers and clients enforce (optional)
+    renewal.url          where to renew the certificate, and a hash of the enrollment token (optional)
+    allowed-servers.txt  names that a server may have instead of its service's, one on each line (optional)
 
 Devices and services use the same files, so they all have one setting for them: `identity`. The files may be replaced
 while a process runs. Its contexts check them before each handshake, so the next connection uses the new ones. Both ends
@@ -19,6 +20,7 @@ from __future__ import annotations
 import logging
 import ssl
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +29,7 @@ from edgewater.system.file_versions import FileVersion, file_version
 
 from .certificate import CertificateInfo, parse_certificate_info
 from .identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, install_staged_identity
+from .server_check import ServerCheck
 
 __all__ = [
     "AUTHORITIES",
@@ -45,13 +48,24 @@ _FILES = (KEY, CERTIFICATE, AUTHORITIES, REVOKED)
 log = logging.getLogger("edgewater.identity")
 
 
-def client_context(directory: Path) -> ssl.SSLContext:
+def client_context(directory: Path, service: str | None = None, ca_file: Path | None = None) -> ssl.SSLContext:
     """Return a client context that verifies the server's certificate and hostname.
+
+    It refuses a server that is revoked, or that is another service than `service` (see `server_check.py`). The CAs in
+    `ca_file` are trusted in addition to those of the identity.
 
     Raises:
         SettingsError: A file in `directory` is missing or invalid. The message names it.
     """
-    return _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT).watch(directory)
+    folders = (directory,) if ca_file is None else (directory, ca_file.parent)
+
+    def configure(context: ssl.SSLContext) -> None:
+        _load_identity(context, directory)
+        if ca_file is not None:
+            _load(ca_file, context.load_verify_locations)
+        ServerCheck(service, folders).install(context)
+
+    return _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT).watch(directory, configure)
 
 
 def server_context(directory: Path) -> ssl.SSLContext:
@@ -62,7 +76,7 @@ def server_context(directory: Path) -> ssl.SSLContext:
     """
     context = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_REQUIRED
-    return context.watch(directory)
+    return context.watch(directory, partial(_load_identity, directory=directory))
 
 
 def read_certificate_info(directory: Path) -> CertificateInfo:
@@ -89,12 +103,13 @@ class _ReloadingContext(ssl.SSLContext):
     _stamp: tuple[FileVersion, ...]
     _newer: ssl.SSLContext | None = None
 
-    def watch(self, directory: Path) -> ssl.SSLContext:
-        """Load `directory`, and check it for changes before each later handshake."""
+    def watch(self, directory: Path, configure: Callable[[ssl.SSLContext], None]) -> ssl.SSLContext:
+        """Load `directory` with `configure`, and check it for changes before each later handshake."""
         self.minimum_version = ssl.TLSVersion.TLSv1_2
         _load(directory, install_staged_identity)
         self._directory, self._stamp = directory, identity_file_versions(directory)
-        _load_identity(self, directory)
+        self._configure = configure
+        configure(self)
         return self
 
     def _reload_if_changed(self) -> ssl.SSLContext | None:
@@ -106,7 +121,7 @@ class _ReloadingContext(ssl.SSLContext):
             context.minimum_version = self.minimum_version
             context.check_hostname, context.verify_mode = self.check_hostname, self.verify_mode
             try:
-                _load_identity(context, self._directory)
+                self._configure(context)
             except SettingsError as error:
                 log.warning("%s; until then the previous files stay in use", error)
             else:

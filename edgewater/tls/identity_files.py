@@ -16,13 +16,24 @@ from pathlib import Path
 from edgewater.system.atomic_files import Sync, open_replacement
 from edgewater.system.durable_folders import make_folder, sync_folder
 
-__all__ = ["AUTHORITIES", "CERTIFICATE", "KEY", "NEXT", "RENEWAL", "REVOKED", "install_staged_identity", "replace_file"]
+__all__ = [
+    "ALLOWED_SERVERS",
+    "AUTHORITIES",
+    "CERTIFICATE",
+    "KEY",
+    "NEXT",
+    "RENEWAL",
+    "REVOKED",
+    "install_staged_identity",
+    "replace_file",
+]
 
 KEY = "key.pem"
 CERTIFICATE = "certificate.pem"
 AUTHORITIES = "authorities.pem"
 REVOKED = "revoked.pem"
 RENEWAL = "renewal.url"
+ALLOWED_SERVERS = "allowed-servers.txt"
 NEXT = "next"
 
 _INSTALL_ORDER = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)

@@ -17,12 +17,12 @@ from edgewater.tls.identity import client_context, server_context
 
 __all__ = ["common_name", "get_service_context", "verify_server_identity"]
 
-_last_good_contexts: dict[str, ssl.SSLContext] = {}
-"""The last good context of each identity folder. A process normally has only one."""
+_last_good_contexts: dict[tuple[str, str], ssl.SSLContext] = {}
+"""The last good context of each identity folder and service."""
 
 
-def get_service_context(identity: str) -> ssl.SSLContext | None:
-    """Return a client context for the folder `identity`, or None if `identity` is an empty string.
+def get_service_context(identity: str, service: str) -> ssl.SSLContext | None:
+    """Return a context that connects to `service` with the folder `identity`, or None if `identity` is empty.
 
     An invalid file raises SettingsError until a context has been loaded once. After that the file may be in the middle
     of a renewal, so the last good context is returned instead.
@@ -30,11 +30,11 @@ def get_service_context(identity: str) -> ssl.SSLContext | None:
     if not identity:
         return None
     try:
-        _last_good_contexts[identity] = client_context(Path(identity).expanduser())
+        _last_good_contexts[identity, service] = client_context(Path(identity).expanduser(), service)
     except SettingsError:
-        if identity not in _last_good_contexts:
+        if (identity, service) not in _last_good_contexts:
             raise
-    return _last_good_contexts[identity]
+    return _last_good_contexts[identity, service]
 
 
 def verify_server_identity(identity: str, host: str) -> str:

@@ -46,12 +46,15 @@ class CertificateFolders:
         self._store = authority.store
 
     def issue(self, name: str, hosts: Sequence[str], folder: Path, reload: str, now_s: int) -> None:
-        """Write a key and a certificate for `name` into `folder`, and record the folder. An existing key is kept."""
+        """Write a key and a certificate for `name` into `folder`, and record the folder.
+
+        An existing key is kept unless it was revoked. Certificates are public, so its thief could use the new one too.
+        """
         check_subject_name(name)
         hosts = validate_hosts(hosts)
         folder = folder.absolute()
         make_folder(folder)
-        if not (folder / KEY).exists():
+        if not (folder / KEY).exists() or self._has_revoked_key(folder):
             replace_file(folder / KEY, generate_key())
         with self._store.transaction():
             granted = self._authority.issue(name, hosts, derive_public_key((folder / KEY).read_text("utf-8")), now_s)
@@ -60,6 +63,18 @@ class CertificateFolders:
             )
         for file, text in self._changed_files(folder, granted).items():
             replace_file(folder / file, text)
+
+    def _has_revoked_key(self, folder: Path) -> bool:
+        key = derive_public_key((folder / KEY).read_text("utf-8"))
+        return bool(self._store.execute("SELECT 1 FROM certificates WHERE key = ? AND revoked_s NOT NULL", key))
+
+    def needs_certificate(self, name: str, hosts: Sequence[str], folder: Path) -> bool:
+        """Return True unless `folder` has a certificate for `hosts` that has not been revoked."""
+        if self.hosts(folder) != hosts:
+            return True
+        pem = _read_text_or_empty(folder / CERTIFICATE)
+        sql = "SELECT 1 FROM certificates WHERE name = ? AND pem = ? AND revoked_s NOT NULL"
+        return bool(self._store.execute(sql, name, pem))
 
     def hosts(self, folder: Path) -> list[str]:
         """Return the hosts of the certificate in `folder`, or [] if this CA has not issued one into it."""

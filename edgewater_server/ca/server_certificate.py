@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from edgewater.system.durable_folders import make_folder
-from edgewater.tls.enrollment_messages import CA_SERVICE
+from edgewater.tls.certificate_names import CA_SERVICE
 from edgewater.tls.identity_files import CERTIFICATE, KEY, replace_file
 
 from .authority import CertificateAuthority

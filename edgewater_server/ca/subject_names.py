@@ -11,8 +11,7 @@ import re
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import check_device
-from edgewater.tls.certificate_names import USER_PREFIX, is_user
-from edgewater.tls.enrollment_messages import CA_SERVICE
+from edgewater.tls.certificate_names import CA_SERVICE, USER_PREFIX, is_user
 
 __all__ = ["NAME_CHARACTERS_MAX", "SERVICE_PREFIX", "check_host", "check_subject_name", "is_device", "is_service"]
 

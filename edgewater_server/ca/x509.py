@@ -27,6 +27,7 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from edgewater.errors import DecodeError
+from edgewater.tls.certificate_names import AUTHORITY_PREFIX
 
 __all__ = [
     "NAME_CHARACTERS_MAX",
@@ -43,6 +44,8 @@ __all__ = [
 NAME_CHARACTERS_MAX = 64
 _BACKDATED_S_MAX = 300
 """Certificates are backdated by up to this much, because a new device's clock may be behind."""
+_SERVER_BACKDATED_S_MAX = 2 * 24 * 3600
+"""Devices check the certificates of servers and CAs by their own clock, so a new one must not lock a late clock out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,8 +125,8 @@ def generate_ca(now_s: int, life_s: int) -> tuple[str, IssuedCertificate]:
     """Generate a CA's private key (PEM) and self-signed certificate."""
     key = ec.generate_private_key(ec.SECP256R1())
     # Revocation lists are looked up by their issuer's name, so each CA needs a unique name.
-    subject = _to_x509_name(f"Edgewater authority {secrets.token_hex(4)}")
-    certificate = _certificate_builder(subject, subject, key.public_key(), now_s, life_s)
+    subject = _to_x509_name(f"{AUTHORITY_PREFIX}{secrets.token_hex(4)}")
+    certificate = _certificate_builder(subject, subject, key.public_key(), now_s, life_s, _SERVER_BACKDATED_S_MAX)
     certificate = certificate.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     certificate = certificate.add_extension(_key_usage(authority=True), critical=True)
     signed = certificate.sign(key, hashes.SHA256())
@@ -155,7 +158,10 @@ class CertificateSigner:
         """Issue a client certificate for `name`, also valid for a server at `hosts`. It never outlives this CA."""
         key = _load_public_key(public_key)
         life_s = min(life_s, self._expires_at_s - now_s)
-        certificate = _certificate_builder(_to_x509_name(name), self._certificate.subject, key, now_s, life_s)
+        backdated_s_max = _SERVER_BACKDATED_S_MAX if hosts else _BACKDATED_S_MAX
+        certificate = _certificate_builder(
+            _to_x509_name(name), self._certificate.subject, key, now_s, life_s, backdated_s_max
+        )
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if hosts:
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
@@ -198,9 +204,9 @@ class CertificateSigner:
 
 
 def _certificate_builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now_s: int, life_s: int
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now_s: int, life_s: int, backdated_s_max: int
 ) -> x509.CertificateBuilder:
-    backdated_s = min(_BACKDATED_S_MAX, life_s // 10)
+    backdated_s = min(backdated_s_max, life_s // 10)
     return (
         x509.CertificateBuilder(issuer, subject, key, x509.random_serial_number())
         .not_valid_before(_to_datetime(now_s - backdated_s))

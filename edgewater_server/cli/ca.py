@@ -94,8 +94,8 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
         "revoke",
         help="revoke the certificates of a device or service, or its password",
         description="Revoke all certificates and unused tokens of a name, or its password. Servers reject its "
-        "new connections once they have reloaded revoked.pem. An existing connection stays open until the server "
-        "closes it.",
+        "new connections once they have reloaded revoked.pem. A revoked client's connection stays open until the "
+        "server closes it. Clients leave a revoked server as soon as they have the new revoked.pem.",
         epilog="examples:\n  edgewater ca revoke pump-7\n",
     )
     revoke.add_argument("name", metavar="NAME", help="as `edgewater ca list` shows it")
@@ -309,7 +309,7 @@ def _revoke(arguments: argparse.Namespace) -> int:
         return 0
     count = authority.revoke(arguments.name, _now_s())
     print(
-        f"revoked {count_of(count, 'certificate')} of {arguments.name}; servers on other machines learn of it when "
+        f"revoked {count_of(count, 'certificate')} of {arguments.name}; other machines learn of it when "
         "they renew, within a day"
     )
     print("the join commands for other machines were revoked too: `edgewater enroll` prints a new one")

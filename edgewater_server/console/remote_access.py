@@ -14,6 +14,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from edgewater.tls.certificate_names import CONSOLE_SERVICE
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater.tls.identity import read_certificate_info, server_context
 from edgewater_server.ca.authority import CertificateAuthority, validate_hosts
@@ -50,7 +51,7 @@ class RemoteAccess:
         self.refresh()
 
     def refresh(self) -> None:
-        """Issue a new certificate if this machine's addresses have changed or the certificate is about to expire."""
+        """Issue a new certificate if this machine's addresses have changed, or if it is revoked or about to expire."""
         if time.monotonic() < self._next_refresh_s:
             return
         self._next_refresh_s = time.monotonic() + REFRESH_INTERVAL_S
@@ -63,10 +64,10 @@ class RemoteAccess:
         )
         folders = CertificateFolders(self._authority)
         if (
-            folders.hosts(self._folder) != names
+            folders.needs_certificate(CONSOLE_SERVICE, names, self._folder)
             or read_certificate_info(self._folder).time_at_fraction(_RENEW_AT_FRACTION) < time.time()
         ):
-            folders.issue("service:console", names, self._folder, "", int(time.time()))
+            folders.issue(CONSOLE_SERVICE, names, self._folder, "", int(time.time()))
         self.names = names
 
     def create_tls_context(self) -> ssl.SSLContext:

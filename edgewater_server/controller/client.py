@@ -31,9 +31,8 @@ from edgewater.protocol.releases import check_deployment_name
 from edgewater.settings.loading import load_settings
 from edgewater.text.escaping import escape_text
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE
-from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.handshake_errors import ServerRefusedError, explain_tls_error
 from edgewater.tls.identity import client_context
-from edgewater.tls.service_context import common_name
 from edgewater_server.status.raw_values import as_string
 from edgewater_server.status.reader import read_status_files
 
@@ -110,7 +109,7 @@ class ControllerClient:
         self.url = url
         self.identity = identity
         self._timeout_s = timeout_s
-        self._context = client_context(identity)
+        self._context = client_context(identity, CONTROLLER_SERVICE)
 
     # Reading
 
@@ -214,13 +213,11 @@ class ControllerClient:
         except http.client.InvalidURL:
             raise StopError(f"{quote_value(self.url)} is not a controller's address; use HOST:PORT") from None
         try:
-            connection.connect()
-            # Other services, such as the broker, have certificates for the same host, and must not be sent secrets.
-            if (server := common_name(connection.sock.getpeercert())) != CONTROLLER_SERVICE:
-                raise StopError(f"{redact_url(self.url)} is {quote_value(server)}, not the controller; check the port")
             connection.request(method, "/v1" + path, body, {"Content-Length": str(size)})
             with connection.getresponse() as response:
                 status, content = response.status, response.read()
+        except ServerRefusedError as error:
+            raise StopError(f"{redact_url(self.url)} is not trusted as the controller: {error}") from None
         except (OSError, http.client.HTTPException) as error:
             raise RetryError(f"the controller {redact_url(self.url)} cannot be reached: {_explain(error)}") from None
         finally:

@@ -21,6 +21,8 @@ from edgewater.settings.unmatched_names import RETENTION_SETTING
 from edgewater.system.listen_addresses import format_host_port, is_loopback
 from edgewater.tls import identity as identities
 from edgewater.tls.certificate import parse_certificate_info
+from edgewater.tls.certificate_names import MQTT_SERVICE
+from edgewater.tls.handshake_errors import ServerRefusedError
 from edgewater_server.status.raw_values import StackObservation, StatusFields, as_int, as_mappings, as_number
 from edgewater_server.status.warnings import collect_warnings
 
@@ -193,11 +195,14 @@ def _inspect_identity(folder: Path, urls: Sequence[str]) -> CertificateEvidence:
     """Inspect a certificate folder, and test whether the first TLS broker lets its holder read others' messages."""
     key = folder / identities.KEY
     overhears = None
+    broker_refusal = ""
     tls_url = next((url for url in urls if url.strip().startswith("mqtts://")), None)
     address = None if tls_url is None else _parse_broker_address(tls_url)
     if address is not None:
         try:
-            _, overhears, _ = probe_broker(*address, identities.client_context(folder))
+            _, overhears, _ = probe_broker(*address, identities.client_context(folder, MQTT_SERVICE))
+        except ServerRefusedError as error:
+            broker_refusal = str(error)
         except SettingsError:
             overhears = None
     return CertificateEvidence(
@@ -206,6 +211,7 @@ def _inspect_identity(folder: Path, urls: Sequence[str]) -> CertificateEvidence:
         days_left=_days_left(folder / identities.CERTIFICATE),
         revocations=(folder / identities.REVOKED).exists(),
         overhears=overhears,
+        broker_refusal=broker_refusal,
     )
 
 

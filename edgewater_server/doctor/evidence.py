@@ -39,6 +39,8 @@ class CertificateEvidence:
     """Whether the folder has a certificate revocation list."""
     overhears: bool | None = None
     """Whether the broker let this certificate's holder read a topic that is not its own."""
+    broker_refusal: str = ""
+    """The reason why this certificate's holder refuses the broker, if it does."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,7 @@ import queue
 import ssl
 from typing import Any
 
+from edgewater.tls.handshake_errors import ServerRefusedError
 from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 
 __all__ = ["probe_broker"]
@@ -26,7 +27,8 @@ _ECHO_TIMEOUT_S = 1.0
 def probe_broker(host: str, port: int, context: ssl.SSLContext | None) -> tuple[bool | None, bool | None, str]:
     """Return whether the broker accepts the client, whether it delivers others' messages, and a description.
 
-    The first two values are None if they could not be determined.
+    The first two values are None if they could not be determined. Raise ServerRefusedError if `context` refuses the
+    broker.
     """
     events: queue.Queue[tuple[str, Any]] = queue.Queue()
     client = OneShotMqttClient("edgewater-doctor", context, RESPONSE_TIMEOUT_S)
@@ -36,6 +38,8 @@ def probe_broker(host: str, port: int, context: ssl.SSLContext | None) -> tuple[
     client.on_message = lambda _c, _u, message: events.put(("message", message.topic))
     try:
         client.connect(host, port)
+    except ServerRefusedError:
+        raise
     except (OSError, ValueError) as error:
         return (False if isinstance(error, ssl.SSLError) else None), None, str(error)
     client.loop_start()

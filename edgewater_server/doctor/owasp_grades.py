@@ -252,10 +252,13 @@ def _grade_device_management(evidence: SecurityEvidence) -> Iterator[tuple[str, 
             "create a CA with `edgewater ca init`; if there is one, give --identity DIR",
         )
     for identity in evidence.identities:
+        if identity.broker_refusal:
+            problem, _, remedy = identity.broker_refusal.partition("; ")
+            yield FAILED, f"{identity.path} refuses the broker: {problem}", remedy
         if not identity.revocations:
             yield (
                 WEAK,
-                f"{identity.path} has no revoked.pem: a server with it lets revoked devices in",
+                f"{identity.path} has no revoked.pem: its holder accepts revoked devices and servers",
                 f"edgewater agent renew --identity {identity.path}",
             )
         else:

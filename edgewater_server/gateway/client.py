@@ -7,6 +7,7 @@ from pathlib import Path
 
 from edgewater.errors import StopError, redact_url
 from edgewater.settings.loading import load_settings
+from edgewater.tls.certificate_names import GATEWAY_SERVICE
 from edgewater.tls.identity import client_context
 from edgewater_server.status.raw_values import as_string
 from edgewater_server.status.reader import read_status_files
@@ -34,7 +35,8 @@ def create_connection(url: str, identity: Path | None, timeout_s: float, option:
         raise StopError(f"the gateway {redact_url(url)} requires a client certificate; name its folder with {option}")
     try:
         if scheme == "https" and identity is not None:
-            return http.client.HTTPSConnection(address, timeout=timeout_s, context=client_context(identity))
+            context = client_context(identity, GATEWAY_SERVICE)
+            return http.client.HTTPSConnection(address, timeout=timeout_s, context=context)
         return http.client.HTTPConnection(address, timeout=timeout_s)
     except http.client.InvalidURL:
         raise StopError(f"{redact_url(url)} is not a gateway's URL; use https://HOST:PORT") from None

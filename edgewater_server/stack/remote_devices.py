@@ -98,7 +98,7 @@ class RemoteDeviceAccess:
         return ["--identity", str(self._broker_dir), "--passwords", str(self._ca_dir / PASSWORDS)]
 
     def _update_server_certificates(self) -> bool:
-        """Reissue the certificates if this machine's names changed. Return True if its main address changed."""
+        """Reissue certificates that are revoked or have outdated names. Return True if the main address changed."""
         from edgewater_server.ca.authority import validate_hosts
         from edgewater_server.ca.local_certificates import CertificateFolders
         from edgewater_server.ca.machine_addresses import machine_addresses, machine_names
@@ -110,7 +110,7 @@ class RemoteDeviceAccess:
         previous_address, self._address = self._address, (configured or addresses or [_LOOPBACK])[0]
         folders = CertificateFolders(self._authority)
         for name, folder in self._servers.items():
-            if folders.hosts(folder) != hosts:
+            if folders.needs_certificate(name, hosts, folder):
                 folders.issue(name, hosts, folder, "", int(time.time()))
         return previous_address != self._address
 

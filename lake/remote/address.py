@@ -11,9 +11,12 @@ import re
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from edgewater.errors import StopError
 from edgewater.system.listen_addresses import is_loopback
+from edgewater.tls.certificate_names import CONSOLE_SERVICE
+from edgewater.tls.server_check import create_anonymous_context
 
 __all__ = ["CA_VARIABLE", "PASSWORD_VARIABLE", "USER_VARIABLE", "ConsoleAddress", "parse_address"]
 
@@ -66,7 +69,7 @@ def parse_address(
 
 def _create_tls_context(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
     try:
-        return ssl.create_default_context(cafile=ca)
+        return create_anonymous_context(CONSOLE_SERVICE, None if ca is None else Path(ca))
     except OSError as error:
         reason = "it has no certificate" if isinstance(error, ssl.SSLError) else error.strerror
         raise StopError(

@@ -19,6 +19,7 @@ import pyarrow as pa
 
 from edgewater.errors import EdgewaterError, RejectError, RetryError, StopError, quote_value
 from edgewater.system.listen_addresses import is_loopback
+from edgewater.tls.handshake_errors import ServerRefusedError
 from lake.query.deadline import QueryDeadline
 from lake.query.errors import QueryCancelledError
 
@@ -150,6 +151,8 @@ def _connect(address: ConsoleAddress) -> http.client.HTTPConnection:
 
 
 def _explain_connect_error(url: str, error: OSError) -> EdgewaterError:
+    if isinstance(error, ServerRefusedError):
+        return StopError(f"{url} is not trusted: {error}")
     if isinstance(error, ssl.SSLCertVerificationError):
         return StopError(
             f"the certificate of {url} is not trusted: {error.verify_message.rstrip('.')}; use the address that the "

@@ -27,7 +27,9 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.mqtt_reason_codes import advice_for_reason_code, explain_close_before_connack
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.backoff import Backoff
+from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.server_check import create_anonymous_context
 from edgewater.tls.service_context import get_service_context
 
 from .broker_log import BrokerLog
@@ -100,7 +102,9 @@ class MqttConnection:
         self.unread = False
         """Whether `read()` stopped early. Buffered messages may then remain, and they do not wake up `poll`."""
         self.connects = 0
-        tls = (get_service_context(identity) or ssl.create_default_context()) if address.tls else None
+        tls = None
+        if address.tls:
+            tls = get_service_context(identity, MQTT_SERVICE) or create_anonymous_context(MQTT_SERVICE)
         client = PahoClient(client_id, version=version, persistent=self.persistent, tls=tls)
         if address.user is not None:
             client.username_pw_set(address.user, address.password)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 
 from edgewater.errors import EdgewaterError, StopError
+from edgewater.tls.handshake_errors import ServerRefusedError
 
 __all__ = ["TIMEOUT_S", "RetryLaterError", "describe_delivery_error"]
 
@@ -26,6 +27,8 @@ def describe_delivery_error(error: BaseException) -> str:
         return str(error)
     # Libraries wrap the error that explains the failure in errors of their own.
     for _ in range(_CAUSES_MAX):
+        if isinstance(error, ServerRefusedError):
+            return f"the server is not trusted: {error}"
         if isinstance(error, ssl.SSLCertVerificationError):
             return f"the server's certificate is not accepted: {error.verify_message}; check the address and ca_file"
         if isinstance(error, ssl.SSLError):

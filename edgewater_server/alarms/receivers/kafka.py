@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
 from edgewater.errors import RetryError, StopError
+from edgewater.tls.certificate_names import LOG_SERVICE
 from edgewater_server.alarms.config_types import Receiver, fill_template, resolve_secret, sanitize_field
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 from stream_jobs.kafka_client.kafka_python import KafkaProducer, create_client, kafka_errors
@@ -64,7 +65,7 @@ class _ReceiverConnection(KafkaConnection):
         return _RECEIVER_KEYS.get(name, name)
 
     def create_tls_context(self) -> ssl.SSLContext | None:
-        return make_tls_context(self.receiver) if self.receiver.tls else None
+        return make_tls_context(self.receiver, LOG_SERVICE) if self.receiver.tls else None
 
 
 def connect(receiver: Receiver) -> Any:

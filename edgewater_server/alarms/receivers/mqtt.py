@@ -14,6 +14,7 @@ from typing import Any
 
 from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
+from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater_server.alarms.config_types import Receiver, resolve_secret
 from edgewater_server.alarms.notification import SENT, Notification, Outcome
 from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
@@ -49,7 +50,7 @@ class _Connection:
     """A connection that waits for the response to each packet."""
 
     def __init__(self, receiver: Receiver, address: MqttAddress, *, version_5: bool) -> None:
-        context = make_tls_context(receiver) if address.tls else None
+        context = make_tls_context(receiver, MQTT_SERVICE) if address.tls else None
         self.client = OneShotMqttClient("edgewater-alarms", context, TIMEOUT_S, version_5=version_5)
         self._address = address
         self._reason: Any = None

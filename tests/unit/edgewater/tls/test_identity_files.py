@@ -63,13 +63,13 @@ def test_replace_file_keeps_the_old_file_if_the_check_fails(tmp_path: Path) -> N
 
 
 def test_empty_identity_disables_tls() -> None:
-    assert get_service_context("") is None
+    assert get_service_context("", "service:log") is None
 
 
 def test_existing_context_uses_a_renewed_certificate_once_it_is_complete(ca: Authority, tmp_path: Path) -> None:
     log = ca.identity(tmp_path / "log", "service:log")
     mine = ca.identity(tmp_path / "mine", "service:bridge")
-    context = get_service_context(str(mine))
+    context = get_service_context(str(mine), "service:log")
     assert context is not None
     assert met(log, context) == "service:bridge"
     certificate = (mine / "certificate.pem").read_bytes()
@@ -77,7 +77,7 @@ def test_existing_context_uses_a_renewed_certificate_once_it_is_complete(ca: Aut
     whole = (mine / "certificate.pem").read_bytes()
     (mine / "certificate.pem").write_bytes(certificate)  # The new key is in place, but not its certificate.
     assert met(log, context) == "service:bridge"
-    assert get_service_context(str(mine)) is not None  # A reconnect at this moment must not fail.
+    assert get_service_context(str(mine), "service:log") is not None  # A reconnect at this moment must not fail.
     (mine / "certificate.pem").write_bytes(whole)
     assert met(log, context) == "service:worker"
 
@@ -108,7 +108,7 @@ def test_invalid_server_certificate_is_explained_to_client_and_server(
     make: Callable[[Authority, Path], Path], host: str, said: str, ca: Authority, tmp_path: Path
 ) -> None:
     log = make(ca, tmp_path / "log")
-    context = get_service_context(str(ca.identity(tmp_path / "mine", "service:bridge")))
+    context = get_service_context(str(ca.identity(tmp_path / "mine", "service:bridge")), "service:log")
     assert context is not None
     with pytest.raises(ssl.SSLError) as found:
         met(log, context, host)
@@ -118,7 +118,7 @@ def test_invalid_server_certificate_is_explained_to_client_and_server(
 
 
 def test_server_without_tls_is_explained(ca: Authority, tmp_path: Path) -> None:
-    context = get_service_context(str(ca.identity(tmp_path / "mine", "service:bridge")))
+    context = get_service_context(str(ca.identity(tmp_path / "mine", "service:bridge")), "service:log")
     assert context is not None
     for answer in (b"HTTP/1.1 400 Bad Request\r\n\r\n", b""):
         here, there = socket.socketpair()

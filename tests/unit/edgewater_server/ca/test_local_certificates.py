@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import shutil
+import time
 from pathlib import Path
 
 import pytest
 
 from edgewater.errors import StopError
 from edgewater.tls.identity import client_context, read_certificate_info
+from edgewater.tls.service_context import verify_server_identity
 from edgewater_server.ca.local_certificates import CertificateFolders
+from edgewater_server.console.remote_access import RemoteAccess
+from edgewater_server.stack.configuration import StackConfig
+from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority
 
 
@@ -38,6 +43,29 @@ def test_reload_command_runs_once_per_change_and_is_retried_after_a_failure(
     assert folders.refresh(place.now_s) == []
     assert read_certificate_info(folder).until_s == place.now_s + LIFE_S
     assert (told.read_text(), (folder / "key.pem").read_text()) == ("\n\n", key)
+
+
+def test_issuing_again_replaces_the_key_only_if_it_was_revoked(place: TestedAuthority, tmp_path: Path) -> None:
+    def issue() -> str:
+        CertificateFolders(place.authority).issue("service:mqtt", ["mqtt.example"], tmp_path / "mqtt", "", place.now_s)
+        return (tmp_path / "mqtt" / "key.pem").read_text()
+
+    key = issue()
+    assert issue() == key
+    place.authority.revoke("service:mqtt", place.now_s)
+    assert issue() != key
+
+
+def test_servers_of_a_stack_have_their_own_names_and_replace_revoked_certificates(tmp_path: Path) -> None:
+    place = TestedAuthority(tmp_path, int(time.time()))
+    folders = {"service:mqtt": "broker", "service:controller": "identities/controller", "service:console": "console"}
+    for _ in range(2):
+        RemoteDeviceAccess(tmp_path, "127.0.0.1", StackConfig(None), "own").prepare_controller(1)
+        RemoteAccess(tmp_path, "127.0.0.1")
+        for name, folder in folders.items():
+            (tmp_path / folder / "revoked.pem").write_text(place.authority.revoked)
+            assert verify_server_identity(str(tmp_path / folder), "127.0.0.1") == name
+            place.authority.revoke(name, place.now_s)
 
 
 def test_failing_reload_blocks_the_rotation(place: TestedAuthority, tmp_path: Path) -> None:

@@ -161,7 +161,7 @@ def test_client_explains_a_path_in_place_of_a_name_and_text_that_is_not_utf_8(fl
 
 def test_client_sends_nothing_to_another_service_of_the_same_host(fleet):
     def act(url: str) -> None:
-        with pytest.raises(StopError, match="is 'service:mqtt', not the controller"):
+        with pytest.raises(StopError, match="is for 'service:mqtt', not service:controller"):
             connect(fleet, url, "user:anna").configure(NAME, ConfigRequest(secrets={"key": "correct-horse"}))
 
     serve(fleet, act, fleet.authority.identity(fleet.directory / "broker", "service:mqtt"))
