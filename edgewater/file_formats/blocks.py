@@ -196,11 +196,11 @@ def _json_blocks(path: Path, table: TableFormat, after: int, size: int, header: 
         bad: list[RejectedRow] = []
         for line, value in values:
             rows = extract_json_rows(value, is_only=is_only)
-            if not rows:
-                bad.append(RejectedRow(line, str(value).rstrip("\r\n"), "it is no JSON object"))
             row += len(rows) or 1
             if row <= after:
                 continue
+            if not rows:
+                bad.append(RejectedRow(line, str(value).rstrip("\r\n"), "it is no JSON object"))
             for record in rows:
                 flat = flatten_json(record)
                 records.append(flat)

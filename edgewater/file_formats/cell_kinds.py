@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from .date_formats import classify_time
 from .number_formats import MISSING_MARKERS, cell_shape, is_number, split_unit
 
-__all__ = ["classify_cell", "count_filled", "is_comment", "is_time_heading", "is_time_name"]
+__all__ = ["classify_cell", "count_filled", "is_comment", "is_time_heading", "is_time_name", "is_unix_time"]
 
 _TIME_NAME = re.compile(
     r"time|date|zeit|datum|stamp|utc|gmt|\bts\b|_ts\b|hour|stunde|uhr|horodat|fecha|hora|heure|\bdata\b|\bora\b|epoch|ticks|"
@@ -21,6 +21,7 @@ _OTHER_TIME_HEADING = re.compile(
     r"start|begin|\bend|\bfrom\b|\bto\b|\bvon\b|\bbis\b|\bvan\b|d[ée]but|p[ée]riod|interval|\bmtu\b|yyyy|\byy\b|年月日|일시",
     re.IGNORECASE,
 )
+_UNIX_TIME = re.compile(r"(1\d|2[01])\d{8}(\d{3}){0,3}([.,]\d+)?")
 _ZONE_LABEL = re.compile(r"(time|zeit|tijd)[ _]?zone\W*|\W*(utc|gmt)\W*", re.IGNORECASE)
 
 
@@ -33,6 +34,11 @@ def classify_cell(cell: str) -> str:
     if is_number(split_unit(cell_shape(text))[0]):
         return "number"
     return "time" if classify_time(text).what else "word"
+
+
+def is_unix_time(cell: str) -> bool:
+    """Return True if the cell could be a time from 2001 to 2039, in s, ms, us or ns since 1970."""
+    return _UNIX_TIME.fullmatch(cell.strip()) is not None
 
 
 def is_time_name(name: str) -> bool:

@@ -7,7 +7,7 @@ import re
 from .cell_kinds import is_time_name
 from .columns import ClassifiedColumn
 
-__all__ = ["is_measurement", "is_status", "name_words", "names_devices", "names_series"]
+__all__ = ["describes_rows", "is_measurement", "is_status", "name_words", "names_devices", "names_series"]
 
 _DEVICE = (
     r"station|stations|stn|site|device|ger(ä|ae)t|node|meter|z(ä|ae)hler|logger|sensor|probe|inverter|machine|asset|plant|"
@@ -24,6 +24,7 @@ _STATUS = re.compile(
     r"condition|weather|summary"
 )
 _AUXILIARY = re.compile(rf"\b({_KEY}|lat|latitude|lon|long|lng|longitude|elevation|altitude|table|row)\b")
+_ROW_ATTRIBUTE = re.compile(r"qual|valid|flag|comment|remark|\b(qc|status|ids?|uuid|table|row)\b|^(no|nr|index|seq)$")
 
 
 def name_words(name: str) -> str:
@@ -34,6 +35,13 @@ def name_words(name: str) -> str:
 def is_status(column: ClassifiedColumn) -> bool:
     """Return True if the name says that the column describes the state or quality of a reading."""
     return _STATUS.search(column.name.lower()) is not None
+
+
+def describes_rows(column: ClassifiedColumn) -> bool:
+    """Return True if the column numbers, dates or rates the rows, so that no reading is lost with it."""
+    if column.has_times or (is_time_name(column.name) and _has_integers(column)):
+        return True
+    return names_series(column) or _ROW_ATTRIBUTE.search(name_words(column.name)) is not None
 
 
 def _has_integers(column: ClassifiedColumn) -> bool:

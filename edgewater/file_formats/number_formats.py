@@ -6,6 +6,7 @@ a million cells has only a handful of shapes. An ambiguous shape ("1.250") is re
 
 from __future__ import annotations
 
+import functools
 import re
 import unicodedata
 from collections import Counter
@@ -20,6 +21,7 @@ __all__ = [
     "SeparatorEvidence",
     "analyze_separators",
     "cell_shape",
+    "contradicts_decimal",
     "conversion_factors",
     "count_shapes",
     "is_number",
@@ -200,6 +202,12 @@ def analyze_separators(shapes: Iterable[str]) -> SeparatorEvidence:
             evidence.bare = True
             evidence.large |= digits.isdigit() and len(digits) > 3
     return evidence
+
+
+@functools.lru_cache(maxsize=1024)
+def contradicts_decimal(shape: str, decimal: str) -> bool:
+    """Return True if a number of this shape can only have the other decimal separator, as 12,75 for a point."""
+    return bool(decimal and analyze_separators([shape]).proven - {decimal})
 
 
 def normalize_number(cell: str, decimal: str) -> str:

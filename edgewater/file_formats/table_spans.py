@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from .cell_kinds import classify_cell, count_filled, is_comment, is_time_heading
+from .cell_kinds import classify_cell, count_filled, is_comment, is_time_heading, is_unix_time
 from .number_formats import cell_shape
 from .table_header import find_name_row
 
@@ -60,7 +60,7 @@ def find_table_spans(rows: Iterable[_NumberedRow]) -> Iterator[TableSpan]:
 def _is_timed(row: Sequence[str], column: int) -> bool:
     kind = classify_cell(row[column]) if column < len(row) else ""
     if kind == "number":
-        return 2 * [*map(classify_cell, row)].count("number") > count_filled(row)
+        return is_unix_time(row[column]) or 2 * [*map(classify_cell, row)].count("number") > count_filled(row)
     return kind == "time"
 
 

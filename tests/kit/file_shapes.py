@@ -509,3 +509,19 @@ def _json_index_and_columns(series: Series) -> Sample:
 @_shape
 def _json_array_on_each_line(series: Series) -> Sample:
     return Sample(_lines([{"time": t, "a": a, "b": b}] for t, a, b in series.rows(_ISO)), series.points("a", "b"))
+
+
+# Values whose columns are named like attributes
+
+
+@_shape
+def _column_for_each_type(series: Series) -> Sample:
+    rows = [row for time, a, b in series.rows() for row in ([time, "a", a, ""], [time, "b", "", b])]
+    return Sample(series.csv("time|key|value|long_v", *rows), series.points("a.value", "b.long_v"), may_ask=True)
+
+
+@_shape
+def _second_value_named_like_a_state(series: Series) -> Sample:
+    name = series.draw.choice(("state_of_charge", "uv_index", "altitude"))
+    rows = [[time, "a", a, b] for time, a, b in series.rows()]
+    return Sample(series.csv(f"time|key|value|{name}", *rows), series.points("a.value", f"a.{name}"), may_ask=True)

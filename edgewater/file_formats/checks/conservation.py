@@ -6,8 +6,9 @@ import re
 from collections import Counter
 
 from edgewater.errors import quote_value
-from edgewater.file_formats.cell_kinds import classify_cell, is_time_name
-from edgewater.file_formats.column_names import is_measurement
+from edgewater.file_formats.cell_kinds import classify_cell, is_time_name, is_unix_time
+from edgewater.file_formats.column_names import describes_rows, is_measurement
+from edgewater.file_formats.columns import ClassifiedColumn
 from edgewater.file_formats.number_formats import cell_shape
 from edgewater.file_formats.timestamp_parser import TimestampParser
 from edgewater.text.plurals import count_of
@@ -55,9 +56,14 @@ def check_content_outside_rows(evidence: Evidence) -> None:
 
 
 def _looks_like_data(line: str, delimiter: str) -> bool:
-    cells = re.split(f"[\t{re.escape(delimiter)}]" if len(delimiter) == 1 else r"\s+", line)
-    kinds = [classify_cell(cell.strip("\"' ")) for cell in cells]
-    return "time" in kinds[:3] and "number" in kinds
+    """Return True if the line has a time and a number. It may be from a table with another delimiter."""
+    own = f"[\t{re.escape(delimiter)}]" if len(delimiter) == 1 else r"\s+"
+    for separator in (own, ";", ","):
+        cells = [cell.strip("\"' ") for cell in re.split(separator, line)]
+        kinds = {"time" if is_unix_time(cell) else classify_cell(cell) for cell in cells}
+        if kinds >= {"time", "number"}:
+            return True
+    return False
 
 
 def _check_digits(evidence: Evidence) -> None:
@@ -173,9 +179,30 @@ def check_columns_left_out(evidence: Evidence) -> None:
         reason = "it numbers the rows"
     else:
         reason = f"each row is a reading named by {quote_value(evidence.columns[plan.name_index].name)}"
-        if measured := [column for column in columns if is_measurement(column)]:
+        if measured := [column for column in columns if is_measurement(column) or _has_own_values(evidence, column)]:
             names = [column.name for column in plan.columns] + [column.name for column in measured]
             answer = option_answer("columns", names, f"import all of them, as NAME.{names[0]}, NAME.{names[-1]}")
-            subject = f"{reason}, but there are more numbers in {list_names(measured)}"
+            subject = f"{reason}, but there are more values in {list_names(measured)}"
             evidence.ask("left-out", subject, [answer], f"import only {list_names(plan.columns)}")
     evidence.left_out.append(f"{list_names(columns)}: {reason}")
+
+
+def _has_own_values(evidence: Evidence, column: ClassifiedColumn) -> bool:
+    """Return True if a column that a long format leaves out behaves like readings, and not like their attributes.
+
+    It does if it fills the rows that have no other value, or if it changes within a series, unlike a location.
+    """
+    if describes_rows(column) or not evidence.plan.header[column.index].strip():
+        return False
+    rows = [row for row in evidence.rows if classify_cell(row.cells[column.index]) != "missing"]
+    alone = sum(
+        all(classify_cell(row.cells[plan.index]) == "missing" for plan in evidence.plan.columns) for row in rows
+    )
+    if 2 * alone > len(rows) and len(rows) < len(evidence.rows):
+        return True
+    first_cells: dict[tuple[str, ...], str] = {}
+    changed = 0
+    for row in rows:
+        cell = row.cells[column.index]
+        changed += cell != first_cells.setdefault(evidence.series(row), cell)
+    return _is_large(changed, len(evidence.rows) - changed)

@@ -172,6 +172,11 @@ ONLY_ACCEPTED = {
     "1 January 1970": ("times", column("time,x", times(2, start="1970-01-01") + times(4))),
     "'meter' are taken as times": ("times", table("meter,when,x", [(1200012345, f"wk {at}", "#") for at in range(3)])),
     "3 rows without a valid time": ("left-out", column("time,x", [*times(9), *times(3, pattern="%j of %Y")])),
+    "4 lines above it": ("left-out", "a,b,c,1710316800000,2.5\n" * 4 + column("time,x", times(9))),
+    "5 lines above it": ("left-out", "2024-03-12 08:00;2.5\n" * 5 + column("time,x", times(9))),
+    "more values in column 'text'": (
+        "left-out", table("time,name,value,text", [(time, rest) for time in times(4) for rest in ("a,#,", "b,,idle")]),
+    ),
     "3 rows without a device": (
         "left-out", table("time,d,x", [(time, "a" * (at > 2), "#") for at, time in enumerate(times(6))]),
     ),
@@ -201,6 +206,10 @@ def test_finding_stops_the_import_until_it_is_accepted_and_is_then_a_note(path, 
 
 
 NOT_ASKED = {
+    "columns 'lat', 'quality'": table(
+        "time,name,value,lat,quality",
+        [(time, name, "#" * (at % 3 > 0), ord(name), at % 2) for at, time in enumerate(times(9)) for name in "ab"],
+    ),
     "which is in the future": column("time,x", times(3, start=f"{datetime.now().year + 1}-06-01")),  # noqa: DTZ005
     "run from 1 January 1900": column("time,x", times(3, 1440, "1900-01-01", "%Y-%m-%d")),
     "some rows share a time": column("time,x", sorted(times(5, 1 / 60) * 2)),
@@ -318,3 +327,9 @@ def test_plan_stored_before_the_checks_reads_as_it_did(path):
         ("2024-03-13 07:00:00", None, "a", 1.5),
         ("2024-03-13 07:00:00", None, "value", 2.0),
     ]
+
+
+def test_tables_with_unix_times_among_many_labels_are_each_offered(path):
+    rows = [("air", "lab", "north", 1710316800 + at, "#") for at in range(4)]
+    path.write_text(table("name,room,wing,time,a", rows) + table("name,room,wing,time,b", rows))
+    assert [answer.option for answer in plan_file(path).answers] == ["--header-line 1", "--header-line 6"]
