@@ -15,6 +15,7 @@ __all__ = [
     "check_device",
     "check_function",
     "check_stream",
+    "describe_name_hazard",
     "epoch_created_s",
     "new_epoch",
     "sanitize_device_name",
@@ -57,6 +58,25 @@ def sanitize_device_name(text: str) -> str:
         text = "xn--" + text.encode("punycode").decode("ascii")
     name = _NOT_IN_A_DEVICE.sub("-", text)[: limits.DEVICE_ID_CHARACTERS_MAX] or "device"
     return name.replace(".", "-") if name in (".", "..") else name
+
+
+def describe_name_hazard(text: str) -> str:
+    """Say how the device for `text` may be confused with another, or split from it. Return "" if it is safe."""
+    import unicodedata  # The agent does not need its tables.
+
+    device = sanitize_device_name(text)
+    composed = sanitize_device_name(unicodedata.normalize("NFC", text))
+    if composed != device:
+        return (
+            f"{quote_value(text)} is not in the usual Unicode form (NFC), so its device is {device}; the same name in "
+            f"that form is the device {composed}"
+        )
+    if len(device) == limits.DEVICE_ID_CHARACTERS_MAX and (len(text) > len(device) or _OTHER_SCRIPT.search(text)):
+        return (
+            f"{quote_value(text)} is cut to a device name of {len(device)} characters, so names that differ only "
+            "after the cut become one device"
+        )
+    return ""
 
 
 def check_stream(name: str) -> str:

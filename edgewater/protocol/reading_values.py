@@ -18,7 +18,15 @@ from typing import NamedTuple, SupportsFloat, SupportsIndex
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 
-__all__ = ["NO_READING", "ReadingValue", "as_integer", "check_text", "exact_float", "to_reading_value"]
+__all__ = [
+    "NO_READING",
+    "ReadingValue",
+    "as_integer",
+    "check_text",
+    "convert_declared_string",
+    "exact_float",
+    "to_reading_value",
+]
 
 _EXACT_MAX = 1 << 53
 _WORDS = {"true": 1.0, "on": 1.0, "yes": 1.0, "false": 0.0, "off": 0.0, "no": 0.0}
@@ -55,6 +63,21 @@ def to_reading_value(value: object, *, numbers_in_text: bool = False) -> Reading
     if not isinstance(value, SupportsFloat) or isinstance(value, complex):
         raise RejectError(f"{quote_value(value)} is {type(value).__name__}; a reading is a number or a text")
     return _from_float_like(value)
+
+
+def convert_declared_string(value: str) -> ReadingValue:
+    """Convert a value whose sender has declared it a string. It keeps its text unless its number prints the same.
+
+    >>> convert_declared_string("007"), convert_declared_string("7")
+    (ReadingValue(number=7.0, text='007'), ReadingValue(number=7.0, text=None))
+    """
+    reading = _from_text(value, numbers_in_text=True)
+    word = value.strip().lower()
+    if reading.text is not None or not word or word in _WORDS:
+        return reading
+    # Infinite floats reach a mapping as the texts that JSON has for them.
+    printed = repr(reading.number).removesuffix(".0").replace("inf", "Infinity")
+    return reading if printed == value else ReadingValue(reading.number, check_text(value))
 
 
 def exact_float(value: int) -> float | None:

@@ -221,8 +221,9 @@ def _run_check(arguments: argparse.Namespace) -> int:
 
 
 def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, as_json: bool) -> int:
+    decoder = MessageDecoder(mapping, payload_bytes_max)
     try:
-        items = MessageDecoder(mapping, payload_bytes_max).decode(topic, payload, time.time_ns() // 1000)
+        items = decoder.decode(topic, payload, time.time_ns() // 1000)
     except DecodeError as error:
         print(f"mapping {mapping.name}: a dead letter, {escape_text(str(error))}", file=sys.stderr)
         return 1
@@ -250,6 +251,8 @@ def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_byt
     )
     for reason in items[0].left_out:
         print(f"left out: {escape_text(reason)}")
+    if decoder.device_names.hazard:
+        print(f"warning: {escape_text(decoder.device_names.hazard)}")
     if any(item.time_received for item in items):
         print("ts is the time of receipt: the message has no time that can be read")
     return 0

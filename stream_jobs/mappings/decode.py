@@ -26,10 +26,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from edgewater.errors import DecodeError, RejectError, quote_value
-from edgewater.protocol.reading_values import to_reading_value
+from edgewater.protocol.reading_values import ReadingValue, convert_declared_string, to_reading_value
 from edgewater.protocol.streams import READINGS
 
 from .column_values import CellValue, build_row
+from .device_names import DeviceNames
 from .formats.detection import describe_binary
 from .formats.parsers import PARSERS
 from .formats.sparkplug_nodes import SparkplugNodes
@@ -39,7 +40,7 @@ from .payload_times import parse_formatted_time_us, parse_time_us, parse_times_u
 from .payloads import DEPTH_MAX, BinaryPayloadError, check_payload_size, find_field
 from .rules import Mapping, MappingRule
 from .senml import SENML_NAME, is_senml, unpack_senml
-from .topic_patterns import FieldGetter, NameTemplate, to_device_name
+from .topic_patterns import FieldGetter, NameTemplate
 from .units import split_unit
 
 __all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
@@ -80,6 +81,10 @@ class DecodedItem(msgspec.Struct, frozen=True, gc=False):
         """The number of rows that the item becomes."""
         return len(self.readings) + len(self.texts) or 1
 
+    def count_values(self) -> int:
+        """Like `rows`, but a value that is stored as both a number and a text counts once."""
+        return len(self.readings.keys() | self.texts.keys()) if self.texts else self.rows
+
 
 class UniformItems(NamedTuple):
     """Items that have the same reading names and nothing but numbers, as columns."""
@@ -107,7 +112,19 @@ class UniformItems(NamedTuple):
 class _ReadingCollector:
     """Collects the readings of one item."""
 
-    __slots__ = ("_ignore", "_names", "_prefix", "_units", "_values", "bytes", "left_out", "numbers", "texts")
+    __slots__ = (
+        "_count",
+        "_declares_strings",
+        "_ignore",
+        "_names",
+        "_prefix",
+        "_units",
+        "_values",
+        "bytes",
+        "left_out",
+        "numbers",
+        "texts",
+    )
 
     def __init__(self, route: _TopicRoute, left_out: list[str], prefix: str) -> None:
         self._prefix = prefix
@@ -115,6 +132,8 @@ class _ReadingCollector:
         self._names = route.rule.names
         self._values = route.rule.values
         self._ignore = route.ignore
+        self._declares_strings = route.declares_strings
+        self._count = 0
         self.numbers: dict[str, float] = {}
         self.texts: dict[str, str] = {}
         self.left_out = left_out
@@ -132,8 +151,6 @@ class _ReadingCollector:
                 self.collect(item, f"{prefix}{name}", depth + 1)
             return
         name = self._prefix + self._names.get(path, path)
-        if self._units and isinstance(value, str) and (parts := split_unit(value))[1] in self._units:
-            value = parts[0]
         try:
             size = len(name) if name.isascii() else len(name.encode())
             if not 1 <= size <= NAME_BYTES_MAX:
@@ -146,7 +163,7 @@ class _ReadingCollector:
                 number: float | None = value
                 text: str | None = None
             else:
-                number, text = to_reading_value(self._look_up(value, path), numbers_in_text=True)
+                number, text = self._convert(value, path)
         except UnicodeEncodeError:
             self._leave_out(f"field {quote_value(path)} has a name that is not UTF-8 text")
             return
@@ -155,8 +172,9 @@ class _ReadingCollector:
             return
         if name in self.numbers or name in self.texts:
             raise DecodeError(f"two fields become the reading {quote_value(name)}; rename one with `names`")
-        if len(self.numbers) + len(self.texts) >= READINGS_MAX:
+        if self._count >= READINGS_MAX:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
+        self._count += number is not None or text is not None
         self.bytes += _READING_BYTES + size
         if number is not None:
             self.numbers[name] = number
@@ -169,11 +187,16 @@ class _ReadingCollector:
             raise DecodeError(f"more than {_LEFT_OUT_MAX} values cannot be readings: {reason}")
         self.left_out.append(reason)
 
-    def _look_up(self, value: Any, path: str) -> object:
-        """Return the number that the value stands for, or else the value. Raise DecodeError if it is binary."""
+    def _convert(self, value: Any, path: str) -> ReadingValue:
+        """Return the reading that a value stands for. Raise RejectError if it cannot be one."""
         if type(value) is bytes:
             raise DecodeError(f"field {quote_value(path)} is binary; a reading is a number or a text")
-        return self._values.get(value, value)
+        if isinstance(value, str):
+            if self._units and (parts := split_unit(value))[1] in self._units:
+                value = parts[0]
+            elif self._declares_strings and value not in self._values:
+                return convert_declared_string(value)
+        return to_reading_value(self._values.get(value, value), numbers_in_text=True)
 
 
 class _TopicRoute(NamedTuple):
@@ -184,6 +207,7 @@ class _TopicRoute(NamedTuple):
     reading: str
     ignore: frozenset[str]
     flat: FlatJsonReader | None = None
+    declares_strings: bool = False
 
 
 def _collect_readings(
@@ -235,12 +259,10 @@ class MessageDecoder:
 
     def __init__(self, mapping: Mapping, payload_bytes_max: int) -> None:
         self.mapping = mapping
-        self.name_collisions: dict[str, tuple[str, str]] = {}
-        """Maps a device to two different names that were both turned into it. The caller reports and clears these."""
+        self.device_names = DeviceNames()
         self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None
         self._payload_bytes_max = payload_bytes_max
         self._routes: dict[str, _TopicRoute | None] = {}
-        self._source_names: dict[str, str] = {}
         self._fast_paths = {
             id(rule): _create_fast_path(rule)
             for rule in mapping.rules
@@ -314,7 +336,7 @@ class MessageDecoder:
             if not items:
                 raise DecodeError(left_out[0])
             items[0] = msgspec.structs.replace(items[0], left_out=tuple(left_out))
-        if len(items) > 1 and sum(item.rows for item in items) > READINGS_MAX:
+        if len(items) > 1 and sum(item.count_values() for item in items) > READINGS_MAX:
             raise DecodeError(f"more than {READINGS_MAX} readings in one message; name those wanted in `fields`")
         return items
 
@@ -384,10 +406,12 @@ class MessageDecoder:
         if rule is not None:
             device = "" if rule.device.fields else self._resolve_device(rule, topic, _no_fields)
             reading = "" if rule.reading.fields else rule.reading.fill(topic, _no_fields)
+            is_typed = self.mapping.format in ("influx", "sparkplug")
             # In these formats the time is outside the values, so a value may have the name of the time field.
-            has_time_field = self.mapping.format not in ("influx", "sparkplug")
-            ignore = _ignored_fields(rule.ignore, rule.time if has_time_field else "", rule.time_parts)
-            route = _TopicRoute(rule, device, reading, ignore, self._fast_paths.get(id(rule)))
+            ignore = _ignored_fields(rule.ignore, "" if is_typed else rule.time, rule.time_parts)
+            route = _TopicRoute(
+                rule, device, reading, ignore, self._fast_paths.get(id(rule)), declares_strings=is_typed
+            )
         if len(self._routes) >= TOPIC_CACHE_SIZE:
             self._routes.clear()
         if len(topic) <= _CACHED_CHARACTERS_MAX:
@@ -395,18 +419,8 @@ class MessageDecoder:
         return route
 
     def _resolve_device(self, rule: MappingRule, topic: str, field: FieldGetter) -> str:
-        """Return the device's name, and note in `name_collisions` if a different source has produced the same name."""
-        text = rule.device.fill(topic, field)
-        device = to_device_name(text)
-        source_name = text if rule.identity is None else rule.identity.fill(topic, field)
-        previous_name = self._source_names.get(device)
-        if previous_name is None:
-            if len(self._source_names) >= TOPIC_CACHE_SIZE:
-                self._source_names.clear()
-            self._source_names[device] = source_name[:_CACHED_CHARACTERS_MAX]
-        elif previous_name != source_name[:_CACHED_CHARACTERS_MAX]:
-            self.name_collisions[device] = previous_name, source_name
-        return device
+        name = rule.device.fill(topic, field)
+        return self.device_names.resolve(name, name if rule.identity is None else rule.identity.fill(topic, field))
 
     def _decode_item(
         self, route: _TopicRoute, topic: str, value: Any, payload: Any, received_us: int, left_out: list[str]

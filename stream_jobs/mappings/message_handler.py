@@ -25,6 +25,7 @@ from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode
 from edgewater.system.clock import Clock
 
 from .decode import DecodedItem, MessageDecoder, UniformItems
+from .device_names import describe_twins
 from .formats.sparkplug_protobuf import encode_rebirth_request
 from .rules import Mapping
 
@@ -144,7 +145,7 @@ class MappingMessageHandler:
                 activity.clock_offsets_us[item.device] = item.time_us - received_us
             if item.left_out:
                 self._report_skipped_values(topic, item.left_out)
-        if self._decoder.name_collisions:
+        if self._decoder.device_names.collisions or self._decoder.device_names.twins:
             self._report_name_collisions()
         return items, None
 
@@ -219,10 +220,14 @@ class MappingMessageHandler:
             self._alarm(f"mapping {self.mapping.name}: a value on {quote_value(topic)} is left out: {reasons[0]}")
 
     def _report_name_collisions(self) -> None:
-        for device, (first, second) in self._decoder.name_collisions.items():
+        names = self._decoder.device_names
+        for device, (first, second) in names.collisions.items():
             self._alarm(
                 f"mapping {self.mapping.name}: {quote_value(first)} and {quote_value(second)} are both the "
                 f"device {device}; tell "
                 "them apart with the mapping's `device`"
             )
-        self._decoder.name_collisions.clear()
+        for device, twin in names.twins.items():
+            self._alarm(f"mapping {self.mapping.name}: {describe_twins(device, twin)}")
+        names.collisions.clear()
+        names.twins.clear()

@@ -99,3 +99,19 @@ def test_sparkplug_gives_the_right_name_or_a_reason_when_births_reassign_aliases
             assert rows == [(device[1:] or "n", AT_S * 10**6 + step * 1000, name, value)]
     assert decoded > 100
     assert bool(rejected) == bool(loss)
+
+
+@pytest.mark.parametrize("name", ["influx", "sparkplug"])
+def test_declared_string_keeps_its_number_and_can_be_restored_exactly(name, seed):
+    generator = random.Random(seed)
+    decoder = make_decoder(f'topic = "#"\ndevice = "d"\nformat = "{name}"')
+    parts = (("", "", "-", "+", " "), ("1", "7", "007", "12", "250"), ("", "", ".", ".0", ".5", ".10"), ("", "", "E4"))
+    for _ in range(200):
+        text = "".join(map(generator.choice, parts))
+        payload = f'm lot="{text}"'.encode()
+        if name == "sparkplug":
+            payload = encode_payload(0, encode_metric(name="m.lot", datatype=12, string_value=text))
+        rows = list_rows(decoder.decode("spBv1.0/g/NBIRTH/n", payload, RECEIVED_US))
+        number, *texts = (value for _, _, reading, value in rows if reading == "m.lot")
+        assert number == float(text)
+        assert texts == ([] if f"{number:g}" == text else [text])

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError
 from stream_jobs.mappings.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.device_names import describe_twins
 from stream_jobs.mappings.rules import Mapping
 
 from .samples import PAYLOAD_BYTES_MAX, LeafPath, Sample, list_leaves
@@ -65,11 +66,14 @@ def decode_samples(mapping: Mapping, samples: Sequence[Sample], now_us: int) -> 
             items, errors[number] = [], f"a dead letter: {error}"
         if items and items[0].left_out:
             errors[number] = f"incomplete: {items[0].left_out[0]}"
-        for device, (first, second) in decoder.name_collisions.items():
+        for device, (first, second) in decoder.device_names.collisions.items():
             errors[number] = (
                 f"ambiguous: {first} and {second} are both the device {device}: tell them apart with `device`"
             )
-        decoder.name_collisions.clear()
+        for device, twin in decoder.device_names.twins.items():
+            errors[number] = f"ambiguous: {describe_twins(device, twin)}"
+        decoder.device_names.collisions.clear()
+        decoder.device_names.twins.clear()
         rows.append(_list_rows(items))
     return rows, errors
 

@@ -120,3 +120,18 @@ def test_explicit_device_name_disables_the_presets_identity() -> None:
     for name, preset in PRESETS.items():
         assert {rule.identity for rule in preset.rules("{1}")} == {None}, name
     assert any(rule.identity for preset in PRESETS.values() for rule in preset.rules(""))
+
+
+@pytest.mark.parametrize(
+    ("name", "warns"),
+    [("x" * 128, False), ("x" * 129, True), ("\u6e29" * 128, True), ("K\u00fcche", False), ("Ku\u0308che", True)],
+    ids=["longest", "too long", "too long as Punycode", "NFC", "NFD"],
+)
+def test_check_warns_of_a_name_that_is_cut_or_decomposed(
+    config: Path, capsys: pytest.CaptureFixture[str], name: str, warns: bool
+) -> None:
+    assert (
+        main(["mapping", "check", "--config", str(config), "--topic", f"zigbee2mqtt/{name}", "--payload", '{"a":1}'])
+        == 0
+    )
+    assert bool(re.search("warning: .*(is cut to|NFC)", capsys.readouterr().out)) == warns

@@ -238,9 +238,9 @@ def test_device_names_in_any_script_stay_distinct_or_are_reported() -> None:
         "a b",
     ]
     assert len({rooms.decode(f"home/{name}", b"1", RECEIVED_US)[0].device for name in names}) == 5
-    assert rooms.name_collisions == {}
+    assert rooms.device_names.collisions == {}
     rooms.decode("home/a-b", b"1", RECEIVED_US)
-    assert rooms.name_collisions == {"a-b": ("a b", "a-b")}
+    assert rooms.device_names.collisions == {"a-b": ("a b", "a-b")}
 
 
 def test_senml_is_recognized_without_configuration() -> None:

@@ -51,3 +51,16 @@ def test_telegraf_preset_gives_the_same_rows_for_json_and_line_protocol():
 def test_one_malformed_line_rejects_the_message(payload, reason):
     with pytest.raises(DecodeError, match=reason):
         read_values(make_decoder(BY_TOPIC), "t", payload)
+
+
+def test_switch_words_values_units_and_json_strings_get_no_text():
+    decoder = make_decoder(BY_TOPIC + 'units = ["C"]\nvalues = { "01" = 5 }')
+    (item,) = decoder.decode("t", b'm a="On",b="01",c="21.50 C",d="Infinity",e="",f="Nan"', RECEIVED_US)
+    assert (item.readings, item.texts) == ({"m.a": 1, "m.b": 5, "m.c": 21.5, "m.d": float("inf")}, {"m.f": "Nan"})
+    assert read_values(make_decoder('topic = "#"\ndevice = "d"'), "t", b'{"a": "007"}') == {"a": 7}
+
+
+@pytest.mark.parametrize("separator", [",", "\nm "])
+def test_exact_texts_do_not_count_towards_the_limit_of_readings(separator):
+    payload = "m " + separator.join(f'f{number}="007"' for number in range(1000))
+    assert len(list_rows(make_decoder(BY_TOPIC).decode("t", payload.encode(), RECEIVED_US))) == 2000

@@ -1,0 +1,27 @@
+"""Test that a running mapping reports names that share a device, and names that have two."""
+
+from __future__ import annotations
+
+import pytest
+
+from edgewater.system.clock import ManualClock
+from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from tests.kit.mapped_rows import RECEIVED_US, make_decoder
+
+
+@pytest.mark.parametrize(
+    ("names", "report"),
+    [
+        (["x" * 300 + middle + "x" * 300 for middle in "aab"], "are both the device"),
+        (["K\u00fcche", "Ku\u0308che"] * 2, "K-che and xn--"),
+        (["Ku\u0308che", "B\u00fcro", "K\u00fcche"], "and K-che have the same name"),
+    ],
+)
+def test_confusable_names_are_reported_once(names: list[str], report: str) -> None:
+    clock = ManualClock()
+    alarms: list[str] = []
+    mapping = make_decoder('topic = "#"\ndevice = "{0}"').mapping
+    handler = MappingMessageHandler(mapping, 65536, clock, alarms.append, DeadLetterEncoder(clock, print), print)
+    for name in names:
+        handler.handle(name, b'{"a": 1}', RECEIVED_US)
+    assert [report in alarm for alarm in alarms] == [True]
