@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from edgewater import limits
 from edgewater.errors import StopError
-from edgewater.file_formats import DeviceReadings, RejectedRow
+from edgewater.file_formats import DeviceReadings, Plan, RejectedRow
 from edgewater.protocol.streams import REPLAYED
 from edgewater.system.clock import Clock
 
@@ -47,11 +47,12 @@ class DeviceBacklog:
 class ReplayBacklog:
     """The `Backlog` of a replay. Add all rows of a block and set `line` before the dispatcher runs again."""
 
-    def __init__(self, file: ReplayFile, state: ReplayState, columns: tuple[str, ...], clock: Clock) -> None:
+    def __init__(self, file: ReplayFile, state: ReplayState, plan: Plan, clock: Clock) -> None:
         self._file = file
         self._state = state
-        self._columns = columns
-        self._all_codes = array("i", range(len(columns)))
+        self._plan = plan
+        self._columns = tuple(column.name for column in plan.columns)
+        self._all_codes = array("i", range(len(plan.columns)))
         self._clock = clock
         self.devices: dict[str, DeviceBacklog] = {}
         self.pending_rows: dict[str, int] = {}
@@ -63,7 +64,7 @@ class ReplayBacklog:
 
     def add_device(self, device: str) -> DeviceBacklog:
         """Look up a device's position. Its spool will be drained even if the file has no new rows for it."""
-        position = self._state.position(device, self._columns)
+        position = self._state.position(device, self._plan)
         self.devices[device] = DeviceBacklog(position, self._file.line_at(position.sent), self._create_readings())
         self.pending_rows[device] = 0
         return self.devices[device]

@@ -20,6 +20,8 @@ from edgewater import limits
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileOptions, FilePosition, Plan, Question, RejectedRow, plan_file
 from edgewater.file_formats.compression import FileType, detect_file_type, open_decompressed
+from edgewater.file_formats.number_formats import cell_shape, contradicts_decimal
+from edgewater.file_formats.plan_comparison import give_same_readings
 from edgewater.file_formats.reader import CellCache, read_timed_blocks
 from edgewater.protocol.names import check_device
 from edgewater.text.escaping import escape_text
@@ -85,11 +87,20 @@ class ReplayFile:
         if isinstance(plan, Question):
             raise StopError(f"{plan.text()}\nnothing was sent from this file; choose one of these options")
         self._check_format(plan, format)
-        self._check_names([column.name for column in plan.columns])
         # Do not skip a footer: once the file has grown, those lines will be in the middle of the table.
         table = msgspec.structs.replace(plan.table, footer_line=0, extent=self._positions.size)
-        self._plan = msgspec.structs.replace(plan, table=table)
-        return self._plan
+        plan = msgspec.structs.replace(plan, table=table)
+        self.use_plan(plan)
+        return plan
+
+    def use_plan(self, plan: Plan) -> None:
+        """Read the file with `plan` instead of the last result of `plan()`. Raise StopError if a name is too long."""
+        self._check_names([column.name for column in plan.columns])
+        self._plan = plan
+
+    def gives_same_readings(self, old: Plan, new: Plan, position: int) -> bool:
+        """Return True if both plans agree on the lines that were complete at `position` (see `line_at`)."""
+        return give_same_readings(self._path, old, new, self.line_at(position) - self.has_line_grown(position))
 
     def _check_format(self, plan: Plan, expected: str) -> None:
         actual = {"json": "jsonl"}.get(plan.table.format, plan.table.format)
@@ -169,6 +180,9 @@ def _parse_number(parser: CellCache, text: str) -> float | None:
     if other is not None:
         reason = "is no number" if number is None else "has no exact float64"
         raise RejectError(f"{parser.column.name}: {quote_value(text.strip())} {reason}")
+    column = parser.column
+    if number and not column.plain and contradicts_decimal(cell_shape(text.strip()), column.decimal):
+        raise RejectError(f"{column.name}: {quote_value(text.strip())} is no number with --decimal {column.decimal}")
     return number
 
 

@@ -27,6 +27,7 @@ from typing import TypeAlias
 import msgspec
 
 from edgewater.errors import StopError, quote_value
+from edgewater.file_formats import Plan
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
@@ -62,6 +63,8 @@ class ReplayRecord(msgspec.Struct, frozen=True, kw_only=True):
     finished: int = 0
     columns: tuple[str, ...]
     used_us: int
+    plan: Plan | None = None
+    """How the file was read. Releases before 0.3.0 did not record it."""
 
     @property
     def ends(self) -> list[FileEnd]:
@@ -126,6 +129,7 @@ class ReplayPosition:
         columns: tuple[str, ...],
         round: int,
         new_id: Callable[[], str],
+        plan: Plan | None = None,
     ) -> None:
         """`records` are all records of this spool, for any options. `round` is the file's current round."""
         self._evicted: dict[str, str | None] = {}
@@ -153,6 +157,7 @@ class ReplayPosition:
             finished=0 if match is None else match.remembered.finished,
             columns=columns,
             used_us=0,
+            plan=plan,
         )
 
     def properties(self, sent: int, digest: str, used_us: int) -> dict[str, str | None]:

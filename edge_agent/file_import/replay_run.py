@@ -14,14 +14,15 @@ Limits: a file can have DEVICES_MAX devices besides those that send at once. Wit
 from __future__ import annotations
 
 import contextlib
-from dataclasses import dataclass, field
+import itertools
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import msgspec
 
 from edge_agent.settings import AgentSettings
 from edgewater.errors import EdgewaterError, StopError
-from edgewater.file_formats import FileOptions, RejectedRow
+from edgewater.file_formats import FileOptions, Plan, RejectedRow
 from edgewater.file_formats.timestamp_parser import parse_timezone
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
@@ -31,6 +32,7 @@ from .dispatcher import OPEN_SENDERS_MAX, Dispatcher
 from .progress_bar import ProgressBar
 from .replay_backlog import READINGS_FULL, DeviceBacklog, ReplayBacklog
 from .replay_file import ReplayFile, ReplayRow, RowBlock, format_names
+from .replay_plan import plan_resumed_replay
 from .replay_position import PREFIX, PrefixMatch, options_prefix
 from .replay_speed import ReplayThrottle
 from .replay_state import ReplayState
@@ -39,6 +41,8 @@ __all__ = ["Replay", "ReplayOptions", "ReplayResult"]
 
 DEVICES_MAX = 4096
 _FLUSH_INTERVAL_S = 0.2
+_ANSWER_OPTIONS = ("date_order", "decimal", "encoding", "missing")
+"""The options that appended rows can make necessary."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,6 +79,15 @@ class ReplayOptions:
         }
         others = {name: value for name, value in msgspec.structs.asdict(self.others).items() if value}
         return options_prefix({**names, **others})
+
+    def list_prefixes_without_answers(self) -> list[str]:
+        """Return the prefixes that this command had before options were added to it that answer a question."""
+        defaults = [(name, getattr(FileOptions(), name)) for name in _ANSWER_OPTIONS if getattr(self.others, name)]
+        return [
+            replace(self, others=msgspec.structs.replace(self.others, **dict(omitted))).prefix
+            for count in range(1, len(defaults) + 1)
+            for omitted in itertools.combinations(defaults, count)
+        ]
 
     def format_options(self, columns: tuple[str, ...]) -> FileOptions:
         """Return the format options that the user specified, restricted to `columns`."""
@@ -145,12 +158,12 @@ class Replay:
         """Lock the spool of `--device`, and find out what earlier runs have sent of the file."""
         options = self._options
         sender = self._senders.open(options.device)
-        self._state = ReplayState(options.directory, options.prefix, options.device, sender.spool.properties(PREFIX))
+        self._state = ReplayState(options.directory, options.device, sender.spool.properties(PREFIX))
         if options.device_column:
             self._state.load_other_devices()
-        match = self._state.find(self._file)
-        self._select_columns(match)
-        self._backlog = ReplayBacklog(self._file, self._state, self._columns, self._clock)
+        match = self._find_earlier_replay()
+        plan = self._select_columns(match)
+        self._backlog = ReplayBacklog(self._file, self._state, plan, self._clock)
         self._backlog.reconcile(sender)
         self._dispatcher = Dispatcher(self._senders, self._backlog)
         self._dispatcher.progress = self.progress
@@ -163,10 +176,34 @@ class Replay:
             self._start_next_round(sender)
         sender.send_leftovers()
 
-    def _select_columns(self, match: PrefixMatch | None) -> None:
-        """Select the columns to send. A file that was replayed before keeps its columns, whatever was added since."""
-        requested = self._options.columns if match is None else match.remembered.columns
-        plan = self._file.plan(self._options.format_options(requested), self._options.format)
+    def _find_earlier_replay(self) -> PrefixMatch | None:
+        """Find the file under these options, or under fewer with which its sent rows gave the same readings."""
+        options = self._options
+        if match := self._state.find(self._file, options.prefix):
+            return match
+        for prefix in options.list_prefixes_without_answers():
+            match = self._state.find(self._file, prefix)
+            if match is not None and match.remembered.plan is not None:
+                plan = self._file.plan(options.format_options(options.columns), options.format)
+                indexes = {column.index for column in match.remembered.plan.columns}
+                plan = msgspec.structs.replace(
+                    plan, columns=tuple(column for column in plan.columns if column.index in indexes)
+                )
+                if self._file.gives_same_readings(match.remembered.plan, plan, match.end[0]):
+                    return match
+                self.progress.print_line("note: this file was sent before with other options, and is sent again whole")
+        return self._state.find(self._file, options.prefix)
+
+    def _select_columns(self, match: PrefixMatch | None) -> Plan:
+        """Plan the file, and print which columns are sent."""
+        options = self._options
+        if match is None or (options.again and self._state.is_round_finished()):
+            plan = self._file.plan(options.format_options(options.columns), options.format)
+        elif options.again:
+            plan = self._file.plan(options.format_options(match.remembered.columns), options.format)
+        else:
+            plan = plan_resumed_replay(self._file, options.format_options(options.columns), options.format, match)
+            self._file.use_plan(plan)
         self._columns = tuple(column.name for column in plan.columns)
         self.progress.size = plan.row_count
         text = f"readings: {format_names(self._columns)}"
@@ -177,6 +214,7 @@ class Replay:
         self.progress.print_line(text)
         for note in plan.notes:
             self.progress.print_line(f"note: {note}")
+        return plan
 
     def _start_next_round(self, sender: DeviceSender) -> None:
         """Start the next round if the last one has finished. Otherwise the last one is resumed."""

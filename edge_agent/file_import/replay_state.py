@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from edge_agent.spool.inspection import find_spool_folders, read_properties
+from edgewater.file_formats import Plan
+from edgewater.file_formats.plan_comparison import without_statistics
 
 from .replay_file import ReplayFile
 from .replay_position import (
@@ -29,10 +31,10 @@ __all__ = ["ReplayState"]
 class ReplayState:
     """The stored positions of all devices. `round` is the current round according to the spool of `--device`."""
 
-    def __init__(self, directory: Path, prefix: str, device: str, properties: Mapping[str, str]) -> None:
+    def __init__(self, directory: Path, device: str, properties: Mapping[str, str]) -> None:
         """`properties` are the properties of the spool of `device`, which is the device given by `--device`."""
         self._directory = directory
-        self._prefix = prefix
+        self._prefix = ""
         self._default_device = device
         self._records_by_device = {device: self._decode_records(device, properties)}
         self._digests: dict[int, str] = {}
@@ -50,8 +52,12 @@ class ReplayState:
                     folder.name, read_properties(folder, PREFIX)
                 )
 
-    def find(self, file: ReplayFile) -> PrefixMatch | None:
-        """Look up the file in all loaded spools and return the longest match, if any. Also set `round`."""
+    def find(self, file: ReplayFile, prefix: str) -> PrefixMatch | None:
+        """Look up the file in all loaded spools and return the longest match, if any.
+
+        From now on, `round` and the positions are those of the options with this `prefix`.
+        """
+        self._prefix = prefix
         needed_offsets = collect_offsets(
             record
             for records in self._records_by_device.values()
@@ -59,10 +65,13 @@ class ReplayState:
         )
         self._digests = file.digests(needed_offsets)
         default_match = self._match(self._default_device)
-        if default_match is not None:
-            self.round = default_match.remembered.round
+        self.round = 1 if default_match is None else default_match.remembered.round
         matches = [match for match in map(self._match, self._records_by_device) if match is not None]
         return max(matches, key=lambda match: match.end[0], default=None)
+
+    def is_round_finished(self) -> bool:
+        match = self._match(self._default_device)
+        return match is not None and match.remembered.finished >= self.round
 
     def _with_current_options(self, records: Mapping[str, ReplayRecord]) -> dict[str, ReplayRecord]:
         return {name: record for name, record in records.items() if name.startswith(self._prefix)}
@@ -82,13 +91,14 @@ class ReplayState:
         written = {name: value for name, value in properties.items() if value is not None}
         self._records_by_device[device] = kept | self._decode_records(device, written)
 
-    def position(self, device: str, columns: tuple[str, ...]) -> ReplayPosition:
+    def position(self, device: str, plan: Plan) -> ReplayPosition:
         """Return a device's position in the file."""
         return ReplayPosition(
             self._prefix,
             self._records_by_device.get(device, {}),
             self._match(device),
-            columns=columns,
+            columns=tuple(column.name for column in plan.columns),
+            plan=without_statistics(plan),
             round=self.round,
             new_id=lambda: secrets.token_hex(8),
         )

@@ -11,6 +11,7 @@ from edge_agent.file_import.device_senders import DeviceSender
 from edge_agent.spool_file import FILE_NAME
 from edgewater import limits
 from edgewater.errors import StopError
+from edgewater.file_formats import FileOptions
 from edgewater.protocol import wire
 from tests.kit.replay_world import Died, DirectSenderPool, Site
 
@@ -96,3 +97,44 @@ def test_extended_last_line_becomes_one_dead_letter_and_no_row_is_repeated(
     site.run()
     assert [value for *_, value in site.readings()] == [1, 2, 3, 4]
     assert [place for *_, place in site.letters()] == ["data.csv:4"]
+
+
+def replay_and_append(folder: Path, first: str, appended: str, **options: object) -> Site:
+    site = Site(folder, **options)
+    site.file.write_text(first)
+    site.run()
+    site.file.write_text(first + appended)
+    return site
+
+
+def test_column_that_was_empty_is_sent_once_it_has_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    site = replay_and_append(tmp_path, "t;a;b;c\n1;0;;x\n", "2;12,75;3;4\n")
+    site.run()
+    assert site.run().rows == 0
+    assert [reading[2:] for reading in site.readings()] == [("a", 0), ("a", 12.75), ("b", 3)]
+    assert "numeric now, but left out as before: c" in capsys.readouterr().err
+    site.run(again=True)
+    assert site.readings()[-1][2:] == ("c", 4)
+
+
+def test_replay_stops_if_appended_rows_change_the_meaning_of_sent_ones(tmp_path: Path) -> None:
+    site = replay_and_append(tmp_path, "t;a\n1;2 kW\n", "2;500 W\n")
+    with pytest.raises(StopError, match="the unit of a was 'kW' and is now 'W'"):
+        site.run()
+    site.run(again=True)
+    assert site.run().rows == 0
+    assert [value for *_, value in site.readings()] == [2, 2000, 500]
+
+
+def test_answer_about_appended_rows_does_not_send_the_earlier_ones_again(tmp_path: Path) -> None:
+    site = replay_and_append(tmp_path, "t;a\n1;0\n", "2;1,251\n")
+    with pytest.raises(StopError, match="--decimal"):
+        site.run()
+    assert [site.run(others=FileOptions(decimal=mark)).rows for mark in ",,."] == [1, 0, 2]
+    assert [value for *_, value in site.readings()] == [0, 1.251, 0, 1251]
+
+
+def test_appended_number_that_contradicts_the_given_decimal_separator_is_a_dead_letter(tmp_path: Path) -> None:
+    site = replay_and_append(tmp_path, "t;a\n1;0\n", "2;12,75\n3;1,250\n", others=FileOptions(decimal="."))
+    assert site.run().dead_letters == 1
+    assert [value for *_, value in site.readings()] == [0, 1250]
