@@ -7,14 +7,15 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+import unicodedata
+from collections.abc import Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edge_agent.cli.file_options import FILE_OPTIONS, add_file_options, parse_file_options
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, find_import_target, open_importer
 from edgewater.errors import RejectError, SettingsError, StopError, quote_value
-from edgewater.protocol.names import check_device, sanitize_device_name
+from edgewater.protocol.names import check_device, describe_name_hazard, sanitize_device_name
 from edgewater.system.clock import SystemClock
 from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of, format_days
@@ -28,6 +29,7 @@ __all__ = ["add_import_command", "format_retention_warnings"]
 
 _EXIT_INTERRUPTED = 130
 _PREVIEW_ROWS = 5
+_NAME_LINES_MAX = 4
 _COMPRESSION_SUFFIXES = {".gz", ".bz2", ".xz", ".zip"}
 _EXAMPLES = """examples:
   edgewater import kitchen.csv
@@ -321,7 +323,7 @@ class _ImportCommand(_FileCommand):
         return status
 
     def process_file(self, path: Path, index: int) -> None:
-        from edge_agent.file_import.import_history import ImportRequest, find_or_plan_import
+        from edge_agent.file_import.import_history import ImportRequest
         from edgewater.file_formats import Question
         from edgewater.file_formats.plan_description import describe_assumptions
 
@@ -334,7 +336,7 @@ class _ImportCommand(_FileCommand):
                 options=options,
                 again=self._again,
             )
-            result = find_or_plan_import(self._importer.store, request)
+            result = self._importer.plan(request)
             if not isinstance(result, Question):
                 break
             options = self.answers.resolve(path, result, options)
@@ -358,20 +360,29 @@ class _ImportCommand(_FileCommand):
             _, overlap = _ask(counts)
         self._importer.clear_progress()
         self._rows += counts.rows
-        self._readings += counts.readings - counts.identical
+        self._readings += counts.readings - counts.skipped
         print(escape_text(f"{path}: {_format_file_summary(file, counts)}"), flush=True)
-        renamed = [pair for pair in self._importer.store.list_renamed_devices() if pair[1] in counts.devices]
+        renamed = self._importer.store.list_renamed_devices()
         warnings = format_retention_warnings(counts.expired, self._retention_s)
-        for line in (*describe_assumptions(file.plan), *_format_renamed_devices(renamed), *warnings):
+        warnings += [escape_text(f"  {line}") for line in counts.live.format_warnings(counts.import_id)]
+        for line in (*describe_assumptions(file.plan), *_format_renamed_devices(renamed, counts.devices), *warnings):
             print(line, flush=True)
 
 
-def _format_renamed_devices(renamed: Sequence[tuple[str, str]]) -> list[str]:
-    if not renamed:
+def _format_renamed_devices(renamed: Sequence[tuple[str, str]], devices: Container[str]) -> list[str]:
+    """Describe the names of one file's `devices`, given the changed names of all imports."""
+    own = [(name, device) for name, device in renamed if device in devices]
+    if not own:
         return []
-    (name, device), *others = renamed
+    (name, device), *others = own
     more = f", and {count_of(len(others), 'other name is', 'other names are')} changed too" if others else ""
-    return [escape_text(f"  {quote_value(name)} is not a valid device name, so its device is {device}{more}")]
+    lines = [f"{quote_value(name)} is not a valid device name, so its device is {device}{more}"]
+    composed_names = {unicodedata.normalize("NFC", name) for name, _ in own}
+    for name, _ in renamed:
+        composed = unicodedata.normalize("NFC", name)
+        if composed != name and composed in composed_names and (hazard := describe_name_hazard(name)):
+            lines.append(f"warning: {hazard}")
+    return [escape_text(f"  {line}") for line in lines[:_NAME_LINES_MAX]]
 
 
 def format_retention_warnings(expired: Mapping[str, int], retention_s: Mapping[str, int]) -> list[str]:
@@ -399,6 +410,8 @@ def _format_file_summary(file: ImportRecord, counts: ImportCounts) -> str:
         text += f"; the {count_of(file.rows, 'row before them was', 'rows before them were')} already imported"
     if counts.identical:
         text += f"; {count_of(counts.identical, 'reading')} skipped, as already imported"
+    if counts.live.skipped:
+        text += f"; {count_of(counts.live.skipped, 'reading')} skipped, as already received live"
     if counts.replaced:
         text += f"; {count_of(counts.replaced, 'reading')} of earlier imports replaced"
     if counts.withdrawn:

@@ -15,12 +15,13 @@ from pathlib import Path
 
 import msgspec
 
-from edgewater.file_formats import FileBatch, read_batches
+from edgewater.file_formats import FileBatch, Plan, read_batches
 from edgewater.protocol.imported_rows import RowKey, format_import_mark
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, READINGS, READINGS_TEXT
 
 from .batches import to_storable_text
 from .import_store import ImportRecord, ImportStore
+from .live_overlap import LiveOverlap
 from .row_changes import RowChanges
 from .row_store import Label, RowStore
 from .series import Series, count_keys, count_rows, find_time_range, group_by_name, group_keys
@@ -34,6 +35,7 @@ class ImportCounts:
 
     Attributes:
         identical: those that were skipped, because earlier imports have them.
+        live: the result of the comparison with live readings.
         replaced: those of earlier imports that are deleted.
         withdrawn: those of the file's own former last line that are deleted.
         expired: those that are older than their table's retention.
@@ -44,10 +46,15 @@ class ImportCounts:
     readings: int = 0
     rejected: int = 0
     identical: int = 0
+    live: LiveOverlap = field(default_factory=LiveOverlap)
     replaced: int = 0
     withdrawn: int = 0
     expired: Counter[str] = field(default_factory=Counter)
     devices: set[str] = field(default_factory=set)
+
+    @property
+    def skipped(self) -> int:
+        return self.identical + self.live.skipped
 
 
 def stage_file(
@@ -68,7 +75,7 @@ def stage_file(
     start = position = file.tail_position or file.position
     blocks: list[tuple[Label, list[Series]]] = []
     last_rows = 0
-    for batch in read_batches(file.plan, path, position):
+    for batch in read_batches(_limit_to_planned_bytes(file), path, position):
         start, position, last_rows = position, batch.position, batch.rows
         counts.rows += batch.rows
         blocks = [
@@ -98,6 +105,14 @@ def stage_file(
     )
     counts.rows = max(0, counts.rows)
     return finished, counts
+
+
+def _limit_to_planned_bytes(file: ImportRecord) -> Plan:
+    """Leave the rows that a logger appends meanwhile to the next import, which will check them."""
+    table = file.plan.table
+    if table.format not in ("csv", "json") or table.packed:
+        return file.plan
+    return msgspec.structs.replace(file.plan, table=msgspec.structs.replace(table, extent=file.extent))
 
 
 def _convert_batch(

@@ -1,6 +1,6 @@
 """Import files into the log exactly once, and undo imports, even if the process is killed at any point.
 
-    file -> import store, compared with earlier imports -> backlog -> each device's spool -> MQTT -> log
+    file -> import store, compared with earlier imports and live readings -> backlog -> spools -> MQTT -> log
 
 One transaction of the store reads a file, compares it, and records which rows to send and which to delete. A question
 rolls it back. After the commit the file is no longer needed, and any later run completes the work.
@@ -27,10 +27,11 @@ from .device_senders import DeviceSenderPool
 from .dispatcher import Dispatcher
 from .file_staging import ImportCounts, stage_file
 from .import_backlog import ImportBacklog, encode_chunk
-from .import_history import PlannedImport
+from .import_history import ImportRequest, PlannedImport, find_or_plan_import
 from .import_store import ImportEntry, ImportStore, PendingChunk
 from .lake_deletions import LakeDeletions
-from .overlap_question import ask_about_conflicts, ask_about_correction
+from .live_overlap import LiveComparison
+from .overlap_question import ask_about_conflicts, ask_about_correction, ask_about_other_table
 from .progress_bar import ProgressBar
 from .row_changes import RowChanges
 from .row_store import Block, RowStore
@@ -83,6 +84,7 @@ class Importer:
         self._changes = RowChanges(self.store)
         self._changes.forget_deleted_rows()
         self.deletions = LakeDeletions(self.store, open_lake, timeout_s)
+        self._live = LiveComparison(self.store, self.deletions.get_lake)
         self._deletion_error: StopError | RetryError | None = None
         self.had_backlog = bool(self._backlog.pending_rows or self._rows.find("queued"))
         """Whether an earlier run left rows to send."""
@@ -99,6 +101,10 @@ class Importer:
     def progress(self) -> ProgressBar | None:
         """The progress of the current file."""
         return self._dispatcher.progress
+
+    def plan(self, request: ImportRequest) -> PlannedImport | Question:
+        """Return what is left to import of a file, or a question. Raise StopError if the file cannot be read."""
+        return find_or_plan_import(self.store, request, self._live.has_lost_rows)
 
     def import_file(
         self, planned: PlannedImport, path: Path, name: str, expires_us: Mapping[str, int], overlap: str = ""
@@ -131,8 +137,10 @@ class Importer:
                     self._changes.queue_all()
                 else:
                     self._compare(planned, counts, may_replace=overlap == "replace")
+                if counts.live.skipped or counts.live.others:
+                    finished = msgspec.structs.replace(finished, overlaps_live=True)
                 added = counts.readings - counts.withdrawn
-                self.store.record_file(finished, self._clock.time_us(), added, counts.identical, counts.replaced)
+                self.store.record_file(finished, self._clock.time_us(), added, counts.skipped, counts.replaced)
                 crash_point("import.compare.before_commit")
         except _QuestionError as error:
             return error.question
@@ -145,15 +153,16 @@ class Importer:
         corrected = {}
         for entry in map(self.store.read_import, planned.corrects):
             if not entry.tag:
-                raise _QuestionError(ask_about_correction(entry, 0, _UNTAGGED.format(entry.id)))
+                raise _QuestionError(ask_about_correction(entry, 0, _UNTAGGED.format(entry.id), planned.revision))
             if missing := self._changes.count_missing(entry.id):
                 corrected[entry] = missing
         # The deletions so far are those of a half-written line, which can wait until the lake is within reach.
         last_deletion = self.deletions.last_id()
-        overlap = self._changes.queue_differences(counts.import_id)
+        overlap = self._changes.queue_differences(counts.import_id, planned.other_tables)
+        counts.live = self._live.skip_live_rows(counts.import_id)
         counts.identical, counts.replaced = overlap.identical, overlap.replaced.total()
         self.store.record_replacements(counts.import_id, overlap.replaced)
-        for import_id in (*(entry.id for entry in corrected), *planned.completes):
+        for import_id in sorted({*(entry.id for entry in corrected), *planned.completes}):
             counts.replaced += self._changes.retire(import_id, "replaced")[0]
         conflicts = {holder: count for holder, count in overlap.replaced.items() if holder not in planned.completes}
         if not corrected and not conflicts:
@@ -161,13 +170,15 @@ class Importer:
         if may_replace:
             self.deletions.check(last_deletion, wait=True)
             return
+        if other_tables := conflicts.keys() & planned.other_tables:
+            raise _QuestionError(ask_about_other_table(min(other_tables)))
         try:
             self.deletions.check(last_deletion, wait=False)
             obstacle = ""
         except (StopError, RetryError) as error:
             obstacle = str(error)
         if corrected:
-            raise _QuestionError(ask_about_correction(*next(iter(corrected.items())), obstacle))
+            raise _QuestionError(ask_about_correction(*next(iter(corrected.items())), obstacle, planned.revision))
         raise _QuestionError(
             ask_about_conflicts(self.store, conflicts, next(iter(overlap.examples.values())), obstacle)
         )

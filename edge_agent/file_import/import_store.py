@@ -79,11 +79,12 @@ class ImportEntry(NamedTuple):
         tag: Identifies its rows in the lake. It is empty if an older release made the import.
         device: The file's device, or an empty string if a column names the devices.
         at_us: When it last read the file, or 0 if that is unknown.
-        identical: How many of its readings were skipped, because other imports had sent them.
+        identical: How many of its readings were skipped, because other imports or live sources had sent them.
         replaced: How many readings of other imports it has deleted.
         state: "imported", "undone" or "replaced".
         file_id: The record of the longest version of its file.
-        has_gaps: Whether rows of its file may have been replaced by an import that was then undone.
+        has_gaps: Whether rows of its file may have been replaced by an import that was then undone, or deleted
+            together with live readings.
     """
 
     id: int
@@ -124,6 +125,8 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     tail_position: FilePosition | None = None
     """The position before the file's tail, if it has one (see `file_staging.py`)."""
     tail_rows: int = 0
+    overlaps_live: bool = False
+    """Whether the lake had live readings of the same series and period."""
 
 
 def _to_entry(row: Sequence[Any]) -> ImportEntry:
@@ -274,6 +277,16 @@ class ImportStore:
             "WHERE id IN holders OR id IN (SELECT import_id FROM blocks WHERE role = 'shared' AND holder IN holders)",
             (import_id,),
         )
+
+    def record_deleted_rows(self, import_id: int) -> None:
+        """Have an import's file read again if it overlaps live readings, which cannot be deleted without its rows.
+
+        For other imports, what the user has deleted stays deleted when the file grows.
+        """
+        sql = "SELECT file FROM files JOIN imports ON files.id = file_id AND imports.id = import_id WHERE import_id = ?"
+        row = self.execute(sql, (import_id,)).fetchone()
+        if row and msgspec.json.decode(row[0], type=prepare_type(ImportRecord)).overlaps_live:
+            self.execute("UPDATE imports SET has_gaps = 1 WHERE id = ?", (import_id,))
 
     def read_sessions(self, devices: Iterable[str]) -> Sessions:
         """Return the last batches that were sent for `devices`. The earlier ones precede them in the log."""

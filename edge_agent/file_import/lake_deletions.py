@@ -52,6 +52,9 @@ class LakeDeletions:
         if vars(self).get("_lake") is not None:
             self.require_lake().close()
 
+    def get_lake(self) -> ImportedRows | None:
+        return self._lake
+
     def require_lake(self) -> ImportedRows:
         """Return the lake, or raise StopError if there is none here."""
         if self._lake is None:

@@ -7,7 +7,7 @@ with one timestamp stay two. A stored row is contradicted if the new rows of its
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from edgewater.protocol.imported_rows import RowKey, Value
@@ -36,10 +36,13 @@ class Comparison(NamedTuple):
     example: Conflict | None = None
 
 
-def compare_series(new: Series, stored: Mapping[int, Series], taken: Mapping[int, Series]) -> Comparison:
+def compare_series(
+    new: Series, stored: Mapping[int, Series], taken: Mapping[int, Series], protected: Collection[int]
+) -> Comparison:
     """Compare `new` with the `stored` rows of each holder, the import that sent them.
 
     `taken` are the stored rows that stand for earlier rows of the same file, and so neither match nor are contradicted.
+    The rows of the holders `protected` may match, but are not contradicted.
     """
     if not stored:
         return Comparison([new], {}, {})
@@ -64,8 +67,10 @@ def compare_series(new: Series, stored: Mapping[int, Series], taken: Mapping[int
     example, confirmed = None, set(keys)
     for key, unused in holders.items():
         if key[1] in fresh_values and key not in confirmed:
-            example = example or Conflict(unused[-1], *key, fresh_values[key[1]])
-            for holder in unused:
+            for holder in reversed(unused):
+                if holder in protected:
+                    continue
+                example = example or Conflict(holder, *key, fresh_values[key[1]])
                 (contradicted.get(holder) or contradicted.setdefault(holder, Counter()))[key] += 1
     matches = {holder: group_keys(rows) for holder, rows in identical.items()}
     return Comparison(group_keys(fresh), matches, contradicted, example)

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from edgewater.protocol.imported_rows import RowKey
-from edgewater.protocol.streams import DEAD_LETTERS
+from edgewater.protocol.streams import DEAD_LETTERS, READINGS_TEXT
 from edgewater.system.durable_folders import sync_folder
 from edgewater.system.import_folders import read_deletion_notes
 
@@ -75,7 +75,7 @@ class RowChanges:
     def count_missing(self, import_id: int) -> int:
         """Return the number of readings of an import that the new rows lack."""
         missing = 0
-        for blocks in _group_blocks(self._find_contents(import_id)):
+        for blocks in _group_blocks([*self._find_contents(import_id), *self._rows.find("live", import_id=import_id)]):
             if blocks[0].label.stream == DEAD_LETTERS:
                 continue
             for window in self._rows.read_windows([*blocks, *self._find_near(blocks, "new")]):
@@ -96,20 +96,25 @@ class RowChanges:
         """Queue the new rows without comparing them."""
         self._rows.set_role(self._rows.find("new"), "queued")
 
-    def queue_differences(self, import_id: int) -> Overlap:
-        """Queue the new rows that are not stored yet, and remove the stored rows that they contradict."""
+    def queue_differences(self, import_id: int, other_tables: Collection[int]) -> Overlap:
+        """Queue the new rows that are not stored yet, and remove the stored rows that they contradict.
+
+        The texts of the imports `other_tables` are never contradicted: the tables of a file often have a column that
+        labels them.
+        """
         overlap = Overlap()
         for blocks in _group_blocks(self._rows.find("new")):
             if blocks[0].label.stream == DEAD_LETTERS or not (sent := self._find_near(blocks, "sent")):
                 continue
             new = select_overlapping(blocks, sent)
             shared = self._find_near(new, "shared", import_id=import_id)
+            protected = other_tables if new[0].label.stream == READINGS_TEXT else ()
             for window in self._rows.read_windows([*new, *sent, *shared], delete=[*new, *sent]):
-                self._compare_window(window, new[0].label, overlap)
+                self._compare_window(window, new[0].label, protected, overlap)
         self.queue_all()
         return overlap
 
-    def _compare_window(self, window: Window, new_label: Label, overlap: Overlap) -> None:
+    def _compare_window(self, window: Window, new_label: Label, protected: Collection[int], overlap: Overlap) -> None:
         stored: dict[str, dict[int, Series]] = {}
         taken: dict[str, dict[int, Series]] = {}
         for label, named in window.items():
@@ -121,7 +126,7 @@ class RowChanges:
         results: dict[Label, list[Series]] = {}
         contradicted: dict[int, dict[str, Counter[RowKey]]] = {}
         for name, series in window.get(new_label, {}).items():
-            comparison = compare_series(series, stored.get(name, {}), taken.get(name, {}))
+            comparison = compare_series(series, stored.get(name, {}), taken.get(name, {}), protected)
             results.setdefault(new_label._replace(role="queued"), []).extend(comparison.fresh)
             for holder, identical in comparison.identical.items():
                 results.setdefault(new_label._replace(role="shared", holder=holder), []).extend(identical)
@@ -158,7 +163,7 @@ class RowChanges:
         span = find_time_range(group_keys(keys))
         remaining = keys.copy()
         released = []
-        for role in ("sent", "shared"):
+        for role in ("sent", "shared", "live"):
             blocks = self._rows.find(role, within=span, import_id=import_id, device=device, stream=stream)
             for window in self._rows.read_windows(blocks, delete=blocks):
                 for label, named in window.items():
@@ -173,7 +178,7 @@ class RowChanges:
         """Take an import back, and return the numbers of readings and dead letters that must be deleted."""
         self._store.retire_import(import_id, state)
         contents = self._find_contents(import_id)
-        for role in ("queued", "shared", "tail"):
+        for role in ("queued", "shared", "live", "tail"):
             self._rows.delete(self._rows.find(role, import_id=import_id))
         return self._remove_unclaimed(contents)
 
@@ -221,11 +226,12 @@ class RowChanges:
             sync_folder(path.parent)
 
     def _forget(self, device: str, period: tuple[int, int] | None) -> None:
-        for role in ("sent", "shared") if period else ("sent", "shared", "tail"):
+        for role in ("sent", "shared", "live") if period else ("sent", "shared", "live", "tail"):
             for block in self._rows.find(role, device=device, within=period):
                 if period and block.label.stream == DEAD_LETTERS:
                     continue
                 parts = cut_series(self._rows.read(block), period) if period else {}
                 self._rows.delete([block])
+                self._store.record_deleted_rows(block.label.import_id)
                 for outside in (0, 2):
                     self._rows.add(block.label, parts.get(outside, []))

@@ -6,6 +6,7 @@ A block belongs to an import, and has one of these roles:
     queued   to be sent with the import's tag
     sent     handed to the backlog; the lake should have exactly these rows with the tag
     shared   in the import's file too, but not sent, because the import `holder` had sent them
+    live     in the import's file, but not sent, because the lake had them as live readings (`live_overlap.py`)
     tail     the rows at the end of a file whose last line may be incomplete
 
 Limits: `read_windows` holds about WINDOW_ROWS rows in memory, unless more than that have one timestamp.
@@ -28,7 +29,7 @@ __all__ = ["Block", "Label", "Role", "RowStore", "Window", "select_overlapping"]
 WINDOW_ROWS = 100_000
 _SAMPLES_PER_WINDOW = 500
 
-Role: TypeAlias = Literal["new", "queued", "sent", "shared", "tail"]
+Role: TypeAlias = Literal["new", "queued", "sent", "shared", "live", "tail"]
 
 
 class Label(NamedTuple):

@@ -1,4 +1,4 @@
-"""How the rows of an import are identified in the lake, and what the importer asks of a lake in order to delete them.
+"""How the rows of an import are identified in the lake, and what the importer asks of a lake.
 
 Each import has a random tag of 16 hex digits. Its readings have the function `import`, and the tag as their
 `function_version`. Its dead letters have the tag at the end of their reason.
@@ -11,11 +11,23 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias
 
-__all__ = ["ImportedRows", "RowKey", "RowRange", "Sessions", "Value", "build_row_keys", "format_import_mark"]
+__all__ = [
+    "ImportedRows",
+    "LiveReadings",
+    "RowKey",
+    "RowRange",
+    "SeriesKey",
+    "Sessions",
+    "Value",
+    "build_row_keys",
+    "format_import_mark",
+]
 
 Value: TypeAlias = float | str
 RowKey: TypeAlias = tuple[str, int, Value]
 """A reading's name, time and value, or a dead letter's reason, line number and payload."""
+SeriesKey: TypeAlias = tuple[str, str]
+"""A device and the name of a reading."""
 Sessions: TypeAlias = Mapping[tuple[str, int], int]
 """The last seq of each device and epoch."""
 
@@ -30,7 +42,20 @@ class RowRange(NamedTuple):
     last: int
 
 
-class ImportedRows(Protocol):
+class LiveReadings(Protocol):
+    """The readings that no import sent, including uncommitted ones. `lake.devices.live_readings` implements it."""
+
+    def read_cutoff(self, table: str) -> int:
+        """Return the time before which retention may have deleted rows."""
+
+    def count_live(self, table: str, periods: Mapping[SeriesKey, tuple[int, int]]) -> dict[SeriesKey, int]:
+        """Count the readings of each series from its first to its last time. Series without any are left out."""
+
+    def read_live(self, table: str, times: Mapping[SeriesKey, Sequence[int]]) -> dict[SeriesKey, Counter[RowKey]]:
+        """Return the readings of each series at exactly these times. Series without any are left out."""
+
+
+class ImportedRows(LiveReadings, Protocol):
     """The imported rows in a lake. `lake.devices.import_deletion` implements it."""
 
     def check_deletable(self, ranges: Sequence[RowRange]) -> None:

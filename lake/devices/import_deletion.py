@@ -31,6 +31,7 @@ from lake.commits import open_commits
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
 from lake.devices.completeness import DEFAULT_JOB
+from lake.devices.live_readings import LakeLiveReadings
 from lake.lazy_imports.deferred_pandas import defer_pandas_import
 from lake.location import locate_lake
 from lake.tables.minute_view import MINUTE_US
@@ -42,7 +43,6 @@ from lake.user_transactions.predicates import RowPredicate, parse_predicate
 from lake.user_transactions.row_deletion import get_filterable_columns
 
 if TYPE_CHECKING:
-    from lake.commits import Commits
     from lake.derived.catalog import CatalogEntry
     from lake.snapshot import Snapshot
 
@@ -70,11 +70,8 @@ def open_imported_rows(directory: Path | None, location: str) -> LakeImportedRow
     return LakeImportedRows(open_commits(found)) if found else None
 
 
-class LakeImportedRows:
+class LakeImportedRows(LakeLiveReadings):
     """Implements `ImportedRows`, which describes the methods."""
-
-    def __init__(self, lake: Commits) -> None:
-        self._lake = lake
 
     def close(self) -> None:
         self._lake.close()

@@ -11,8 +11,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+import lake
 from edge_agent.cli.import_files import default_device_name
-from edge_agent.file_import.import_history import ImportRequest, PlannedImport, find_or_plan_import
+from edge_agent.file_import.import_history import ImportRequest
 from edge_agent.file_import.import_run import ImportCounts, Importer, UndoCounts
 from edge_agent.file_import.import_store import ImportEntry, ImportStore
 from edge_agent.settings import AgentSettings
@@ -20,8 +21,10 @@ from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import read_ledger
 from edgewater import limits
 from edgewater.file_formats import FileOptions, Question
+from edgewater.protocol import columns, wire
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.imported_rows import RowKey, RowRange, Sessions
+from edgewater.protocol.imported_rows import RowKey, RowRange, SeriesKey, Sessions
+from edgewater.protocol.names import new_epoch
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.devices.import_deletion import LakeImportedRows
@@ -63,6 +66,8 @@ class ImportWorld:
         self._log: list[ConsumedRecord] = []
         self._logged: Counter[Path] = Counter()
         self._dedups: dict[str, PartitionDedup] = {}
+        self._live_epoch = new_epoch(self.clock.time_us() + 86_400_000_000, 1, 0)
+        self._live_seqs: Counter[str] = Counter()
         self._create_lake()
 
     def _create_lake(self) -> None:
@@ -95,8 +100,9 @@ class ImportWorld:
                 options=FileOptions(**options),
                 again=overlap == "again" and not importer.had_backlog,
             )
-            planned = find_or_plan_import(importer.store, request)
-            assert isinstance(planned, PlannedImport), planned
+            planned = importer.plan(request)
+            if isinstance(planned, Question):
+                return planned
             is_done = planned.record.finished
             result = ImportCounts() if is_done else importer.import_file(planned, path, path.name, {}, overlap)
             importer.finish()
@@ -116,6 +122,27 @@ class ImportWorld:
     def append(self, message: bytes) -> None:
         """Append a message to the log."""
         self._log.append(ConsumedRecord(0, len(self._log), self.clock.time_us() // 1000, message))
+
+    def send_live(self, *rows: Row) -> None:
+        """Store readings as if their devices had sent them."""
+        for device, name, ts_us, value in rows:
+            if isinstance(value, str):
+                stream, values = "readings_text", columns.string_column("value", [value])
+            else:
+                stream, values = "readings", columns.float_column("value", [value])
+            body = wire.encode_columns(
+                [columns.timestamp_column("ts", [ts_us]), columns.string_column("name", [name]), values]
+            )
+            self._live_seqs[device] += 1
+            seq = self._live_seqs[device]
+            self.append(wire.encode_batch(body, device=device, epoch=self._live_epoch, seq=seq, rows=1, stream=stream))
+        self.run_worker()
+
+    def delete_live(self, device: str) -> None:
+        """Delete a device's live readings in a transaction, of which the importer is not notified."""
+        with lake.open(self.directory / "lake") as opened, opened.transaction() as transaction:
+            for table in ("readings", "readings_text"):
+                transaction.delete(table, f"device = '{device}' AND function IS NULL")
 
     def run_worker(self) -> None:
         """Move the spools' batches to the log, and process it."""
@@ -198,6 +225,28 @@ class MemoryImportWorld(ImportWorld):
                 kept[row[3]] -= 1
                 if kept[row[3]] < 0:
                     self._rows.remove(row)
+
+    def send_live(self, *rows: Row) -> None:
+        for device, name, ts_us, value in rows:
+            table = "readings_text" if isinstance(value, str) else "readings"
+            self._rows.append(("live", device, table, (name, ts_us, value)))
+
+    def delete_live(self, device: str) -> None:
+        self._rows = [row for row in self._rows if row[:2] != ("live", device)]
+
+    def read_cutoff(self, table: str) -> int:
+        return 0
+
+    def count_live(self, table: str, periods: Mapping[SeriesKey, tuple[int, int]]) -> dict[SeriesKey, int]:
+        times = {series: range(first, last + 1) for series, (first, last) in periods.items()}
+        return {series: keys.total() for series, keys in self.read_live(table, times).items()}
+
+    def read_live(self, table: str, times: Mapping[SeriesKey, Sequence[int]]) -> dict[SeriesKey, Counter[RowKey]]:
+        live: dict[SeriesKey, Counter[RowKey]] = {}
+        for tag, device, stream, key in self._rows:
+            if (tag, stream) == ("live", table) and key[1] in times.get((device, key[0]), ()):
+                live.setdefault((device, key[0]), Counter())[key] += 1
+        return live
 
     def check_deletable(self, ranges: Sequence[RowRange]) -> None:
         """Nothing expires."""

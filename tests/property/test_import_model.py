@@ -1,6 +1,7 @@
-"""Compare random overlapping imports, corrections, growing files, undos and kills with a naive model.
+"""Compare random overlapping imports, corrections, growing files, live readings, undos and kills with a naive model.
 
-The model keeps the readings of each import that has not been undone. The lake must hold their union.
+The model keeps the readings of each import that has not been undone. The lake must hold their union, and the live
+readings. A second scenario appends rows that overturn the guesses about a file.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from typing import TypeVar
 
 import pytest
 
-from edge_agent.file_import import file_staging, import_backlog, import_run, lake_deletions, row_store
+from edge_agent.file_import import file_staging, import_backlog, import_history, import_run, lake_deletions, row_store
+from edge_agent.file_import.live_overlap import LiveComparison, LiveOverlap
 from edgewater.file_formats import Question, read_batches
 from tests.kit.import_world import ImportWorld, MemoryImportWorld, Row
 from tests.kit.replay_world import Died
@@ -54,19 +56,29 @@ class File:
 @dataclass
 class Model:
     contents: dict[Path, Counter[Row]] = field(default_factory=dict)
+    live: Counter[Row] = field(default_factory=Counter)
+    skipped: dict[Path, Counter[Row]] = field(default_factory=dict)
+    """The rows of each file that matched live readings, and are not in `contents`."""
 
     def lake(self) -> Counter[Row]:
+        return self.imported() + self.live
+
+    def imported(self) -> Counter[Row]:
         return functools.reduce(operator.or_, self.contents.values(), Counter())
 
-    def add(self, path: Path, own: Counter[Row], rows: Counter[Row]) -> bool:
-        """Add `rows` to the `own` ones of a file, replace those that they contradict, and say if there were any."""
-        others = self.lake() - own
+    def add(self, path: Path, rows: Counter[Row], *, is_appended: bool = False) -> bool:
+        """Add the rows of a file, replace those that they contradict, and say if there were any."""
+        own = self.contents[path].copy() if is_appended else Counter()
+        skipped_before = self.skipped[path] if is_appended else Counter()
+        others = self.imported() - own
+        skipped = (rows - others) & (self.live - skipped_before)
+        self.skipped[path] = skipped_before + skipped
         fresh = {row[:3] for row in rows - others}
         stale = [row for row in others if row[:3] in fresh and row not in rows]
         for content in self.contents.values():
             for row in stale:
                 content[row] = min(content[row], own[row])
-        self.contents[path] = own + rows
+        self.contents[path] = own + rows - skipped
         return bool(stale)
 
 
@@ -131,19 +143,19 @@ class Scenario:
         # The last line is unique, so that no file is the beginning of another.
         last = ("c", len(self.files), "idle", "1.25")
         file = File(self.world.directory / f"{len(self.files)}.csv", (*lines, last))
-        self._import(file, self.model.add(file.path, Counter(), file.rows()))
+        self._import(file, self.model.add(file.path, file.rows()))
 
     def import_undone(self) -> None:
         if undone := sorted(self.files.keys() - self.model.contents.keys()):
             file = self.files[self.random.choice(undone)]
-            self._import(file, self.model.add(file.path, Counter(), file.rows()))
+            self._import(file, self.model.add(file.path, file.rows()))
 
     def correct_zone(self) -> None:
         if exports := sorted(path for path in self.model.contents if path.stem != "log"):
             file = self.files[self.random.choice(exports)]
             file = replace(file, zone=next(zone for zone in ZONES if zone != file.zone))
-            if self.model.contents[file.path] - file.rows():
-                self.model.add(file.path, Counter(), file.rows())
+            if self.model.contents[file.path] + self.model.skipped[file.path] - file.rows():
+                self.model.add(file.path, file.rows())
                 self._import(file, True)
 
     def grow_log(self) -> None:
@@ -156,9 +168,22 @@ class Scenario:
         contents = self.model.contents
         if path in contents and not self._find_import(path)[1]:
             contents[path] -= old.rows() - file.rows()
-            self._import(file, self.model.add(path, contents[path].copy(), file.rows() - old.rows()))
+            self._import(file, self.model.add(path, file.rows() - old.rows(), is_appended=True))
         elif path not in contents:
-            self._import(file, self.model.add(path, Counter(), file.rows()))
+            self._import(file, self.model.add(path, file.rows()))
+
+    def send_live(self) -> None:
+        rows = File(Path(), self._draw_lines(self.random.randrange(2, 10), self.random.randrange(2, 8), True)).rows()
+        self.world.send_live(*rows.elements())
+        self.model.live += rows
+
+    def delete_live_and_import_again(self) -> None:
+        device = self.random.choice("ab")
+        self.world.delete_live(device)
+        self.model.live = Counter(row for row in self.model.live.elements() if row[0] != device)
+        for path in sorted(self.model.contents):
+            if self.model.skipped[path] - self.model.live:
+                self._import(self.files[path], self.model.add(path, self.files[path].rows()))
 
     def undo(self) -> None:
         if self.model.contents:
@@ -171,21 +196,23 @@ class Scenario:
 
     def run(self, steps: int) -> None:
         actions = [self.import_export, self.import_undone, self.correct_zone, self.grow_log, self.undo]
+        actions += [self.send_live, self.delete_live_and_import_again]
+        self.send_live()
         for _ in range(steps):
-            self.random.choices(actions, [4, 1, 1, 4, 3])[0]()
+            self.random.choices(actions, [4, 1, 1, 4, 3, 1, 1])[0]()
             if self.random.random() < 0.5:
                 assert self.world.rows() == +self.model.lake()
         assert self.world.rows() == +self.model.lake()
         while self.model.contents:
             self.undo()
-        assert not self.world.rows()
+        assert self.world.rows() == self.model.live
 
 
 @pytest.mark.parametrize(
     ("world", "steps"),
     [
         (MemoryImportWorld, 8),
-        pytest.param(MemoryImportWorld, 70, marks=pytest.mark.long),
+        pytest.param(MemoryImportWorld, 82, marks=pytest.mark.long),
         pytest.param(ImportWorld, 12, marks=pytest.mark.long),
     ],
 )
@@ -195,3 +222,85 @@ def test_lake_holds_the_union_of_the_imports_that_were_not_undone(
     scenario = Scenario(world(tmp_path), random.Random(seed), monkeypatch)
     scenario.run(steps)
     assert steps < 50 or min(scenario.done[kind] for kind in ("kill", "replace", "undo")) > 3
+
+
+# For each guess: the cells of a column and their true values, before and after the file shows what it means.
+COLUMNS = {
+    "decimal comma": ([("0", 0), ("7", 7)], [("12,75", 12.75), ("0,5", 0.5)]),
+    "thousands": ([("1.250", 1.25), ("2", 2)], [("1.5", 1.5)]),
+    "empty": ([("", None)], [("4", 4)]),
+    "encoding": ([("kalt", "kalt")], [("Tür geöffnet", "Tür geöffnet")]),
+    "unit": ([("2 kW", 2000)], [("500 W", 500)]),
+    "missing mark": ([("5", 5), ("6", 6)], [("-9999", None), ("7", 7)]),
+    "type": ([("warming", "warming")], [("21", 21), ("22", 22)]),
+}
+
+
+def grow_file_beyond_its_guesses(world: ImportWorld, generator: random.Random, guesses: list[str]) -> None:
+    """Import a file as it grows and gets a second table, always giving the first answer about earlier imports."""
+    path = world.directory / "log.csv"
+    names = [f"x{index}" for index in range(len(guesses))]
+    lines = [";".join(["time", "level", *names])]
+    expected: Counter[Row] = Counter()
+
+    def run_import(**options: str) -> None:
+        path.write_text("\n".join(lines) + generator.choice(["\n", ""]), "cp1252")
+        if isinstance(question := world.run_import(path, **options), Question):
+            assert question.answers[0].value == "replace", question.text()
+            world.run_import(path, "replace", **options)
+
+    for stage, count in ((0, generator.randint(2, 4)), (1, generator.randint(5, 7)), (1, generator.randint(1, 3))):
+        for _ in range(count):
+            minute = len(lines)
+            choices = [COLUMNS[guess][stage] for guess in guesses]
+            cells = [("1", 1), *(options[minute % len(options)] for options in choices)]
+            lines.append(";".join([f"14.03.2026 00:{minute:02}", *(text for text, _ in cells)]))
+            for name, (_, value) in zip(["level", *names], cells, strict=True):
+                expected["pump", name, START_US + minute * 60_000_000, value] += value is not None
+        run_import()
+    assert world.rows() == +expected, guesses
+    lines += ["time;volts", "14.03.2026 00:01;230", "14.03.2026 00:02;230"]
+    expected.update(("pump", "volts", START_US + minute * 60_000_000, 230) for minute in (1, 2))
+    for header_line in generator.sample([1, len(lines) - 2], 2):
+        run_import(header_line=str(header_line))
+        assert {name for _, name, *_ in expected - world.rows()} <= {"volts"}, "the first table stays"
+    assert (world.rows(), world.dead_letters()) == (+expected, {}), guesses
+
+
+@pytest.mark.parametrize("guess", COLUMNS)
+def test_grown_file_ends_with_its_true_values_whatever_was_guessed_at_first(
+    tmp_path: Path, seed: int, guess: str
+) -> None:
+    generator = random.Random(f"{seed} {guess}")
+    others = generator.sample([*COLUMNS], generator.randrange(3))
+    grow_file_beyond_its_guesses(MemoryImportWorld(tmp_path), generator, [guess, *others])
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "replacement"),
+    [
+        pytest.param(
+            import_history._FileHistory,
+            "_continue_grown",
+            import_history._FileHistory._continue_unchanged,
+            id="old plan",
+        ),
+        pytest.param(import_history, "give_same_readings", lambda *_: True, id="misread rows stay"),
+        pytest.param(import_history, "_is_other_table", lambda *_: False, id="second table corrects the first"),
+    ],
+)
+def test_grown_file_scenario_notices_sabotage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: object, name: str, replacement: object
+) -> None:
+    monkeypatch.setattr(owner, name, replacement)
+    with pytest.raises(AssertionError):
+        grow_file_beyond_its_guesses(MemoryImportWorld(tmp_path), random.Random(0), ["decimal comma", "unit"])
+
+
+@pytest.mark.parametrize(("name", "result"), [("skip_live_rows", LiveOverlap()), ("has_lost_rows", False)])
+def test_model_notices_sabotage_of_the_comparison_with_live_readings(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, result: object
+) -> None:
+    monkeypatch.setattr(LiveComparison, name, lambda *_: result)
+    with pytest.raises(AssertionError):
+        Scenario(MemoryImportWorld(tmp_path), random.Random(0), monkeypatch).run(30)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.cli.import_files import _prompt_for_answer
+from edge_agent.cli.import_files import _format_renamed_devices, _prompt_for_answer
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.file_formats.ambiguity import Answer, Question
@@ -123,3 +123,9 @@ def test_equivalent_command_repeats_the_answers_to_checks(tmp_path: Path, capsys
     assert "left out  line 8: it is the sum of the other rows" in shown
     assert main([*shlex.split(shown.splitlines()[-1])[1:], "--preview"]) == 0
     assert capsys.readouterr().out == shown
+
+
+@pytest.mark.parametrize(("device", "warns"), [("K-che", True), ("xn--Kuche-kgd", True), ("B-ro", False)])
+def test_name_in_two_unicode_forms_gets_a_warning_with_either_file(device: str, warns: bool) -> None:
+    renamed = [("K\u00fcche", "K-che"), ("Ku\u0308che", "xn--Kuche-kgd"), ("B\u00fcro", "B-ro")]
+    assert _format_renamed_devices(renamed, {device})[-1].endswith("in that form is the device K-che") == warns

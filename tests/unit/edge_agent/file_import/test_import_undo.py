@@ -12,10 +12,8 @@ import pytest
 
 import lake
 from edge_agent.file_import import lake_deletions
-from edge_agent.file_import.import_run import ImportCounts
 from edge_agent.file_import.import_store import ImportStore
 from edgewater.errors import StopError
-from edgewater.file_formats import Question
 from edgewater.protocol import columns, wire
 from edgewater.protocol.names import new_epoch
 from edgewater.system.clock import ManualClock
@@ -23,40 +21,13 @@ from edgewater.system.import_folders import DeletionNote, noting_deletion
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from stream_jobs.engine.registration import register_job
 from tests.kit.import_world import ImportWorld, MemoryImportWorld
+from tests.kit.level_files import MINUTE_US, START_US, ask, levels, run, write
 from tests.kit.registered_jobs import HOURLY, build_job, query, refresh
-
-START_US = 1_773_475_200_000_000
-"""2026-03-14 08:00 UTC."""
-MINUTE_US = 60_000_000
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> ImportWorld:
     return MemoryImportWorld(tmp_path)
-
-
-def write(world: ImportWorld, name: str, levels: dict[int, object], end: str = "\n") -> Path:
-    """Write a file with a level for some minutes after START_US."""
-    path = world.directory / name
-    path.write_text("time,level\n" + "\n".join(f"2026-03-14 08:{at:02},{level}" for at, level in levels.items()) + end)
-    return path
-
-
-def levels(world: ImportWorld) -> list[tuple[int, Any]]:
-    rows = world.rows().elements()
-    return sorted(((ts_us - START_US) // MINUTE_US, value) for _, name, ts_us, value in rows if name == "level")
-
-
-def run(world: ImportWorld, path: Path, *arguments: Any, **options: Any) -> ImportCounts:
-    counts = world.run_import(path, *arguments, **options)
-    assert isinstance(counts, ImportCounts), counts
-    return counts
-
-
-def ask(world: ImportWorld, path: Path, **options: Any) -> tuple[str, list[str]]:
-    question = world.run_import(path, **options)
-    assert isinstance(question, Question), question
-    return question.subject, [answer.option for answer in question.answers]
 
 
 def test_identical_readings_are_skipped_and_stay_until_both_imports_are_undone(world: ImportWorld) -> None:

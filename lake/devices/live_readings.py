@@ -1,0 +1,61 @@
+"""Look up the readings that no import sent, so that an import does not send them again.
+
+Limits: results grow with the request, however many readings the devices have sent in between.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from edgewater.protocol.imported_rows import RowKey, SeriesKey, build_row_keys
+from edgewater.protocol.streams import IMPORTED
+
+if TYPE_CHECKING:
+    from lake.commits import Commits
+
+__all__ = ["LakeLiveReadings"]
+
+_SERIES_SQL = """SELECT unnest(from_json(?,
+    '[{"device": "VARCHAR", "name": "VARCHAR", "times": "BIGINT[]"}]'), recursive := true)"""
+_COUNT_SQL = """SELECT device, name, count(*) FROM live JOIN requested USING (device, name)
+    WHERE ts_us BETWEEN times[1] AND times[2] GROUP BY ALL"""
+_READ_SQL = """SELECT device, name, list(ts_us), list(value) FROM live
+    SEMI JOIN (SELECT device, name, unnest(times) AS ts_us FROM requested) USING (device, name, ts_us) GROUP BY ALL"""
+
+
+class LakeLiveReadings:
+    """Implements `LiveReadings`, which describes the methods."""
+
+    def __init__(self, lake: Commits) -> None:
+        self._lake = lake
+
+    def read_cutoff(self, table: str) -> int:
+        return self._lake.snapshot(held=False).progress.read_retention(table).cutoff
+
+    def count_live(self, table: str, periods: Mapping[SeriesKey, tuple[int, int]]) -> dict[SeriesKey, int]:
+        return {(device, name): count for device, name, count in self._query_live(table, periods, _COUNT_SQL)}
+
+    def read_live(self, table: str, times: Mapping[SeriesKey, Sequence[int]]) -> dict[SeriesKey, Counter[RowKey]]:
+        return {
+            (device, name): Counter(build_row_keys([name] * len(values), live_times, values))
+            for device, name, live_times, values in self._query_live(table, times, _READ_SQL)
+        }
+
+    def _query_live(self, table: str, times: Mapping[SeriesKey, Sequence[int]], sql: str) -> list[tuple[Any, ...]]:
+        """Run a query on `requested`, which has `times`, and on `live`, which has at least the readings among them."""
+        snapshot = self._lake.snapshot(merged=False)
+        devices = [device for device, _ in times]
+        first_us = min(map(min, times.values()))
+        last_us = max(map(max, times.values()))
+        live = (
+            f"SELECT device, name, epoch_us(ts) AS ts_us, value FROM {table} WHERE device BETWEEN ? AND ? "  # noqa: S608 - constants
+            f"AND ts BETWEEN make_timestamptz({first_us}) AND make_timestamptz({last_us}) "
+            f"AND function IS DISTINCT FROM '{IMPORTED}'"
+        )
+        requested = [{"device": device, "name": name, "times": [*ts]} for (device, name), ts in times.items()]
+        parameters = [min(devices), max(devices), json.dumps(requested)]
+        result = snapshot.query(f"WITH live AS ({live}), requested AS ({_SERIES_SQL}) {sql}", parameters).arrow()
+        return list(zip(*(column.to_pylist() for column in result.columns), strict=True))

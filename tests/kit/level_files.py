@@ -1,0 +1,41 @@
+"""Write small files with a reading `level`, import them into an `ImportWorld`, and read the levels back."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from edge_agent.file_import.import_run import ImportCounts
+from edgewater.file_formats import Question
+
+from .import_world import ImportWorld
+
+__all__ = ["MINUTE_US", "START_US", "ask", "levels", "run", "write"]
+
+START_US = 1_773_475_200_000_000
+"""2026-03-14 08:00 UTC."""
+MINUTE_US = 60_000_000
+
+
+def write(world: ImportWorld, name: str, levels: dict[int, object], end: str = "\n") -> Path:
+    """Write a file with a level for some minutes after START_US."""
+    path = world.directory / name
+    path.write_text("time,level\n" + "\n".join(f"2026-03-14 08:{at:02},{level}" for at, level in levels.items()) + end)
+    return path
+
+
+def levels(world: ImportWorld) -> list[tuple[int, Any]]:
+    rows = world.rows().elements()
+    return sorted(((ts_us - START_US) // MINUTE_US, value) for _, name, ts_us, value in rows if name == "level")
+
+
+def run(world: ImportWorld, path: Path, *arguments: Any, **options: Any) -> ImportCounts:
+    counts = world.run_import(path, *arguments, **options)
+    assert isinstance(counts, ImportCounts), counts
+    return counts
+
+
+def ask(world: ImportWorld, path: Path, **options: Any) -> tuple[str, list[str]]:
+    question = world.run_import(path, **options)
+    assert isinstance(question, Question), question
+    return question.subject, [answer.option for answer in question.answers]

@@ -1,0 +1,104 @@
+"""Test the questions about files that have grown or have several tables."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from edge_agent.file_import import import_run
+from edge_agent.file_import.file_staging import stage_file
+from tests.kit.import_world import ImportWorld, MemoryImportWorld
+from tests.kit.level_files import ask, levels, run
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> ImportWorld:
+    return MemoryImportWorld(tmp_path)
+
+
+def append(world: ImportWorld, text: str) -> Path:
+    """Append to the world's file. An @ stands for the day and hour of START_US."""
+    path = world.directory / "log.txt"
+    with path.open("a") as file:
+        file.write(text.replace("@", "2026-03-14 08:"))
+    return path
+
+
+@pytest.mark.parametrize(
+    ("first", "appended", "answer"),
+    [
+        ("time;level\n03/03/2026 08:00;1\n", "04/03/2026 08:00;2\n", "--date-order dmy"),
+        ("time;level\n@00;0\n", "@01;1,251\n", "--decimal ,"),
+        ("time;level\n" + "@00;0\n" * 30, "@01,1\n@02,2\n@03,3\n", "--accept left-out"),
+        ("time,station,level\n@00,a,1\n@01,a,2\n", "@00,b,3\n@01,b,4\n", "--device-column station"),
+        ("time,a,b\n@00,1,5\n@01,2,6\n", "time,b,a\n@02,7,3\n@03,8,4\n", "--header-line 4"),
+    ],
+    ids=["day and month", "decimal separator", "delimiter", "second device", "swapped columns"],
+)
+def test_appended_rows_get_the_questions_of_a_new_file(
+    world: ImportWorld, first: str, appended: str, answer: str
+) -> None:
+    run(world, append(world, first))
+    assert answer in ask(world, append(world, appended))[1]
+
+
+def test_answer_about_appended_rows_continues_the_import_with_its_earlier_options(world: ImportWorld) -> None:
+    run(world, append(world, "time;level\n@00;0\n"), timezone="Europe/Berlin")
+    run(world, append(world, "@01;1,251\n"), decimal=",")
+    run(world, append(world, "@02;1,252\n"))
+    assert levels(world) == [(-60, 0), (-59, 1.251), (-58, 1.252)]
+    assert len(world.list_imports()) == 1
+
+
+def test_half_written_line_that_gets_a_decimal_comma_is_replaced_without_a_question(world: ImportWorld) -> None:
+    run(world, append(world, "time;level\n@00;0\n@01;12"))
+    run(world, append(world, ",75\n"))
+    assert levels(world) == [(0, 0), (1, 12.75)]
+
+
+def test_overturned_guess_is_named_and_nothing_changes_before_the_answer(world: ImportWorld) -> None:
+    run(world, append(world, "time;level\n@00;2\n@01;1,250\n"))
+    subject, answers = ask(world, path := append(world, "@02;1,5\n"))
+    assert "the decimal separator of level was '.' and is now ','" in subject
+    assert (answers, levels(world)) == (["--replace", "--again"], [(0, 2), (1, 1250)])
+    run(world, path, "replace")
+    assert levels(world) == [(0, 2), (1, 1.25), (2, 1.5)]
+
+
+def test_row_that_is_appended_after_planning_waits_for_the_next_import(
+    world: ImportWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def append_and_stage(*arguments):
+        append(world, "@01;12,75\n")
+        return stage_file(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(import_run, "stage_file", append_and_stage)
+        run(world, path := append(world, "time;level\n@00;0\n"))
+    assert levels(world) == [(0, 0)]
+    run(world, path)
+    assert levels(world) == [(0, 0), (1, 12.75)]
+
+
+def test_new_json_field_is_imported_and_an_old_bad_line_is_not_reported_again(world: ImportWorld) -> None:
+    run(world, append(world, '{"time": "@00", "a": 1}\n{oops\n{"time": "@01", "a": 2}\n'))
+    run(world, append(world, '{"time": "@02", "a": 3, "level": 4}\n'))
+    assert (levels(world), world.dead_letters().total()) == ([(2, 4)], 1)
+
+
+def test_skipped_total_row_stays_skipped_when_rows_follow_it(world: ImportWorld) -> None:
+    run(world, append(world, "time,level\n@00,1.5\n@01,2\n@02,3\n@03,4\n@00,10.5\n"), total_row="skip")
+    run(world, append(world, "@04,5\n"), accept=("same-time",))
+    assert [value for _, value in levels(world)] == [1.5, 2, 3, 4, 5]
+
+
+def test_tables_of_one_file_keep_their_labels_and_are_never_offered_as_replacements(world: ImportWorld) -> None:
+    for label, names in (("air", "rh"), ("grid", "volts"), ("soil", "rh")):
+        path = append(world, f"name,time,{names}\n{label},@00,{len(label)}\n{label},@01,7\n")
+    run(world, path, header_line="4")
+    run(world, path, header_line="1")
+    subject, answers = ask(world, path, header_line="7")
+    assert ("--device" in subject, answers) == (True, ["--again"])
+    run(world, path, header_line="7", device="field")
+    assert world.rows().total() == 12

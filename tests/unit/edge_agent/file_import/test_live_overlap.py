@@ -1,0 +1,129 @@
+"""Test imports of periods for which the lake has live readings."""
+
+from __future__ import annotations
+
+import shlex
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+
+import lake
+from edge_agent.file_import import row_store
+from edgewater.errors import RetryError
+from edgewater.system.import_folders import DeletionNote, noting_deletion
+from lake.devices.period_deletion import DevicePeriod, delete_period
+from lake.tables.row_regions import to_microseconds
+from tests.kit.import_world import ImportWorld, MemoryImportWorld
+from tests.kit.level_files import MINUTE_US, START_US, ask, levels, run, write
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> ImportWorld:
+    return MemoryImportWorld(tmp_path)
+
+
+def send(world: ImportWorld, values: dict[int, object], device: str = "pump", name: str = "level") -> None:
+    world.send_live(*((device, name, START_US + at * MINUTE_US, value) for at, value in values.items()))
+
+
+def test_filled_gap_gives_no_warning_and_only_again_doubles_live_readings(world: ImportWorld) -> None:
+    send(world, {0: 9, 1: 1, 3: 3, 4: 9})
+    counts = run(world, path := write(world, "a.csv", {1: 1, 2: 2, 3: 3}))
+    assert (counts.skipped, counts.live.format_warnings(1), world.rows().total()) == (2, [], 5)
+    assert run(world, path).readings == 0
+    run(world, path, "again")
+    assert world.rows().total() == 8
+
+
+def test_live_reading_matches_one_row_even_if_its_repetition_is_appended_later(world: ImportWorld) -> None:
+    send(world, {2: 2})
+    run(world, path := write(world, "a.csv", {1: 1, 2: 2}))
+    path.write_text(path.read_text() + "2026-03-14 08:02,2\n")
+    assert run(world, path).live.others == 0
+    assert levels(world) == [(1, 1), (2, 2), (2, 2)]
+
+
+def test_other_zone_for_a_file_that_was_skipped_whole_asks(world: ImportWorld) -> None:
+    send(world, {1: 1, 2: 2})
+    run(world, path := write(world, "a.csv", {1: 1, 2: 2}))
+    assert "imported before with other options" in ask(world, path, timezone="Europe/Berlin")[0]
+
+
+@pytest.mark.slow
+def test_lake_skips_equal_readings_warns_of_others_and_the_named_remedy_works(tmp_path: Path) -> None:
+    world = ImportWorld(tmp_path)
+    send(world, {0: 9, 1: 1, 2: 2.5, 3: 3, 5: "dry"})
+    send(world, {4: 4}, device="fan")
+    send(world, {4: 4}, name="speed")
+    counts = run(world, path := write(world, "a.csv", {1: 1, 2: 2, 4: 4, 5: "dry"}), "replace")
+    assert (counts.live.skipped, counts.live.others, world.rows().total()) == (2, 2, 9)
+    *command, _, start, _, end = shlex.split(counts.live.format_warnings(1)[-1])
+    assert command == ["edgewater", "devices", "delete-readings", "pump"]
+    period = DevicePeriod("pump", datetime.fromisoformat(start), datetime.fromisoformat(end))
+    with noting_deletion(tmp_path, DeletionNote("pump", (to_microseconds(period.start), to_microseconds(period.end)))):
+        delete_period(world.lake, period)
+    assert run(world, path).live.format_warnings(2) == []
+    assert world.query("SELECT value FROM readings WHERE device = 'pump' ORDER BY ts") == [(9,), (1,), (2,), (4,)]
+    assert run(world, write(world, "b.csv", {0: 9, 3: 3, 6: 6})).live.others == 0, "imported readings are not live"
+
+
+def test_deleted_period_of_an_import_without_live_readings_stays_deleted(world: ImportWorld) -> None:
+    run(world, write(world, "a.csv", {1: 1, 2: 2}))
+    with noting_deletion(world.directory, DeletionNote("pump")):
+        pass
+    assert run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3})).readings == 1
+
+
+@pytest.mark.slow
+def test_live_readings_that_retention_has_deleted_are_not_added_to_their_minutes_again(tmp_path: Path) -> None:
+    world = ImportWorld(tmp_path)
+    send(world, {1: 1, 2: 2})
+    run(world, path := write(world, "a.csv", {1: 1, 2: 2}))
+    world.lake.close()
+    with lake.open(tmp_path / "lake") as opened:
+        opened.maintain({"readings": 86_400})
+    assert world.query("SELECT count(*) FROM readings") == [(0,)]
+    assert run(world, path).readings == 0
+    overlap = run(world, write(world, "b.csv", {2: 2, 3: 3})).live
+    assert overlap.skipped == 1
+    assert "have expired" in overlap.format_warnings(2)[0]
+
+
+@pytest.mark.parametrize(("has_lake", "reason"), [(False, "EDGEWATER_WORKER__LAKE"), (True, "the bucket is down")])
+def test_import_sends_all_rows_and_says_why_if_it_cannot_compare(
+    world: ImportWorld, monkeypatch: pytest.MonkeyPatch, has_lake: bool, reason: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise RetryError("the bucket is down")
+
+    send(world, {1: 1})
+    world.has_lake = has_lake
+    monkeypatch.setattr(world, "count_live", lambda *_: {("pump", "level"): 1})
+    monkeypatch.setattr(world, "read_live", fail)
+    assert reason in run(world, write(world, "a.csv", {1: 1, 2: 2})).live.format_warnings(1)[0]
+    assert levels(world) == [(1, 1), (1, 1), (2, 2)]
+
+
+def test_lake_is_queried_once_for_each_window_and_not_for_each_device(
+    world: MemoryImportWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    devices = [f"m{number}" for number in range(10)]
+    for device in devices:
+        send(world, dict.fromkeys(range(20), 1), device)
+    path = world.directory / "a.csv"
+    path.write_text(
+        "time,unit,level\n" + "".join(f"2026-03-14 08:{at:02},{d},1\n" for d in devices for at in range(20))
+    )
+    read_live = world.read_live
+    sizes = []
+
+    def read_and_count(table, times):
+        sizes.append(sum(map(len, times.values())))
+        return read_live(table, times)
+
+    monkeypatch.setattr(row_store, "WINDOW_ROWS", 50)
+    monkeypatch.setattr(world, "count_live", lambda _, periods: dict.fromkeys(periods, 20))
+    monkeypatch.setattr(world, "read_live", read_and_count)
+    assert run(world, path, device_column="unit").skipped == 200
+    assert sizes == [50] * 4
