@@ -17,6 +17,8 @@ from lake.cli.shared_options import add_command, open_selected_lake
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from lake.snapshot import Snapshot
+
 __all__ = ["add_load_command"]
 
 _EXAMPLES = """\
@@ -67,7 +69,23 @@ def _run_load(arguments: argparse.Namespace) -> None:
                 rows = _drop_empty_column(name, rows, field.name)
         with lake.transaction() as transaction:
             transaction.overwrite(name, rows)
+        frozen_notes = _describe_frozen_readers(snapshot, name) if types else []
     print(f"table {name} has {count_of(rows.num_rows, 'row')}: {', '.join(rows.column_names)}")
+    for note in frozen_notes:
+        print(note)
+
+
+def _describe_frozen_readers(snapshot: Snapshot, table: str) -> list[str]:
+    from lake.derived.readers import list_readers
+    from lake.derived.status import describe_partial_change
+    from lake.transaction_log.regions import BEFORE_ALL
+
+    notes = []
+    for reader in list_readers(snapshot):
+        horizon = max(progress.horizon for progress in reader.slots)
+        if reader.entry.kind != "final" and horizon > BEFORE_ALL and reader.needs_table(snapshot, table):
+            notes.append(f"note: table {reader.entry.name}: {describe_partial_change(table, horizon)}")
+    return notes
 
 
 def _drop_empty_column(table: str, rows: pa.Table, column: str) -> pa.Table:

@@ -8,6 +8,8 @@ docs/internals/derived-tables.md.
     planner, plan            how the rows of a result depend on the times and devices of its inputs
     slicing, neighbors       which results a change affects, and the SQL that recomputes them
     horizons                 which results are frozen, because retention deletes their input
+    frozen_results           the frozen results that a change misses or hides, and the rows that a table excludes
+    retention_waits, readers how long retention waits for the tables that still need its rows
     merging                  current rows for readers: stored rows, plus what has changed since
     stored_tables            one refresh of a stored table, in parts (evaluation), writing what differs (replacement)
     hours, hours_definition  the built-in hourly rollup

@@ -45,9 +45,9 @@ class CatalogChange:
     states: dict[tuple[str, int], bytes] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
 
-    def read_progress(self, table: str) -> Progress | None:
-        """Return the progress that a SQL table will have after this change."""
-        state = self.states.get((table + REFRESH, 0), self.snapshot.progress.read_state(table + REFRESH))
+    def read_progress(self, table: str, slot: int = 0) -> Progress | None:
+        """Return the progress that a table will have after this change."""
+        state = self.states.get((table + REFRESH, slot), self.snapshot.progress.read_state(table + REFRESH, slot))
         return msgspec.json.decode(state, type=prepare_type(Progress)) if state else None
 
     def add_links(self, links: Iterable[PositionUpdate]) -> None:

@@ -12,12 +12,14 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
+from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.text.units import format_duration
 from lake.derived.plan import Neighbors, Plan, Scan, Shift, sum_shifts
 from lake.derived.progress import RETENTION, Progress, ProgressStore, Retention
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
 
 __all__ = [
+    "OTHER_WINDOWS",
     "find_horizon",
     "find_keep_from",
     "find_lost_horizon",
@@ -25,6 +27,11 @@ __all__ = [
     "find_refusal",
     "read_retentions",
 ]
+
+OTHER_WINDOWS = (
+    "it has frozen results with other windows, whose input retention deletes; give the table another name, or "
+    "restore the earlier windows"
+)
 
 _STEPS_PER_AGE = 8
 _ROLLUP_ADVICE = "store a rollup with shorter windows (for example daily), and read that table instead"
@@ -64,8 +71,12 @@ def find_horizon(plan: Plan, cutoffs: Mapping[str, int]) -> int:
 
 
 def find_lost_horizon(plan: Plan, retentions: Mapping[str, Retention]) -> int:
-    """Return the first result time whose input retention has not touched."""
-    return find_horizon(plan, {table: retention.cutoff for table, retention in retentions.items()})
+    """Return the first result time that retention has not touched in the tables whose columns the plan reads."""
+    tables = {table for source in plan.sources.values() if not source.readings for table in source.tables}
+    # `wide` consists of two tables, but a query may use only numbers or only texts.
+    wide_tables = {READINGS_TEXT if column.is_text else READINGS for column in plan.readings}
+    tables.update(wide_tables or plan.tables)
+    return find_horizon(plan, {table: retention.cutoff for table, retention in retentions.items() if table in tables})
 
 
 def find_keep_from(plan: Plan, horizon: int, expiring: Iterable[str]) -> dict[str, int]:
@@ -97,10 +108,7 @@ def find_refusal(plan: Plan, progress: Progress | None, retentions: Mapping[str,
                     "again from the remaining rows, give the table another name"
                 )
     if progress is not None and progress.horizon > BEFORE_ALL and progress.shape != plan.shape and not plan.missing:
-        return (
-            "it has frozen results with other windows, whose input retention deletes; give the table another name, or "
-            "restore the earlier windows"
-        )
+        return OTHER_WINDOWS
     return ""
 
 

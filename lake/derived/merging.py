@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError
 from lake.derived.catalog import CatalogEntry
+from lake.derived.frozen_results import explain_hidden_columns
 from lake.derived.horizons import find_lost_horizon, find_refusal, read_retentions
 from lake.derived.plan import Plan
 from lake.derived.planner import plan_in_snapshot
@@ -152,6 +153,8 @@ class Merger:
             return self._show_stored(entry, progress)
         stored = {column.name: column for column in snapshot.stored_columns(entry.name)}
         columns = [stored[name] for name in progress.columns] if is_current and exists else slicer.find_columns()
+        if problem := explain_hidden_columns(snapshot, entry.name, plan.time, progress, (c.name for c in columns)):
+            raise RejectError(problem)
         select = recomputed = cast_results(slicer.select(changed), columns)
         if exists and changed != EVERYTHING:
             names = ", ".join(quote_identifier(column.name) for column in columns if column.name in stored)

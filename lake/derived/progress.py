@@ -33,6 +33,7 @@ from lake.uncommitted_rows import encode_arrow_stream
 
 __all__ = [
     "CARRY",
+    "DEFINITION",
     "REFRESH",
     "REFUSED",
     "RELEASED",
@@ -53,6 +54,8 @@ RETENTION = "/retention"
 RELEASED = "/released"
 WAITS = "/waits"
 REFUSED = "/refused"
+DEFINITION = "its definition"
+"""The key of `Progress.applied_from` for an edited query. No table can have this name."""
 
 T = TypeVar("T")
 
@@ -75,7 +78,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         incomplete: Frozen results that may lack rows, because retention deleted them before they were applied.
         ignored: The times of input rows that changed when their results were already frozen.
         excluded_before: Where the results start, while rows that retention has left before that are in no result.
-        applied_from: The horizon at the last change that frozen results did not get, by a description of what changed.
+        applied_from: The horizon at the last change that frozen results did not get, by input table or DEFINITION.
         check_failure: What the self-check found wrong with the plan whose fingerprint is `distrusted`. That plan is
             replaced by a full refresh.
         order_dependent: The fingerprint of a plan whose results the self-check found to depend on the order of rows.

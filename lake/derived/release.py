@@ -11,13 +11,22 @@ import msgspec
 from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.catalog import CatalogEntry, find_owners
 from lake.derived.catalog_change import CatalogChange
-from lake.derived.progress import CARRY, REFRESH, REFUSED, RELEASED, SLOTS, WAITS
+from lake.derived.progress import CARRY, REFRESH, REFUSED, RELEASED, SLOTS, WAITS, Progress
 from lake.snapshot import Snapshot
 from lake.tables.schema import DROPPED, JOB_MEMORY
 from lake.user_transactions.commit import TableEdits
 from lake.user_transactions.predicates import parse_predicate
 
-__all__ = ["Release", "drop_rows", "fence_table", "forget_table", "read_release", "release_table", "resume_table"]
+__all__ = [
+    "Release",
+    "drop_rows",
+    "fence_table",
+    "forget_table",
+    "read_release",
+    "read_released_progress",
+    "release_table",
+    "resume_table",
+]
 
 
 class Release(msgspec.Struct, frozen=True):
@@ -30,6 +39,13 @@ class Release(msgspec.Struct, frozen=True):
 def read_release(snapshot: Snapshot, table: str) -> Release | None:
     state = snapshot.progress.read_state(table + RELEASED)
     return msgspec.msgpack.decode(state, type=prepare_type(Release)) if state else None
+
+
+def read_released_progress(snapshot: Snapshot, table: str) -> list[Progress]:
+    """Return the progress that the slots of `table` had when it was released."""
+    release = read_release(snapshot, table)
+    states = () if release is None else release.progress.values()
+    return [msgspec.json.decode(state, type=prepare_type(Progress)) for state in states if state]
 
 
 def _list_slots(entry: CatalogEntry) -> range:

@@ -5,20 +5,30 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from edgewater.errors import RejectError
 from edgewater.text.units import format_duration
 from lake.derived.catalog import CatalogEntry
-from lake.derived.horizons import find_refusal, read_retentions
+from lake.derived.horizons import find_lost_horizon, find_refusal, read_retentions
 from lake.derived.merging import plan_stored_table
 from lake.derived.plan import Plan, Scan, sum_shifts
 from lake.derived.progress import Progress
 from lake.tables.row_regions import format_time
-from lake.transaction_log.regions import Region
+from lake.transaction_log.regions import BEFORE_ALL, Region
 
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
 
-__all__ = ["TableStatus", "describe_freshness", "describe_refresh", "list_warnings", "read_stored_status"]
+__all__ = [
+    "TableStatus",
+    "describe_freshness",
+    "describe_partial_change",
+    "describe_refresh",
+    "list_notes",
+    "list_warnings",
+    "read_stored_status",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +88,21 @@ def list_warnings(progress: Progress) -> list[str]:
     return [*warnings, progress.check_failure] if progress.check_failure else warnings
 
 
+def list_notes(progress: Progress) -> list[str]:
+    """Return a sentence for each way in which retention limits what a table covers. They need no action."""
+    notes = [describe_partial_change(subject, horizon) for subject, horizon in sorted(progress.applied_from.items())]
+    if progress.excluded_before > BEFORE_ALL:
+        notes.append(
+            f"its results start at {format_time(progress.excluded_before)}; older rows are excluded, because retention "
+            "has deleted rows before that and their results could be partial"
+        )
+    return notes
+
+
+def describe_partial_change(subject: str, horizon: int) -> str:
+    return f"the change to {subject} applies from {format_time(horizon)}; earlier results are frozen by retention"
+
+
 def _format_times(region: Region) -> str:
     return f"from {format_time(region[0].start)} to {format_time(region[-1].end)}"
 
@@ -90,7 +115,10 @@ def read_stored_status(snapshot: Snapshot, entry: CatalogEntry) -> TableStatus:
         plan = plan_stored_table(snapshot, entry, stored)
     except RejectError as error:
         return TableStatus("none", "the last refresh", progress, is_behind=True, problem=str(error))
-    refusal = find_refusal(plan, stored, read_retentions(snapshot.progress, plan.tables))
+    retentions = read_retentions(snapshot.progress, plan.tables)
+    if not progress.definition and not progress.columns:  # Queries get its results before its first refresh.
+        progress = replace(progress, excluded_before=find_lost_horizon(plan, retentions))
+    refusal = find_refusal(plan, stored, retentions)
     problem = f"paused: {refusal}" if refusal else progress.error
     is_behind = bool(progress.definition != plan.fingerprint or progress.invalid or progress.failed) or any(
         snapshot.journal.find_changes(table, progress.processed) for table in plan.tables

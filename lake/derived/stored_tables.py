@@ -19,6 +19,12 @@ from edgewater.errors import RejectError
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry
+from lake.derived.frozen_results import (
+    explain_hidden_columns,
+    find_excluded_before,
+    find_unapplied_changes,
+    has_results,
+)
 from lake.derived.horizons import (
     find_horizon,
     find_keep_from,
@@ -30,6 +36,7 @@ from lake.derived.horizons import (
 from lake.derived.merging import Merger, plan_stored_table
 from lake.derived.plan import Plan
 from lake.derived.progress import Progress, Retention
+from lake.derived.readers import is_input_backfilling
 from lake.derived.slicing import Slicer, find_uncommitted_region
 from lake.query.engine import QueryLimits
 from lake.snapshot import Snapshot
@@ -127,6 +134,7 @@ class _Refresh:
             if refusal := find_refusal(plan, self._stored, retentions):
                 self.progress = replace(self.progress, error=f"paused: {refusal}")
             elif not plan.missing:
+                self._note_unapplied_changes(plan, retentions)
                 self.compute_with_plan(plan, retentions, cuts)
         except RejectError as error:
             self._replacement = Replacement()
@@ -165,11 +173,26 @@ class _Refresh:
         horizon = find_horizon(plan, cutoffs)
         if horizon > self.progress.horizon and self._is_finished_before(plan, horizon):
             self._move_horizon(self._slice(plan), retentions, horizon)
+        elif self._keeps_too_much(plan, retentions):
+            self._move_horizon(self._slice(plan), retentions, self.progress.horizon)
+
+    def _keeps_too_much(self, plan: Plan, retentions: Mapping[str, Retention]) -> bool:
+        """Return True if an input has got a retention since the horizon last moved."""
+        needed = find_keep_from(plan, self.progress.horizon, retentions)
+        return any(start == BEFORE_ALL < needed.get(table, start) for table, start in self.progress.keep_from.items())
+
+    def _note_unapplied_changes(self, plan: Plan, retentions: Mapping[str, Retention]) -> None:
+        for changed, frozen in find_unapplied_changes(self._slice(plan), self.progress, retentions).items():
+            if has_results(self._snapshot, self._entry.name, frozen, plan.time, plan.device):
+                applied_from = self.progress.applied_from | {changed: self.progress.horizon}
+                self.progress = replace(self.progress, applied_from=applied_from)
 
     def _is_finished_before(self, plan: Plan, horizon: int) -> bool:
         """Return True if no result before `horizon` waits for a refresh of this table, or of one that it reads."""
         progress = self.progress
         if any(span.start < horizon for span in (*progress.invalid, *progress.failed, *progress.provisional)):
+            return False
+        if is_input_backfilling(self._snapshot, plan.tables, horizon):
             return False
         pending = self._slice(plan).find_affected(Merger(self._snapshot).find_pending)
         return not clip_region(pending, progress.horizon, horizon)
@@ -220,13 +243,15 @@ class _Refresh:
         if progress.columns and any(scan.neighbors for scan in plan.scans):
             end = self._slice(plan).find_last_dependent(retentions, self._context.clock.time_us())
             lost = (Span(progress.horizon, max(horizon + 1, end)),)
+        if not progress.columns and not self._snapshot.progress.is_overtaken(self._entry.name):
+            lost = ()  # A new table starts with the first window that retention has not touched.
+            self.progress = replace(progress, excluded_before=horizon)
         self._move_horizon(self._slice(plan), retentions, horizon)
         self.progress = replace(
             self.progress,
             invalid=clip_region(progress.invalid, horizon),
             failed=clip_region(progress.failed, horizon),
-            # A new table starts with the rows that there are.
-            incomplete=merge_spans((*progress.incomplete, *lost), _REPORTED_SPANS_MAX) if progress.columns else (),
+            incomplete=merge_spans((*progress.incomplete, *lost), _REPORTED_SPANS_MAX),
         )
 
     def _move_horizon(self, slicer: Slicer, retentions: Mapping[str, Retention], horizon: int) -> None:
@@ -239,12 +264,20 @@ class _Refresh:
         # A warning about ignored rows lasts until the horizon moves again.
         is_reported = self._stored is not None and self._stored.ignored == self.progress.ignored
         ignored = () if is_reported else self.progress.ignored
-        self.progress = replace(self.progress, horizon=horizon, keep_from=keep_from, ignored=ignored)
+        without_carry = Slicer(self._snapshot, self._entry.name, slicer.plan, Progress(), self._context.limits)
+        excluded_before = find_excluded_before(without_carry, self.progress.excluded_before, retentions)
+        self.progress = replace(
+            self.progress, horizon=horizon, keep_from=keep_from, ignored=ignored, excluded_before=excluded_before
+        )
 
     def _recompute(self, plan: Plan, cuts: list[int]) -> None:
         """Recompute the newest part of `invalid`, and all of `failed`."""
         context, table, progress, slicer = self._context, self._entry.name, self.progress, self._slice(plan)
         columns = slicer.find_columns()
+        names = tuple(column.name for column in columns)
+        # Registration cannot foresee every change of the columns, such as one of an input that did not exist yet.
+        if refusal := explain_hidden_columns(self._snapshot, table, plan.time, progress, names):
+            raise RejectError(f"paused: {refusal}")
         invalid = _subtract_times(progress.invalid, progress.failed)
         if not cuts and not plan.full_refresh_reason:
             cuts += evaluation.find_cuts(slicer, invalid, evaluation.ROWS_MAX)
@@ -260,7 +293,7 @@ class _Refresh:
         failed = clip_region(merge_spans(Span(span.start, span.end) for span in result.failed), progress.horizon)
         self.progress = replace(
             progress,
-            columns=tuple(column.name for column in columns) if result.rows else progress.columns,
+            columns=names if result.rows else progress.columns,
             invalid=clip_region(invalid, end=cut),
             failed=failed,
             error=(_describe_times(failed) + result.error)[:ERROR_CHARACTERS_MAX] if failed else "",
@@ -270,7 +303,10 @@ class _Refresh:
         try:
             return self._context.lake.check(self._entry.name, rows)
         except RejectError as error:
-            raise RejectError(f"{error}; a stored column keeps its type, so rename the column or the table") from None
+            remedy = "rename the column or the table"
+            if self.progress.horizon > BEFORE_ALL:
+                remedy = "add the new values as another column, or rename the table"
+            raise RejectError(f"{error}; a stored column keeps its type, so {remedy}") from None
 
 
 def _describe_times(failed: Region) -> str:

@@ -82,7 +82,8 @@ def _run_list(arguments: argparse.Namespace) -> None:
         horizon = "-" if table["horizon_us"] is None else format_time(table["horizon_us"])
         rows.append((table["job"], table["table"], table["kind"], lag, horizon, escape_text(table["refresh"])))
         waiting = [f"waiting for {', '.join(table['waiting_for'])}"] if table["waiting_for"] else []
-        notes += [f"{table['table']}: {note}" for note in (table["problem"], *waiting, *table["warnings"]) if note]
+        remarks = table["problem"], *waiting, *table["warnings"], *table["notes"]
+        notes += [f"{table['table']}: {remark}" for remark in remarks if remark]
     others = snapshot.progress.list_log_consumers() - {DEFAULT_JOB, *(table["job_id"] for table in tables)}
     notes += [f"job {job} has not run since the upgrade, but holds the log" for job in sorted(others)]
     for line in [*(align_columns(rows) if tables else ["no job has tables in this lake"]), *map(escape_text, notes)]:

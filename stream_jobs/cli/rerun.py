@@ -49,6 +49,7 @@ def add_rerun_command(commands: Any, directory: str) -> None:
 def _run_backfill(arguments: argparse.Namespace) -> int:
     from lake.cli.since_option import parse_since
     from lake.commits import open_commits
+    from lake.derived.status import describe_partial_change
     from lake.location import locate_lake
     from stream_jobs.engine.registration import register_job
     from stream_jobs.engine.steps.local_runner import describe_job
@@ -84,6 +85,8 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
         print(
             "\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes"
         )
+        for step, horizon in backfill.find_frozen_ends().items():
+            print(f"note: {describe_partial_change(f'step {step}', horizon)}", file=sys.stderr)
         if not arguments.diff:
             print(f"replaced in transaction {backfill.commit()}")
     journal.unlink()

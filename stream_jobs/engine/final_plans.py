@@ -24,7 +24,7 @@ from lake.query.engine import open_in_memory_session
 from lake.query.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.tables.row_regions import time_literal
 
-__all__ = ["FinalPlan", "Window", "has_arrival_times", "plan_final_query"]
+__all__ = ["FinalPlan", "Window", "has_arrival_times", "list_aggregates", "plan_final_query"]
 
 _CACHED_PLANS_MAX = 256
 _TIME = '"edgewater time"'
@@ -300,7 +300,7 @@ def _is_grouped(node: Node) -> bool:
         or node["aggregate_handling"] == "FORCE_AGGREGATES"
         or node["having"]
         or any(modifier["type"] == "DISTINCT_MODIFIER" for modifier in node["modifiers"])
-        or any(item.get("function_name") in _list_aggregates() for item in _list_expressions(node))
+        or any(item.get("function_name") in list_aggregates() for item in _list_expressions(node))
     )
 
 
@@ -318,7 +318,7 @@ def _list_expressions(select: Node) -> Iterator[Node]:
 
 
 @cache
-def _list_aggregates() -> frozenset[str]:
+def list_aggregates() -> frozenset[str]:
     """Return the names of the aggregate functions, and of the macros that call one."""
     sql = """SELECT DISTINCT function_name AS name, macro_definition AS body FROM duckdb_functions()
         WHERE function_type = 'aggregate' OR (function_type = 'macro' AND macro_definition NOT ILIKE '%select%')"""

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import RejectError, RetryError
 from lake.derived.catalog import CatalogEntry
-from lake.derived.horizons import find_lost_horizon, find_next_cutoff, read_retentions
+from lake.derived.horizons import find_horizon, find_next_cutoff, read_retentions
 from lake.derived.plan import sum_shifts
 from lake.derived.progress import REFRESH, Progress, Retention
 from lake.derived.replacement import Replacement, commit_replacements
@@ -121,7 +121,7 @@ class FinalTable:
         self, snapshot: Snapshot, stored: Progress, final: FinalPlan, retentions: Mapping[str, Retention]
     ) -> Progress:
         """Return the progress to go on from: after the windows that are known to be empty, and with losses marked."""
-        lost = find_lost_horizon(final.plan, retentions)
+        lost = find_horizon(final.plan, {table: retention.cutoff for table, retention in retentions.items()})
         if stored.horizon == BEFORE_ALL:
             return replace(stored, horizon=lost)  # A new table starts with the first window that is complete.
         transaction, empty_until = self._empty_until

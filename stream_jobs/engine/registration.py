@@ -46,8 +46,9 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.queries import LATE_SUFFIX, CheckedQuery, QueryChecker
 
 from .final_definitions import final_options, find_final_refusal, get_final_s, late_view
+from .frozen_edits import FrozenEdits
 from .migration import adopt_tables, has_old_state
-from .steps.local_runner import describe_job
+from .steps.local_runner import describe_job, override_keys
 from .steps.step_input import check_step_input
 
 __all__ = ["plan_registration", "register_job"]
@@ -58,11 +59,19 @@ _RESERVED_NAMES = (JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS, WIDE)
 
 
 def register_job(
-    lake: Commits, job: Job, retention_s: Mapping[str, int] | None = None, clock: Clock | None = None
+    lake: Commits,
+    job: Job,
+    retention_s: Mapping[str, int] | None = None,
+    clock: Clock | None = None,
+    *,
+    keeps_previous: bool = False,
 ) -> str:
     """Make the catalog match `job`, and return the job's id, which names its consumer positions and its state.
 
     `retention_s` has the ages from the settings, by table. Nothing is committed if the job is unchanged.
+
+    With `keeps_previous`, an edit that would damage frozen results does not stop the job. The tables that it concerns
+    keep their definitions, the steps of `job` get their previous keys back, and the reason is stored for `status`.
 
     Raises:
         StopError: The job is refused. The message has the remedy.
@@ -71,7 +80,11 @@ def register_job(
     snapshot = lake.snapshot()
     if has_old_state(snapshot, find_job_id(list_entries(snapshot), job.name) or job.name):
         commit_pending_rows(lake)  # Migration must see all rows that the earlier release has read.
-    change = change_catalog(lake, lambda change: plan_registration(change, job, retention_s or {}, clock))
+    plan = partial(
+        plan_registration, job=job, retention_s=retention_s or {}, clock=clock, keeps_previous=keeps_previous
+    )
+    change = change_catalog(lake, plan)
+    override_keys(job, {entry.name: entry.options["key"] for entry in change.entries if entry.kind == "keyed"})
     for warning in change.warnings:
         _log.warning("%s", warning)
     if any(entry.job_name == job.name and entry.kind == "view" and WIDE in entry.reads for entry in change.entries):
@@ -83,11 +96,16 @@ def register_job(
 
 
 def plan_registration(
-    change: CatalogChange, job: Job, retention_s: Mapping[str, int], clock: Clock | None = None
+    change: CatalogChange,
+    job: Job,
+    retention_s: Mapping[str, int],
+    clock: Clock | None = None,
+    *,
+    keeps_previous: bool = False,
 ) -> None:
     """Fill in the change that registers `job`. Raise StopError if it is refused."""
     try:
-        _Registration(change, job, retention_s).plan((clock or SystemClock()).time_us())
+        _Registration(change, job, retention_s).plan((clock or SystemClock()).time_us(), keeps_previous=keeps_previous)
     except RejectError as error:
         raise StopError(f"job {job.name} is refused: {error}") from None
 
@@ -102,7 +120,7 @@ class _Registration:
         self._previous = {entry.name: entry for entry in change.entries if entry.job == self._id}
         self._others = [entry for entry in change.entries if entry.job != self._id]
 
-    def plan(self, now_us: int) -> None:
+    def plan(self, now_us: int, *, keeps_previous: bool) -> None:
         for entry in self._previous.values():
             if entry.job_name != self._job.name:
                 raise RejectError(
@@ -119,6 +137,11 @@ class _Registration:
         if any(entry.kind == "final" or entry.name not in unchanged for entry in entries):
             checker.check_all(unchanged)
         entries = self._merge_definitions([*entries, *self._list_late_views(entries, checker.checked)])
+        edits = FrozenEdits(self._change, self._list_released(entries) | self._previous, entries, self._others)
+        edits.check(checker)
+        if edits.refusals and not keeps_previous:
+            raise RejectError(min(edits.refusals.values()))
+        entries = [*edits.entries.values()]
         changed = [entry for entry in entries if entry != self._previous.get(entry.name)]
         for entry in changed:
             self._check_claim(entry)
@@ -126,12 +149,22 @@ class _Registration:
         self._check_readers(changed)
         for entry in changed:
             self._take_table(entry)
-            self._check_retention(entry, checker.checked.get(entry.name, CheckedQuery()))
+            if entry.name not in edits.refusals:
+                self._check_retention(entry, checker.checked.get(entry.name, CheckedQuery()))
         self._check_steps({entry.name for entry in changed}, checker)
         for name in self._previous.keys() - {entry.name for entry in entries}:
             if self._previous[name].kind not in ("view", "paused"):
                 release_table(self._change, self._previous[name])
+        edits.record()
         self._change.entries = [*self._others, *entries]
+
+    def _list_released(self, entries: Iterable[CatalogEntry]) -> dict[str, CatalogEntry]:
+        """Return the last definitions of the tables that the job defines again after it had removed them."""
+        return {
+            entry.name: replace(release.entry, job=entry.job, job_name=entry.job_name)
+            for entry in entries
+            if (release := self._find_release(entry)) is not None
+        }
 
     def _list_definitions(self) -> Iterator[CatalogEntry]:
         define = partial(CatalogEntry, job=self._id, job_name=self._job.name)
@@ -324,9 +357,8 @@ class _Registration:
 
 
 def _find_fault(entry: CatalogEntry, views: Mapping[str, str]) -> str:
-    query = entry.query or f"FROM {quote_identifier(entry.reads[0])}"
     try:
-        check_determinism(entry.name, format_query(inline_query(entry.name, query, views)))
+        check_determinism(entry.name, format_query(inline_query(entry.name, entry.select, views)))
     except RejectError as error:
         return str(error)
     return ""

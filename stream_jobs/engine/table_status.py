@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass, replace
 from typing import Any
 
+from edgewater.system.notices import Notice
 from lake.derived.catalog import CatalogEntry, list_entries
 from lake.derived.planner import list_views
-from lake.derived.progress import Progress
+from lake.derived.progress import REFUSED, Progress
+from lake.derived.retention_waits import describe_waits
 from lake.derived.sources import describe_source
-from lake.derived.status import TableStatus, list_warnings, read_stored_status
+from lake.derived.status import TableStatus, list_notes, list_warnings, read_stored_status
 from lake.snapshot import WIDE, Snapshot
 from lake.transaction_log.regions import BEFORE_ALL
 
@@ -24,10 +27,17 @@ BATCH_STATUS = TableStatus("appends for each batch of the log", "the appended ro
 
 @dataclass(frozen=True, slots=True)
 class TableDescription:
-    """A table of a job, and its state."""
+    """A table of a job, its state, why its last edit was refused, and the waits of retention for it."""
 
     entry: CatalogEntry
     status: TableStatus
+    refusal: str = ""
+    waits: tuple[Notice, ...] = ()
+
+    @property
+    def warnings(self) -> list[str]:
+        refused = [f"its edit is refused, and the previous definition runs: {self.refusal}"] if self.refusal else []
+        return [*refused, *list_warnings(self.status.progress)]
 
     def find_lag_s(self, now_us: int) -> float | None:
         """Return for how long the stored rows have been behind: 0 if they are not, and None if that is unknown."""
@@ -51,14 +61,24 @@ class TableDescription:
             "horizon_us": None if status.progress.horizon == BEFORE_ALL else status.progress.horizon,
             "waiting_for": [*status.waiting_for],
             "problem": status.problem,
-            "warnings": list_warnings(status.progress),
+            "warnings": self.warnings + [wait["text"] for wait in self.waits if wait["level"] == "warning"],
+            "notes": list_notes(status.progress) + [wait["text"] for wait in self.waits if wait["level"] == "note"],
         }
 
 
 def describe_tables(snapshot: Snapshot) -> list[TableDescription]:
     """Return every table of every job, sorted by job and table. No rows are read, and plans are cached."""
     entries = sorted(list_entries(snapshot), key=lambda entry: (entry.job_name, entry.name))
-    return [TableDescription(entry, _read_status(snapshot, entry)) for entry in entries]
+    now_us = time.time_ns() // 1000
+    return [
+        TableDescription(
+            entry,
+            _read_status(snapshot, entry),
+            snapshot.progress.read_state(entry.name + REFUSED).decode(),
+            tuple(describe_waits(snapshot, entry, now_us)),
+        )
+        for entry in entries
+    ]
 
 
 def _read_status(snapshot: Snapshot, entry: CatalogEntry) -> TableStatus:

@@ -97,7 +97,7 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
     from .job_names import list_declared_tables, list_job_query_references, list_step_inputs
 
     with open_commits(settings.lake, create=True, polls=True) as lake:
-        job_id = _register(lake, settings, job)
+        job_id = _register(lake, settings, job, keeps_running=stays or job.reads_from_lake)
         snapshot = lake.snapshot()
         has_tables = any(entry.job == job_id for entry in list_entries(snapshot))
         watched = job.name, job_id, snapshot.transaction if has_tables else None, stays
@@ -116,14 +116,15 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
             job_id if job.reads_from_lake else None,
             [(one.setting, one.name) for one in list_step_inputs(job)] if job.stateful_steps else None,
             watched,
+            {step.tables[0]: step.key for step in job.stateful_steps},
         )
 
 
-def _register(lake: Commits, settings: WorkerSettings, job: Job) -> str:
+def _register(lake: Commits, settings: WorkerSettings, job: Job, *, keeps_running: bool = True) -> str:
     """Put the job in the catalog and return its id. Raise StopError if it is refused."""
     from stream_jobs.engine.registration import register_job
 
-    return register_job(lake, job, parse_retention(settings.retention))
+    return register_job(lake, job, parse_retention(settings.retention), keeps_previous=keeps_running)
 
 
 def _run_own_engine(lake: Commits, settings: WorkerSettings, job: Job, job_id: str, deletion: DeletionWatch) -> None:

@@ -32,7 +32,8 @@ function describeLag(item) {
 const tableNotice = (item, level, words, text) => h("div.notice." + level, {}, h("h2", {}, "Table ", safeText(item.table), " of job ", safeText(item.job), words), h("pre", {}, safeLines(text)));
 function drawTables(tables) {
   const notices = [...tables.filter((item) => item.problem).map((item) => tableNotice(item, "bad", " is " + problemKind(item), item.problem)),
-    ...tables.filter((item) => item.warnings.length).map((item) => tableNotice(item, "warn", " has a warning", item.warnings.join("\n")))];
+    ...tables.filter((item) => item.warnings.length).map((item) => tableNotice(item, "warn", " has a warning", item.warnings.join("\n"))),
+    ...tables.filter((item) => item.notes.length).map((item) => tableNotice(item, "soft", " has a note", item.notes.join("\n")))];
   fill("#problems", notices);
   $("#problems").hidden = !notices.length;
   fill("#tables", h("h2", {}, "Tables"), table("Tables", [

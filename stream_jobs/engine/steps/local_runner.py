@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any
 
@@ -27,7 +28,7 @@ from .protocol import (
     encode_rows,
 )
 
-__all__ = ["LocalRunner", "describe_job"]
+__all__ = ["LocalRunner", "describe_job", "override_keys"]
 
 _BATCH_ROWS = 5000
 
@@ -39,6 +40,13 @@ def describe_job(job: Job) -> JobDescription:
         for step in job.stateful_steps
     ]
     return JobDescription(job.name, tuple(steps))
+
+
+def override_keys(job: Job, keys: Mapping[str, Sequence[str]]) -> None:
+    """Give the steps of `job` the `keys` of their first tables, which differ if a new key was refused."""
+    job.stateful_steps = [
+        dataclasses.replace(step, key=tuple(keys.get(step.tables[0], step.key))) for step in job.stateful_steps
+    ]
 
 
 class LocalRunner:

@@ -27,6 +27,7 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, SystemClock
 from lake.commits import Commits
 from lake.derived.catalog import find_job_id
+from lake.derived.frozen_results import find_excluded_before, has_results
 from lake.derived.horizons import find_keep_from, find_lost_horizon, read_retentions
 from lake.derived.progress import REFRESH, SLOTS, Progress
 from lake.derived.replacement import Replacement, commit_replacements
@@ -114,6 +115,17 @@ class Rerun:
             for table in source.step.tables:
                 yield table, read_results(source, table, ranges), self._get_results(table) or pa.table({})
 
+    def find_frozen_ends(self) -> dict[str, int]:
+        """Return the time before which results stay as they are, for each step that has frozen results."""
+        snapshot = self._take_snapshot()
+        horizons = {}
+        for step in self._job.steps:
+            horizon = max((share.progress.horizon for share in self._shares[step.id].values()), default=BEFORE_ALL)
+            frozen = clip_region(EVERYTHING, end=horizon)
+            if any(has_results(snapshot, table, frozen, ROW_TS_COLUMN) for table in step.tables):
+                horizons[step.name] = horizon
+        return horizons
+
     def commit(self) -> int:
         """Replace the old results and checkpoints, and return the transaction number.
 
@@ -187,6 +199,10 @@ class Rerun:
             history.read_from(AFTER_ALL - 1)  # The idle function may be due for a key without rows.
             history.is_stale = True
         progress = Progress(definition=source.definition, processed=source.snapshot.transaction, horizon=horizon)
+        store = source.snapshot.progress
+        if not (store.read_progress(step.id, slots[0]) or Progress()).definition:
+            expiring = read_retentions(store, source.plan.tables)
+            progress = replace(progress, excluded_before=find_excluded_before(source.slicer, horizon, expiring))
         starts = {key: checkpoint.last + 1 for key, checkpoint in frozen.items() if checkpoint.last >= horizon}
         return JournalEntry(self._identity, step.id, slots, progress, histories, starts)
 
@@ -278,4 +294,6 @@ class Rerun:
             keep_from=find_keep_from(source.plan, share.progress.horizon, read_retentions(store, source.plan.tables)),
             incomplete=live.incomplete,
             ignored=live.ignored,
+            excluded_before=max(live.excluded_before, share.progress.excluded_before),
+            applied_from=live.applied_from,
         )

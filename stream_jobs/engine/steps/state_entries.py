@@ -60,6 +60,11 @@ class StateTable:
         rows = snapshot.query(sql, [self.job, self._step, *parameters]).arrow()
         return {entry: value for entry, value in zip(rows[0].to_pylist(), rows[1].to_pylist(), strict=True) if value}
 
+    def has_state_before(self, snapshot: Snapshot, horizon: int) -> bool:
+        """Return True if the state of a key includes a row from before `horizon`."""
+        histories = map(_DECODER.decode, self.read(snapshot, "starts_with(entry, 'history ')").values())
+        return any(checkpoint.first < horizon for checkpoints, _ in histories for checkpoint in checkpoints)
+
     def list_entries(self, snapshot: Snapshot) -> list[str]:
         """Return the names of the step's entries, without reading their values."""
         if JOB_MEMORY not in snapshot.tables:

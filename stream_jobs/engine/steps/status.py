@@ -38,6 +38,8 @@ def combine_progress(items: Sequence[Progress]) -> Progress:
         error=max(item.error for item in items),
         horizon=earliest.horizon,
         keep_from=earliest.keep_from,
+        excluded_before=max(item.excluded_before for item in items),
+        applied_from=dict(sorted(change for item in items for change in item.applied_from.items())),
         incomplete=merge_spans((span for item in items for span in item.incomplete), REPORTED_SPANS_MAX),
         ignored=merge_spans((span for item in items for span in item.ignored), REPORTED_SPANS_MAX),
     )

@@ -18,13 +18,16 @@ from msgspec.structs import replace
 from edgewater.limits import KIB, MIB
 from edgewater.system.clock import Clock
 from lake.commits import Commits
+from lake.derived.frozen_results import find_excluded_before, find_unapplied_changes, has_results
 from lake.derived.horizons import find_keep_from, find_lost_horizon
 from lake.derived.progress import REFRESH, SLOTS, Progress, Retention
+from lake.derived.readers import is_input_backfilling
 from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.slicing import find_uncommitted_region
 from lake.snapshot import Snapshot
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, clip_region, merge_spans
+from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import StateEntries
 
 from .feeding import Feeder, Part, Timing
@@ -104,7 +107,10 @@ class StepShare:
         self._pending = {key for key, history in keys.items() if history.resume is not None}
         changes = self._plan_changes(source, report)
         if horizons:
-            self._move_horizon(horizons[0])
+            self._move_horizon(source, horizons[0])
+        if self._progress.horizon > before.horizon:
+            excluded_before = find_excluded_before(source.slicer, self._progress.excluded_before, retentions)
+            self._progress = replace(self._progress, excluded_before=excluded_before)
         keep_from = find_keep_from(source.plan, self._progress.horizon, retentions)
         self._progress = replace(self._progress, keep_from=keep_from, readings=source.plan.readings, error="")
         is_urgent = _extract_facts(before) != _extract_facts(self._progress)
@@ -148,9 +154,10 @@ class StepShare:
     def _find_work(self, source: StepInput, retentions: Mapping[str, Retention]) -> None:
         """Compare the histories with the rows that may have changed, and add keys with unread rows to `_pending`."""
         is_first = self._seen_files is None
+        self._note_unapplied_changes(source, retentions)
         changed = self._collect_changes(source)
         if (lost := find_lost_horizon(source.plan, retentions)) > self._progress.horizon:
-            changed = merge_spans((*changed, *self._skip_expired(lost, changed)))
+            changed = merge_spans((*changed, *self._skip_expired(source.snapshot, lost, changed)))
         horizon = self._progress.horizon
         if not (changed := clip_region(changed, horizon)):
             return
@@ -212,10 +219,21 @@ class StepShare:
 
     # Retention
 
-    def _skip_expired(self, horizon: int, changed: Region) -> list[Span]:
+    def _note_unapplied_changes(self, source: StepInput, retentions: Mapping[str, Retention]) -> None:
+        for changed, frozen in find_unapplied_changes(source.slicer, self._progress, retentions).items():
+            device = "device" if source.is_by_device else None
+            if any(has_results(source.snapshot, table, frozen, ROW_TS_COLUMN, device) for table in self._step.tables):
+                applied_from = self._progress.applied_from | {changed: self._progress.horizon}
+                self._progress = replace(self._progress, applied_from=applied_from)
+
+    def _skip_expired(self, snapshot: Snapshot, horizon: int, changed: Region) -> list[Span]:
         """Move the horizon past rows that retention has deleted without waiting. Return the rows to count again."""
         progress, recount = self._progress, []
-        unread = [*changed] if any(stored.definition for stored in self._stored.values()) else []
+        unread = [*changed]
+        has_run = any(stored.definition for stored in self._stored.values())
+        if not has_run and not snapshot.progress.is_overtaken(self._step.id):
+            unread = []  # A new step starts with the rows that retention has not touched.
+            progress = replace(progress, excluded_before=horizon)
         for key, history in self.histories.items():
             for checkpoint in history.checkpoints:
                 if checkpoint.first < horizon <= checkpoint.last:
@@ -231,10 +249,10 @@ class StepShare:
         self._report_ignored(span for span in lost if span.start > BEFORE_ALL)
         return recount
 
-    def _move_horizon(self, horizon: int) -> None:
+    def _move_horizon(self, source: StepInput, horizon: int) -> None:
         """Move the horizon forward, once every key has a checkpoint there."""
         progress = self._progress
-        if horizon <= progress.horizon:
+        if horizon <= progress.horizon or is_input_backfilling(source.snapshot, source.plan.tables, horizon):
             return
         unread = [span.start for span in clip_region(progress.provisional, progress.horizon)]
         unread += [self.histories[key].resume or BEFORE_ALL for key in self._pending]
@@ -322,4 +340,11 @@ class StepShare:
 
 def _extract_facts(progress: Progress) -> tuple[object, ...]:
     """Return the parts of a progress that retention and `status` must learn of at once."""
-    return progress.definition, progress.horizon, progress.keep_from, progress.ignored, progress.error
+    return (
+        progress.definition,
+        progress.horizon,
+        progress.keep_from,
+        progress.ignored,
+        progress.applied_from,
+        progress.error,
+    )

@@ -106,6 +106,7 @@ class _EngineProcess:
                 slots=self._slots,
                 jobs={address: get_step_fields(job.steps) for address, job in self._jobs.items()},
                 tables=tables.tables,
+                notices=tables.notices,
                 **names.fields(),
             )
             self._stopping.wait(INTERVAL_S)

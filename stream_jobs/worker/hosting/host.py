@@ -130,6 +130,7 @@ class OwnEngine:
             {"waiting_for": self._sql.waiting_for if self._sql else ""},
             {"slots": sorted(self._group.get_slots()), "stalled": describe_blocked_call()},
             {"tables": tables, "failing": list_table_failures(tables, self._job_id)},
+            {"notices": self._watch.notices},
         )
 
     def close(self) -> None:

@@ -44,15 +44,17 @@ def become_light_process(
     engine_job: str | None,
     step_inputs: list[tuple[str, str]] | None,
     watched: tuple[str, str, int | None, bool],
+    step_keys: dict[str, tuple[str, ...]],
 ) -> NoReturn:
     """Become a process that writes `fields` to its status file until SIGTERM or SIGINT.
 
     `engine_job` is the job's id if the engine has work for it. `step_inputs` is None if it has no stateful steps.
-    `watched` has the arguments of its `DeletionWatch`.
+    `watched` has the arguments of its `DeletionWatch`. `step_keys` has the registered keys, by table.
     """
     steps = {
         "file": settings.job,
         "inputs": step_inputs,
+        "keys": step_keys,
         "limits": [settings.step_timeout_s, settings.step_memory_bytes_max],
     }
     arguments = [settings.run_dir, settings.name, fields, engine_job, None if step_inputs is None else steps, watched]
@@ -66,16 +68,24 @@ def become_light_process(
     os.execve(sys.executable, command, environment)  # noqa: S606 - this very interpreter
 
 
-def _offer_steps(engine: SharedEngine, file: str, inputs: list[tuple[str, str]], limits: tuple[float, int]) -> None:
+def _offer_steps(
+    engine: SharedEngine,
+    file: str,
+    inputs: list[tuple[str, str]],
+    keys: dict[str, list[str]],
+    limits: tuple[float, int],
+) -> None:
     from edgewater.text.escaping import log_to_stderr
     from lake.lazy_imports.deferred_pandas import defer_pandas_import
 
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
     defer_pandas_import()
+    from stream_jobs.engine.steps.local_runner import override_keys
     from stream_jobs.jobs.loader import load_job
     from stream_jobs.jobs.step_watchdog import start_step_watchdog
 
     job = load_job(file, checks_queries=False)
+    override_keys(job, keys)
     start_step_watchdog(*limits)
     engine.offer_steps(job, inputs)
 

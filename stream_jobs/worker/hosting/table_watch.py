@@ -5,13 +5,15 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Iterator
 from typing import Any
 
 from edgewater.errors import EdgewaterError
 from edgewater.system.clock import Clock
+from edgewater.system.notices import NOTICES_MAX, Notice
 from edgewater.text.units import format_duration
 from lake.commits import Commits
-from lake.derived.status import list_warnings
+from lake.derived.status import list_notes
 from stream_jobs.engine.table_status import TableDescription, describe_tables
 
 __all__ = ["TableWatch"]
@@ -27,15 +29,25 @@ TABLES_MAX = 120
 """More might not fit in a status file. Tables with a problem or with notes come first."""
 
 
+def _list_notices(tables: list[TableDescription]) -> Iterator[Notice]:
+    for table in tables:
+        name = table.entry.name
+        job = table.entry.job_name
+        if notes := list_notes(table.status.progress):
+            text = f"table {name} of job {job}: {'; '.join(notes)}"[:_TEXT_CHARACTERS_MAX]
+            yield Notice(level="note", kind="results", name=name, text=text, job=job)
+
+
 class TableWatch:
     """Watches the stored, final and keyed tables of the job with the id `job`, or of all jobs if that is None.
 
     `tables` has an entry for each. `problem` is why it is paused or failing, and `notes` says how it is incomplete or
-    far behind.
+    far behind. `notices` says where retention limits what the tables cover.
     """
 
     def __init__(self, lake: Commits, clock: Clock, job: str | None) -> None:
         self.tables: list[dict[str, Any]] = []
+        self.notices: list[Notice] = []
         self._lake = lake
         self._clock = clock
         self._job = job
@@ -59,16 +71,18 @@ class TableWatch:
             self._error = str(error)
             return
         earlier, self._behind_since = self._behind_since, {}
+        descriptions = [table for table in descriptions if self._job in (None, table.entry.job)]
+        self.notices = [*_list_notices(descriptions)][:NOTICES_MAX]
         tables = [
             self._describe(table, earlier)
             for table in descriptions
-            if table.entry.kind not in ("view", "batch") and self._job in (None, table.entry.job)
+            if table.entry.kind not in ("view", "batch") or table.refusal
         ]
         self.tables = sorted(tables, key=lambda table: (not table["problem"], not table["notes"]))[:TABLES_MAX]
 
     def _describe(self, table: TableDescription, earlier: dict[tuple[str, object], float]) -> dict[str, Any]:
         entry, status, now_s = table.entry, table.status, self._clock.monotonic_s()
-        notes = list_warnings(status.progress)
+        notes = table.warnings
         # The time of the last refresh would not do: after a quiet week, one new row makes a table "a week behind".
         # A final table waits for its window, and steps record their progress only with their checkpoints.
         if entry.kind == "stored" and status.is_behind and not status.problem and not status.waiting_for:
