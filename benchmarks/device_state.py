@@ -43,7 +43,7 @@ from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.ca.authority import ANY_DEVICE, CertificateAuthority
 from edgewater_server.ca.x509 import generate_key
 from edgewater_server.console.device_list import DeviceListCache
-from edgewater_server.status.device_stats import read_presence_list
+from edgewater_server.status.device_stats import collect_all_devices, collect_device_stats, read_presence_list
 from edgewater_server.status.reader import observe_stack
 from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry
@@ -111,7 +111,6 @@ def build_presence(names: Sequence[str]) -> tuple[PresenceTracker, Acknowledgeme
 
 def measure_presence(names: Sequence[str], directory: Path) -> bool:
     run_dir, config = directory / "run", directory / "edgewater.toml"
-    (run_dir / ALL_DEVICES).mkdir(parents=True)
     StatusFile(run_dir, "bridge").write(ready=True, state="running")
     files = PresenceFiles(str(run_dir), "bridge", build_presence(names)[0], 0)
     _, write_us = measure_cpu(lambda: files.write(time.time_ns() // 1000), len(names))
@@ -124,7 +123,15 @@ def measure_presence(names: Sequence[str], directory: Path) -> bool:
     status: Any = {"at": listed["at"], "processes": [], "bridges": [], "devices": listed}
     _, evaluate_us = measure_cpu(lambda: evaluator.evaluate(status, rules, lambda _name: {}), len(names))
     print(row("evaluate a silence rule", evaluate_us, "", ""))
-    return len(listed["devices"]) == len(names)
+    restored = PresenceTracker(len(names))
+    _, restore_us = measure_cpu(lambda: PresenceFiles(str(run_dir), "bridge", restored, 0), len(names))
+    _, list_us = measure_cpu(lambda: collect_all_devices(observe_stack(directory)), len(names))
+    print(row("restore the list", restore_us, "", ""), row("describe all devices", list_us, "", ""), sep="\n")
+    for case, mapped in (("one service", []), ("two services", ["other"]), ("two that share a device", names[:1])):
+        StatusFile(run_dir, "mapping-devices").write(known=len(mapped), devices=[{"device": name} for name in mapped])
+        _, poll_us = measure_cpu(lambda: collect_device_stats(observe_stack(directory)), len(names))
+        print(row(f"poll the status: {case}", poll_us, "", ""))
+    return len(listed["devices"]) == len(restored) == len(names)
 
 
 def measure_lake(names: Sequence[str], directory: Path) -> bool:

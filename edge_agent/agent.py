@@ -52,7 +52,7 @@ from edgewater.tls.identity import client_context
 from edgewater.tls.server_check import create_anonymous_context
 
 from .clock.correction import create_clock_corrector
-from .functions.function_status import describe_stuck_call
+from .functions.function_status import describe_stuck_call, list_hints
 from .functions.http_ports import HttpSettings
 from .functions.loader import check_syntax
 from .functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
@@ -374,9 +374,11 @@ class Agent:
             "connections": sender.connections,
             "hellos": sender.hellos,
             "last_error": sender.last_error,
+            "stalled": self.sender.delivery.stalled,
             "function_rows_lost": self._supervisor.losses.rows,
             "function_messages_lost": self._supervisor.losses.messages,
             "functions": self._supervisor.describe_functions(),
+            "notices": list_hints(self._supervisor.functions),
             "warnings": self._stream_names.check(
                 (function.name, function.declaration) for function in self._supervisor.functions
             ),

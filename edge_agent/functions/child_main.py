@@ -314,6 +314,7 @@ class FunctionRunner:
                 buffered=buffered,
                 calls_with_rows=invoker.calls_with_rows,
                 rows=invoker.rows,
+                hint="; ".join(invoker.value_warnings.hints.values()),
             )
         )
 

@@ -6,11 +6,12 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
+from edgewater.system.notices import Notice
 from edgewater.text.units import format_duration
 
 from .process_handle import FunctionProcess
 
-__all__ = ["describe_function", "describe_stuck_call"]
+__all__ = ["describe_function", "describe_stuck_call", "list_hints"]
 
 _STATE_WAITING_FOR_SPOOL = "waiting for the spool"
 
@@ -21,6 +22,15 @@ def describe_stuck_call(function: FunctionProcess) -> str:
         return ""
     place = function.call_place or os.path.basename(function.path)
     return f"{function.name} has not returned for {format_duration(function.stuck_s)} ({place})"
+
+
+def list_hints(functions: Sequence[FunctionProcess]) -> list[Notice]:
+    """Return the advice on functions' keys. It is no warning, because a reading may have such a name on purpose."""
+    return [
+        Notice(level="note", kind="function", name=function.name, text=f"function {function.name}: {hint}")
+        for function in functions
+        if (hint := function.report.hint)
+    ]
 
 
 def _describe_state(function: FunctionProcess) -> str:

@@ -175,6 +175,7 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
         buffered: All rows that have not been sent yet, including `held`.
         calls_with_rows: The number of calls that returned a valid row.
         rows: The number of valid rows that calls returned.
+        hint: Advice on keys that are probably not meant as readings.
         request_s: The longest time for which a request to a WSGI app has been running without any output.
         request_place: The `file:line` at which that request is.
     """
@@ -190,6 +191,7 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     buffered: int = 0
     calls_with_rows: int = 0
     rows: int = 0
+    hint: str = ""
     request_s: float = 0.0
     request_place: str = ""
 

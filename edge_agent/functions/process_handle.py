@@ -163,6 +163,7 @@ class FunctionProcess:
     """The counters that the current process reported last."""
     silent_since_s: float = 0.0
     hung_counted_s: float = float("-inf")
+    overdue_since_s: float = float("inf")
     stuck_s: float = 0.0
     """For how long the current call has been running if it is stuck, and otherwise 0."""
     call_place: str = ""
@@ -361,10 +362,13 @@ class FunctionProcess:
         if self.state != "running" or self.declaration is None:
             return
         limit_s = max(HUNG_AFTER_S, self.declaration.interval_s)
-        # The call began at some time before the next report was due.
-        running_s = max(self.report.request_s, now_s - self.silent_since_s - REPORT_INTERVAL_S)
-        if running_s >= limit_s:
-            self.stuck_s = running_s
+        silent_s = now_s - self.silent_since_s
+        self.overdue_since_s = min(self.overdue_since_s, now_s) if silent_s >= limit_s else float("inf")
+        # The call may have begun a while after the last report, or the process was suspended along with the agent.
+        if now_s - self.overdue_since_s >= 2 * REPORT_INTERVAL_S:
+            self.stuck_s = silent_s
+        elif self.report.request_s >= limit_s:
+            self.stuck_s = self.report.request_s
         if (totals := self.totals) and now_s - max(self.silent_since_s, self.hung_counted_s) >= limit_s:
             totals.hung += 1
             totals.last_error = f"a call has not returned for over {limit_s:g} s"

@@ -18,8 +18,8 @@ WARNINGS_MAX = 100
 SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_TIME_HINT = "does not set the time; for that, return [(ts, name, value), ...]"
-_DEVICE_HINT = "does not set the device: all rows belong to the agent's device; put it into the readings' names"
+_TIME_HINT = "does not set the time (for that, return tuples of ts, name and value)"
+_DEVICE_HINT = "does not set the device (all rows belong to the agent's; put the source into the readings' names)"
 _NAME_HINTS = {
     "ts": _TIME_HINT,
     "timestamp": _TIME_HINT,
@@ -49,6 +49,8 @@ class ValueWarnings:
         self.dropped_count = 0
         self.last_reason = ""
         """Why the most recent value was dropped."""
+        self.hints: dict[str, str] = {}
+        """The advice for each key that is probably not meant as a reading."""
 
     def record_dropped_value(self, name: object, error: RejectError) -> None:
         self.dropped_count += 1
@@ -58,8 +60,9 @@ class ValueWarnings:
     def check_reading_names(self, fields: Mapping[Any, object]) -> None:
         """Warn of keys that seem meant to say when or where the other readings of a mapping were taken."""
         for name, hint in _NAME_HINTS.items():
-            if name in fields and not (name == "time" and _is_duration(fields[name])):
-                self._warn_once(("key", name), f"the key {quote_value(name)} is taken as a reading, and {hint}")
+            if name in fields and name not in self.hints and not (name == "time" and _is_duration(fields[name])):
+                self.hints[name] = f"the key {quote_value(name)} is taken as a reading, and {hint}"
+                self._pending.append(self.hints[name])
 
     def convert_timestamp(self, number: float, clock_us: int) -> int:
         """Convert a Unix time of unknown unit to microseconds, and warn if it was in another unit.

@@ -181,10 +181,11 @@ class _ActiveWarning:
 
 
 class WarningWatch:
-    """Turns successive observations into one line when a warning appears and one when it clears."""
+    """Turns successive observations into one line when a warning appears and one when it clears. Notes get one."""
 
     def __init__(self) -> None:
         self._active: dict[tuple[str, str, str], _ActiveWarning] = {}
+        self._printed_notes: set[tuple[str, str]] = set()
 
     def update(self, now: StackObservation, document: StatusReport, now_s: float) -> list[str]:
         """Return the lines to print. `document` is the status document of `now`."""
@@ -207,6 +208,10 @@ class WarningWatch:
                 setting, kind, name = key
                 prefix = f"{setting}, " if setting else ""
                 lines.append(f"warning cleared: {prefix}{kind} {quote_value(name)}")
+        for note in document["notes"]:
+            if (note["kind"], note["name"]) not in self._printed_notes:
+                self._printed_notes.add((note["kind"], note["name"]))
+                lines.append(f"note: {note['text']}")
         return lines
 
 

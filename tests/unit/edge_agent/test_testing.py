@@ -128,6 +128,13 @@ class TestErrors:
         assert len(warned) == 1
         assert [row["y"] for row in kit.rows("s")] == [2, 2]
 
+    def test_keys_for_the_time_and_the_device_warn_once_and_stay_readings(self, make: Make) -> None:
+        kit = make('@every(1)\ndef a():\n    return {"device": "m1", "ts": 1700000000, "time": 0.3}\n')
+        with pytest.warns(UserWarning, match=r"is taken as a reading.*kit_functions_0.py:2\)") as warned:
+            kit.advance(1)
+        assert [str(warning.message).split("'")[1] for warning in warned] == ["ts", "device"]
+        assert [row["name"] for row in kit.rows()] == ["ts", "time"] * 2
+
     def test_booleans_become_numbers_strings_go_to_readings_text_and_none_is_skipped(self, make: Make) -> None:
         kit = make('@every(1)\ndef a():\n    return {"t": 71.5, "state": "on", "mode": "idle", "humidity": None}\n')
         kit.advance(0)

@@ -72,8 +72,10 @@ def test_stuck_call_of_each_kind_is_reported_with_its_line_and_is_no_problem(dev
     device.start(ALL_KINDS, flush_interval_s=0.01)
     device.publish(1)
     device.wait(lambda: sum(bool(function.call_place) for function in device.supervisor.functions) == len(places))
-    assert not list_stuck_calls(device)
     device.clock.advance(250)
+    device.poll()
+    assert not list_stuck_calls(device), "the whole device may have been suspended"
+    device.clock.advance(2)
     places["holds_gil"] = "file_0.py"
     expected = {f"{name} has not returned for 4 min ({place})" for name, place in places.items()}
     device.wait(lambda: list_stuck_calls(device) == expected)
@@ -86,7 +88,7 @@ def test_call_is_stuck_after_30_s_or_its_interval_until_it_returns(
 ) -> None:
     device.start(f"@every({interval_s})\ndef tank(): block('call')\n")
     device.wait_at("call")
-    for seconds, state in ((limit_s, "running"), (1, "stuck")):
+    for seconds, state in ((limit_s, "running"), (2, "stuck")):
         device.clock.advance(seconds)
         device.poll()
         assert device.state("tank")["state"] == state
@@ -102,6 +104,8 @@ def test_function_that_waits_for_the_spool_is_not_stuck(device: Device) -> None:
     (function,) = device.supervisor.functions
     device.wait(lambda: function.held_rows)
     device.clock.advance(100)
+    device.poll()
+    device.clock.advance(2)
     device.wait(lambda: function.silent_since_s == device.clock.monotonic_s())
     assert device.state("flood")["state"] == "waiting for the spool"
 

@@ -19,6 +19,10 @@ def test_report_round_trips() -> None:
     assert health_reports.decode_report(health_reports.encode_report(report("disk full"))) == report("disk full")
 
 
+def test_report_of_an_older_agent_has_no_stuck_call() -> None:
+    assert health_reports.decode_report(msgspec.msgpack.encode([1, 5, 2, 900, 0, "", False])) == report()
+
+
 def test_long_problem_is_truncated() -> None:
     made = report("x" * 10_000)
     assert (

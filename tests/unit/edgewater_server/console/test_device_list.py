@@ -1,14 +1,17 @@
 """Open alarms and text readings in the console's device list."""
 
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pyarrow as pa
 import pytest
 from starlette.testclient import TestClient
 
 import lake
+from edgewater.system.clock import ManualClock
 from edgewater.system.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.console import device_list
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.latest_values import TEXT_CHARACTERS_MAX
 from edgewater_server.console.status_poller import StatusPoller
@@ -66,6 +69,23 @@ def test_device_needs_attention_while_it_has_an_open_alarm_even_if_acknowledged(
         ("hot", "open alarm: too hot and 1 more"),
         ("seen", "open alarm: warm"),
     ]
+
+
+def test_list_that_was_slow_to_build_states_its_age_and_is_replaced_within_90_s(tmp_path, monkeypatch):
+    clock = ManualClock()
+    durations_s = iter([65, 1])
+
+    def build_slowly(_directory, **_options):
+        clock.advance(next(durations_s))
+        return [], None
+
+    monkeypatch.setattr(device_list, "device_list", build_slowly)
+    monkeypatch.setattr(device_list, "time", SimpleNamespace(monotonic=clock.monotonic_s))
+    (tmp_path / "run").mkdir()
+    cache = device_list.DeviceListCache(tmp_path)
+    assert cache.search("", "", 1)["age_s"] == 65
+    clock.advance(90)
+    assert cache.search("", "", 1)["age_s"] == 1
 
 
 def test_values_have_the_newer_of_a_number_and_a_text_and_cut_long_texts(page):
