@@ -146,20 +146,36 @@ def test_replace_and_undo_are_completed_by_the_same_command_after_kills(up: Runn
 
 @pytest.mark.story
 @pytest.mark.long
-def test_console_asks_about_an_upload_that_contradicts_an_earlier_one(up: Running) -> None:
+def test_console_asks_about_a_contradicting_upload_and_checks_a_grown_one(up: Running) -> None:
     def post(action: str, identifier: str, **body: Any) -> Any:
         assert page.post(f"/api/do/{action}/{identifier}", **body).status_code == 200
         until(lambda: page.get(f"/api/import/{identifier}").json()["state"] not in ("reading", "importing"))
         return page.get(f"/api/import/{identifier}").json()
 
+    def upload(rows: str) -> str:
+        content = f"time;level\n{rows}".encode()
+        identifier: str = page.post("/api/do/file", json={"name": "tank.csv", "bytes": len(content)}).json()["id"]
+        post("file", identifier, content=content)
+        return identifier
+
     up.start()
     with TestClient(ConsoleApp(StatusPoller(up.directory)).app, base_url="http://127.0.0.1") as page:
         for level in (1, 2):
-            content = f"time,level\n2025-03-01 08:00,{level}\n".encode()
-            identifier = page.post("/api/do/file", json={"name": "tank.csv", "bytes": len(content)}).json()["id"]
-            post("file", identifier, content=content)
+            identifier = upload(f"2025-03-01 08:00;{level}\n")
             question = post("import", identifier, json={})["overlap"]
         assert "is 2.0 here and 1.0 in import 1" in question["subject"]
         assert [answer["value"] for answer in question["answers"]] == ["replace", "again"]
         assert post("import", identifier, json={"overlap": "replace"})["state"] == "imported"
-    assert [value for *_, value in in_lake(up, 1).elements()] == [2]
+        assert [value for *_, value in in_lake(up, 1).elements()] == [2]
+
+        live = up.directory.parent / "live.csv"
+        live.write_text("time,level\n2025-03-01 08:02,3\n2025-03-01 08:03,4\n")
+        broker = read_status(up.directory / "run", "up")["mqtt_url"]
+        options = ("--device", "tank", "--time", "time", "--mqtt", broker, "--dir", live.parent / "replay")
+        run(edgewater("agent", "replay", live, *options), check=True)
+        in_lake(up, 3)
+        identifier = upload("2025-03-01 08:00;2\n2025-03-01 08:01;12,75\n2025-03-01 08:03;4\n")
+        report = post("import", identifier, json={})["said"]
+    assert "1 reading skipped, as already received live" in report
+    assert "devices delete-readings tank --from 2025-03-01T08:01:00Z" in report
+    assert sorted(value for *_, value in in_lake(up, 4).elements()) == [2, 3, 4, 12.75]

@@ -60,7 +60,7 @@ class ImportWorld:
         self.directory = directory
         self.clock = ManualClock()
         self.jobs = [default_job]
-        self.has_lake = self.is_worker_running = True
+        self.has_lake = self.is_worker_running = self.is_committing = True
         self.die_at, self.die_after = 0, False
         self.warnings: list[str] = []
         self._log: list[ConsumedRecord] = []
@@ -165,7 +165,10 @@ class ImportWorld:
             last_record_crc=None,
             state=dedup.to_bytes(),
         )
-        self.lake.write(appends, [position])
+        if self.is_committing:
+            self.lake.write(appends, [position])
+        else:
+            assert self.lake.expose_uncommitted(appends, [position])
 
     def query(self, sql: str) -> list[tuple[Any, ...]]:
         self.run_worker()

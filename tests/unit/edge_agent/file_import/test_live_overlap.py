@@ -68,6 +68,15 @@ def test_lake_skips_equal_readings_warns_of_others_and_the_named_remedy_works(tm
     assert run(world, write(world, "b.csv", {0: 9, 3: 3, 6: 6})).live.others == 0, "imported readings are not live"
 
 
+@pytest.mark.slow
+def test_uncommitted_live_readings_are_skipped(tmp_path: Path) -> None:
+    world = ImportWorld(tmp_path)
+    send(world, {1: 1})
+    world.is_committing = False
+    send(world, {2: 2})
+    assert run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3})).skipped == 2
+
+
 def test_deleted_period_of_an_import_without_live_readings_stays_deleted(world: ImportWorld) -> None:
     run(world, write(world, "a.csv", {1: 1, 2: 2}))
     with noting_deletion(world.directory, DeletionNote("pump")):
