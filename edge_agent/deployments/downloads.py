@@ -133,8 +133,9 @@ class Downloader:
         sync_folder(path.parent)
 
     def _fetch_chunk(self, blob: Blob, offset: int) -> bytes:
+        # Time a chunk from its first request. A slow reply would otherwise pass for a fast one to the repeated request.
+        sent_at_s = self._clock.monotonic_s()
         while True:
-            sent_at_s = self._clock.monotonic_s()
             reply = self._exchange(ChunkRequest(blob.digest, offset, min(self._pacer.length, blob.size - offset)))
             if isinstance(reply, Chunk):
                 self._pacer.record_reply(self._clock.monotonic_s() - sent_at_s, len(reply.data))
@@ -146,6 +147,7 @@ class Downloader:
             else:
                 with self._changed:
                     self._changed.wait_for(lambda: self._interrupted, min(reply.retry_after_s, TIMEOUT_MAX_S))
+                sent_at_s = self._clock.monotonic_s()
 
     def _exchange(self, request: ChunkRequest) -> Chunk | ChunkRefusal | None:
         """Send a request and return its reply, or None if it must be repeated."""

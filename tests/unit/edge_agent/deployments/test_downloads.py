@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import random
+import threading
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -45,6 +48,42 @@ def test_chunks_fill_a_fast_link_and_occupy_a_slow_one_briefly(bytes_per_s: int,
         pacer.record_reply(round_trip_s + pacer.length / bytes_per_s, pacer.length)
     assert max(lengths) / bytes_per_s < 1.1
     assert lengths[-1] >= min(CHUNK_BYTES_MAX, bytes_per_s / 4)
+
+
+class SlowController(threading.Condition):
+    """Answers every request over a slow link. It replaces the downloader's condition, to wait in simulated time."""
+
+    def __init__(self, kbit_per_s: int, round_trip_s: float) -> None:
+        super().__init__()
+        self._bytes_per_s = 125 * kbit_per_s
+        self._round_trip_s = round_trip_s
+        self._clock = ManualClock()
+        self._replies: deque[tuple[float, Chunk]] = deque()
+        self._free_at_s = 0.0
+        self.sent_bytes = 0
+        self.downloader = Downloader(self._on_request, self._clock)
+        self.downloader._changed = self
+
+    def _on_request(self, request: ChunkRequest) -> None:
+        start_s = max(self._free_at_s, self._clock.monotonic_s() + self._round_trip_s)
+        self._free_at_s = start_s + request.length / self._bytes_per_s
+        self._replies.append((self._free_at_s, serve(request)))
+        self.sent_bytes += request.length
+
+    def wait_for(self, predicate: Callable[[], Any], timeout: Any = None) -> Any:
+        until_s = self._clock.monotonic_s() + timeout
+        while not predicate() and self._clock.monotonic_s() < until_s:
+            self._clock.advance(0.05)
+            if self._replies and self._replies[0][0] <= self._clock.monotonic_s():
+                self.downloader.on_reply(self._replies.popleft()[1])
+
+
+@pytest.mark.parametrize("round_trip_s", [0.1, 1.0, 4.0])
+@pytest.mark.parametrize("kbit_per_s", [6, 10, 12, 32, 256])
+def test_slow_link_carries_a_download_about_once(tmp_path: Path, kbit_per_s: int, round_trip_s: float) -> None:
+    controller = SlowController(kbit_per_s, round_trip_s)
+    controller.downloader.download(describe_blob(CONTENT[:100_000]), tmp_path / "file", lambda _: None)
+    assert controller.sent_bytes < 110_000
 
 
 def test_chunks_shrink_when_the_link_slows_down_or_loses_them() -> None:
