@@ -26,8 +26,8 @@ __all__ = ["CallRequest", "CallRouter", "DevicePool"]
 
 ATTEMPTS_MAX = 6
 FUNCTIONS_MAX = 1000
-DISCOVERY_TIMEOUT_S = 3.0
-"""How long to wait for a device to respond to a probe when there is no other device to try."""
+DISCOVERY_MIN_S = 3.0
+DISCOVERY_MAX_S = 30.0
 _REFRESH_S, _OFFERS_A_SECOND = 2.0, 100
 _GATHER_S = 0.05
 
@@ -46,6 +46,14 @@ class CallRequest:
     site: str = ""
     key: str = ""
     route: list[tuple[str, str, float]] = field(default_factory=list)
+
+    def get_discovery_deadline(self, now_s: float) -> float:
+        """Return the time until which to wait for a probe response when there is no other device to try.
+
+        On a slow link, the response waits behind rows for as long as the call's reply will, so it gets half the time.
+        """
+        wait_s = min(max(DISCOVERY_MIN_S, (self.deadline_s - now_s) / 2), DISCOVERY_MAX_S)
+        return min(self.deadline_s, now_s + wait_s)
 
 
 @dataclass(slots=True)
@@ -114,7 +122,7 @@ class CallRouter:
 
     async def _discover_devices(self, pool: DevicePool, request: CallRequest) -> None:
         """Refresh the pool periodically, and wait for offers if it has no eligible device."""
-        until_s = min(request.deadline_s, time.monotonic() + DISCOVERY_TIMEOUT_S) - _GATHER_S
+        until_s = request.get_discovery_deadline(time.monotonic()) - _GATHER_S
         while True:
             now_s = time.monotonic()
             interval_s = _REFRESH_S + len(pool.members) / _OFFERS_A_SECOND if pool.members else 2 * FRESH_S
@@ -166,11 +174,7 @@ class CallRouter:
 
     async def _attempt_call(self, breaker: CircuitBreaker, device: str, request: CallRequest, *, last: bool) -> Reply:
         started_s = time.monotonic()
-        until_s = (
-            min(request.deadline_s, started_s + DISCOVERY_TIMEOUT_S)
-            if last
-            else self._get_probe_deadline(device, request)
-        )
+        until_s = request.get_discovery_deadline(started_s) if last else self._get_probe_deadline(device, request)
         received = await self._devices.get_fresh_offer(device, until_s)
         if received is None:
             if not request.device:

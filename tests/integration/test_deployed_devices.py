@@ -6,6 +6,7 @@ import hashlib
 import random
 import shutil
 import time
+import urllib.request
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from cryptography import x509
 
 from edgewater.limits import KIB
 from edgewater.protocol.deployments import DESIRED_TOPIC_PREFIX, SignedState, decode_from_controller
+from edgewater.system import status_file
 from edgewater.tls.identity import client_context
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
 from tests.kit.acknowledger import Acknowledger
@@ -26,12 +28,25 @@ from tests.kit.mosquitto import Mosquitto
 from tests.kit.ports import free_port
 from tests.kit.processes import Product, edgewater
 from tests.kit.required import requires
+from tests.kit.slow_link import SlowLink
 from tests.kit.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
 HOST = "127.0.0.1"
 METER = "from edge_agent import every\n\n@every(0.1)\ndef meter():\n    return {'watts': 1.0}\n"
+BACKLOG = """\
+import random
+from edgewater import every
+
+@every(0.2)
+def noise():
+    return [("noise", random.random()) for _ in range(100)]
+
+@every(3600)
+def level():
+    return 42
+"""
 BOILER = """\
 # /// script
 # [tool.edgewater]
@@ -128,6 +143,29 @@ def test_download_at_128_kbit_delays_rows_by_at_most_two_seconds(tmp_path: Path)
     print(f"figure: rows take {idle_s:.2f} s alone and {busy_s:.2f} s beside a download of {rate:.0f} bytes/s")
     assert busy_s < idle_s + 2
     assert rate > link.bytes_per_s / 2
+
+
+@pytest.mark.timeout(10 * DEADLINE_S)
+def test_tls_a_deployment_and_a_call_work_beside_a_backlog_at_12_kbit(tmp_path: Path) -> None:
+    model = random.randbytes(60_000)
+    with fleet_under_up(tmp_path) as fleet, SlowLink(fleet.mqtt_port, kbit_per_s=12, round_trip_s=1.0) as link:
+        observer = fleet.observe_broker()
+        agent = fleet.add_device("pump-7", fleet.write("backlog.py", BACKLOG), site="north", mqtt_port=link.port)
+        until(lambda: read_status(agent)["spool_bytes"] > 32 * KIB, what="a backlog")
+        gateway = until(lambda: status_file.read_status(fleet.run_dir, "gateway"), what="the gateway")
+        started_s = time.monotonic()
+        with urllib.request.urlopen(f"{gateway['url']}/d/pump-7/f/level", timeout=DEADLINE_S) as response:  # noqa: S310
+            assert b"42" in response.read()
+        print(f"figure: at 12 kbit/s, a call took {time.monotonic() - started_s:.1f} s")
+        fleet.write("boiler.py", BOILER).with_name("model.bin").write_bytes(model)
+        fleet.run("deploy", "boiler.py", "--to", "site=north", "--now", timeout_s=5 * DEADLINE_S)
+        fleet.wait(lambda: fleet.get_states("boiler")["pump-7"][1] == 1, "the revision", 4 * DEADLINE_S)
+        status = read_status(agent)
+        sent = sum(len(payload) for topic, payload in observer.received if topic.startswith(DESIRED_TOPIC_PREFIX))
+    print(f"figure: at 12 kbit/s, a download of {len(model)} bytes took {sent}")
+    assert len(model) < sent < 1.2 * len(model)
+    assert status["spool_bytes"] > 16 * KIB, "the link was busy"
+    assert (status["connections"], status["last_error"]) == (1, "")
 
 
 def restart_server(fleet: Fleet, while_stopped: Callable[[], object]) -> None:

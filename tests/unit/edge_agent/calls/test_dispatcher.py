@@ -184,6 +184,19 @@ def test_call_that_may_have_run_is_retried_only_if_it_is_safe(safe, ends, tries,
     assert len(devices.called) == len({*devices.called}) == tries
 
 
+@pytest.mark.parametrize(("timeout_s", "outcome"), [(10, "refused"), (60, "done")])
+def test_longer_timeout_reaches_a_device_whose_link_delays_responses(timeout_s, outcome):
+    class Delayed(Scripted):
+        async def get_fresh_offer(self, device, until_s):
+            return self.offers[device] if until_s > time.monotonic() + 12 else None
+
+    devices = Delayed((200, "done"))
+    router = CallRouter(devices, lambda _: None)
+    devices.request_offers("f")
+    request = CallRequest(Call("f"), CallRule(), time.monotonic() + timeout_s, device="a")
+    assert asyncio.run(router.call(request)).outcome == outcome
+
+
 def test_retries_stay_within_the_budget_and_the_rules_devices():
     devices = Scripted((500, "done"))
     devices.outcomes(100, safe=True, devices=("a", "b"))
