@@ -62,6 +62,8 @@ class Checks:
         self.places: dict[int, tuple[Seq, int]] = {}
         """Value -> where it stands, and its rows."""
         self.values: dict[Seq, int] = {}
+        self.submitted_rows: dict[int, int] = {}
+        """Value -> rows, for the batches that a spool may split."""
         self.excused: dict[int, str] = {}
         """Value -> why nobody promised it any more."""
         self.counted_expired = 0
@@ -405,6 +407,10 @@ class Checks:
             place, rows = self.places[value]
             landed = len(self.landed.get(place, (0, set()))[1])
             self.violation(f"batch {value} of {place} was accepted: {rows} rows, the lake has {landed}")
+        for value, rows in self.submitted_rows.items():
+            landed = sum(len(indexes) for landed_value, indexes in self.landed.values() if landed_value == value)
+            if landed != rows:
+                self.violation(f"batch {value} had {rows} rows, the lake has {landed} in all its parts")
         for (device, epoch), ranges in self.skipped.items():
             for first, last, reason, rows in ranges:
                 self._skipped_rightly(device, epoch, first, last, reason, rows)

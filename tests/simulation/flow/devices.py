@@ -19,7 +19,9 @@ from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition
 from edge_agent.spool_file import SpoolFile
 from edge_agent.uplink.mqtt_connection import (
     Connected,
+    ConnectionEvent,
     MessageReceived,
+    UplinkConnection,
 )
 from edge_agent.uplink.reconnect import ReconnectPolicy
 from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
@@ -31,20 +33,25 @@ from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.system.clock import ManualClock
 from tests.kit.offline_sender import OfflineSender
 
+from .links import Link, LinkConnection
+
 if TYPE_CHECKING:
     from .world import World
 
 __all__ = ["Device", "Disk", "SimulatedSpoolFile", "body_of", "value_of"]
 
 _AT_US = 1_700_000_000_000_000
+_NAME_BYTES_MAX = 60_000
 
 
 def body_of(value: int, rows: int, pad: int) -> bytes:
-    """The body of a batch whose readings all have `value`, and `pad` more bytes of a name that no row has."""
+    """The body of a batch whose readings all have `value`, and `pad` more bytes of names that no row has."""
+    full_names, rest = divmod(pad, _NAME_BYTES_MAX)
+    padding = [str(number) * _NAME_BYTES_MAX for number in range(full_names)]
     return wire.encode_columns(
         [
             columns.timestamp_column("ts", array("q", [_AT_US + index for index in range(rows)])),
-            columns.dictionary_column("name", array("B", [0] * rows), ("level", "x" * pad)),
+            columns.dictionary_column("name", array("B", [0] * rows), ("level", "x" * rest, *padding)),
             columns.float_column("value", array("d", [float(value)] * rows)),
         ]
     )
@@ -143,6 +150,10 @@ class Device(OfflineSender):
         self.name = world.device_names[index]
         self.clock = ManualClock(world.clock.time_us())
         self.settings = world.spool_settings
+        self.window_settings = SendWindowSettings(unacked_bytes_max=4000)
+        self.brokers = "mqtt://a"
+        self.link: Link | None = None
+        """None means that messages reach the broker at once."""
         self.points: list[list[Any]] = []
         self.doomed = False
         self.random = random.Random(f"{world.seed} {label}")
@@ -163,13 +174,19 @@ class Device(OfflineSender):
         self.file: SimulatedSpoolFile = self.spool._file  # type: ignore[assignment]
         self.sender = Sender(
             self.spool,
-            SendWindow(SendWindowSettings(unacked_bytes_max=4000), self.random, lambda: self.random.randbytes(8)),
-            ReconnectPolicy(parse_endpoints("mqtt://a"), "random", self.random),
+            SendWindow(self.window_settings, self.random, lambda: self.random.randbytes(8)),
+            ReconnectPolicy(parse_endpoints(self.brokers), "random", self.random, return_s=0),
             connect=self._connect,
             clock=self.clock,
             answer=lambda token, refused: world.checks.answered(self, int(str(token)), refused),
         )
         self.alive = True
+
+    def _connect(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:
+        if self.link is None:
+            return super()._connect(url, deliver)
+        self.connection = LinkConnection(url, self._send, self.link, self.clock.monotonic_s)
+        return self.connection
 
     def turn(self) -> None:
         """What is due, and a connection that was begun succeeds."""
@@ -188,7 +205,9 @@ class Device(OfflineSender):
 
     def receive(self, payload: bytes) -> None:
         """An acknowledgement message arrives."""
-        if self.connection is not None and self.connection.open:
+        if isinstance(self.connection, LinkConnection):
+            self.connection.send_to_device(payload)
+        elif self.connection is not None and self.connection.open:
             self.sender.run_once([MessageReceived(self.connection, payload)])
 
     def kill(self, *, power: bool) -> None:

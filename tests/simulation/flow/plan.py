@@ -28,11 +28,13 @@ from tests.simulation.lake_transaction.delta_table import SimulatedDeltaTable
 
 from . import checks, devices, fibers, workers
 from .checks import ViolationError
+from .slow_link import SlowLinkRun
 from .world import Kind, World
 
 __all__ = [
     "EVENTS",
     "FAULTS",
+    "SLOW_LINK",
     "Event",
     "Result",
     "Totals",
@@ -47,6 +49,8 @@ __all__ = [
 Event = tuple[str, int]
 EVENTS = 280
 SHARDS = 8
+SLOW_LINK = ("slow_link",)
+"""The focus for runs that consist only of the slow link. Every tenth other run ends with it."""
 
 NORMAL = {
     "accept": 2.5, "device": 3, "up": 6, "down": 5, "bridge": 8, "append": 8, "sync": 1, "worker": 12, "read": 1.0,
@@ -139,12 +143,15 @@ def kind_of(seed: int, focus: Sequence[str] = ()) -> tuple[Kind, dict[str, float
         directory=lot.random() < 0.6,
         grouped=lot.random() < 0.5,
         retention="expire" in weights,
+        slow_link=seed % 10 == 9,
     )
     return kind, weights
 
 
 def plan_of(seed: int, focus: Sequence[str] = ()) -> tuple[Kind, list[Event]]:
     """The events of a seed."""
+    if focus == SLOW_LINK:
+        return Kind(seed, slow_link=True), []
     kind, weights = kind_of(seed, focus)
     lot = random.Random(f"{seed} plan")
     names = lot.choices(list(weights), list(weights.values()), k=EVENTS)
@@ -238,6 +245,10 @@ def run(kind: Kind, events: Sequence[Event], *, trace: bool = False) -> Result:
             world.happen(name, number)
         world.settle()
         world.checks.end()
+        if kind.slow_link:
+            SlowLinkRun(world).run()
+            world.settle()
+            world.checks.end()
     except ViolationError as error:
         found, violated = str(error), True
     except Exception as error:  # noqa: BLE001 - whatever it is, the seed has to be told with it

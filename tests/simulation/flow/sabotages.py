@@ -14,6 +14,8 @@ from unittest.mock import patch
 
 from tests.simulation.lake_transaction.sabotages import Edit, edited
 
+from .plan import SLOW_LINK
+
 __all__ = ["SABOTAGES", "Sabotage", "sabotaged"]
 
 
@@ -31,6 +33,9 @@ class Sabotage:
 SPOOL = "edge_agent.spool.spool:Spool."
 SENDER = "edge_agent.uplink.sender:Sender."
 UPLINK = "edge_agent.uplink.send_window:SendWindow."
+FAILOVER = "edge_agent.uplink.broker_failover:BrokerFailover."
+QUEUE = "edge_agent.uplink.send_queue:SendQueue."
+DELIVERY = "edge_agent.uplink.delivery_progress:DeliveryMonitor."
 DEDUP = "edgewater.protocol.dedup:PartitionDedup."
 BRIDGE = "stream_jobs.bridge.partition_state:BridgePartitionState."
 CHECKPOINTS = "stream_jobs.bridge.checkpoint_schedule:CheckpointScheduler."
@@ -102,6 +107,67 @@ SABOTAGES = (
         "the device asks again when no acknowledgement comes",
         (Edit(f"{UPLINK}check_stalls", "due = True", "due = False"),),
         focus=("lose", "kill_bridge"),
+    ),
+    # A slow link
+    Sabotage(
+        "a batch's stall timer starts when the broker has it",
+        (Edit(f"{UPLINK}_reset_stall_timer", " and not is_in_transit", ""),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "a session's first acknowledgement causes no resend",
+        (Edit(f"{UPLINK}_acknowledge", " and not epoch.unsent", ""),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "a late acknowledgement causes no resend",
+        (Edit(f"{UPLINK}_acknowledge", " and not was_only_late", ""),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "only a few seconds of data are queued on the link",
+        (Edit(f"{QUEUE}_adapt_window", "self._round_trip_s + QUEUE_S", "1000"),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "the window grows to fill the link",
+        (Edit(f"{QUEUE}_adapt_window", "max(self.window_bytes, estimate)", "WINDOW_BYTES_MIN"),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "a read of the spool is limited to the window",
+        (Edit(f"{SENDER}_read_for_request", ", connection.send_queue.room_bytes", ""),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "new batches are split for a slow link",
+        (Edit(f"{SPOOL}_encode_parts", "self.message_bytes_target", "1 << 20"),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "moving bytes keep a connection open",
+        (Edit(f"{QUEUE}on_transfer", "self._progress_at_s = self._monotonic_s()", "pass"),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "the keep-alive doubles after a large message was cut",
+        (Edit(f"{FAILOVER}_adapt_keepalive", "2 * ended.keepalive_s", "KEEPALIVE_S"),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "a broker that acknowledges nothing is left",
+        (Edit(f"{FAILOVER}step", "self._check_pubacks(self.connection) or ", ""),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "a slow link is no problem",
+        (Edit(f"{DELIVERY}check", "self._is_carrying_batches(connection)", "False"),),
+        focus=SLOW_LINK,
+    ),
+    Sabotage(
+        "carrying one batch again and again is a problem",
+        (Edit(f"{DELIVERY}on_sent", "self._attempts += 1", "pass"),),
+        focus=SLOW_LINK,
     ),
     # The dedup
     Sabotage(

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.simulation.flow import plan
-from tests.simulation.flow.plan import FAULTS, Totals, patched, plan_of, run, run_seed, shrunk
+from tests.simulation.flow.plan import FAULTS, SLOW_LINK, Totals, patched, plan_of, run, run_seed, shrunk
 from tests.simulation.flow.sabotages import SABOTAGES, Sabotage, sabotaged
 from tests.simulation.flow.table import found_by, rules_in_page
 from tests.simulation.flow.world import World
@@ -101,6 +101,14 @@ def test_flow_simulation_detects_each_removed_safety_rule(
     with patched():
         assert not run_seed(found[0] - 1, sabotage.focus).found, "with the rule it is wrong too"
     print(f"figure: without '{sabotage.rule}': {found[0]} seeds, {found[1]}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "sabotage", [pytest.param(each, id=each.rule) for each in SABOTAGES if each.focus == SLOW_LINK]
+)
+def test_slow_link_detects_each_removed_rule_within_five_seeds(sabotage: Sabotage) -> None:
+    assert found_by(sabotage, seeds_max=5) is not None
 
 
 def test_sabotage_that_only_breaks_the_code_does_not_count_as_detected() -> None:

@@ -50,6 +50,8 @@ class Kind:
     grouped: bool = False
     retention: bool = False
     """Whether the user limits the log's bytes, landed or not."""
+    slow_link: bool = False
+    """Whether the run ends with the scenarios of `slow_link.py`."""
 
 
 class World:
@@ -293,6 +295,13 @@ class World:
         read to the log's end."""
         for device in list(self.devices):
             self.device_turns(device)
+        self.run_bridges(settling=settling)
+        for worker in self.workers:
+            self.worker_turns(worker, lot, everything=settling)
+        self.checks.dedup_log()
+
+    def run_bridges(self, *, settling: bool) -> None:
+        """Pass the broker's messages through the bridges to the log, and their acknowledgements to the devices."""
         while self.up:
             topic, payload = self.up.pop(0)
             taken = [bridge.receive(topic, payload) for bridge in self.bridges]
@@ -311,9 +320,6 @@ class World:
             self.checks.bridge_dedups(bridge)
         while self.down:
             self.arrive(*self.down.pop(0))
-        for worker in self.workers:
-            self.worker_turns(worker, lot, everything=settling)
-        self.checks.dedup_log()
 
     def _unrest(self) -> str:
         held = {device.label: device.spool.batches for device in self.devices if not device.spool.drained}

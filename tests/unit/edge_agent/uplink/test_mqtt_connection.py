@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from edge_agent.functions.mailbox import MESSAGE_BYTES_MAX
+from edge_agent.uplink import mqtt_connection
 from edge_agent.uplink.mqtt_connection import (
     PACKET_BYTES_MAX,
     Connected,
@@ -24,7 +25,7 @@ from edge_agent.uplink.mqtt_connection import (
 )
 from edgewater.errors import DecodeError
 from edgewater.protocol.acknowledgements import decode_acknowledgement
-from tests.kit.wait import DEADLINE_S
+from tests.kit.wait import DEADLINE_S, until
 
 CONNACK = b"\x20\x02\x00\x00"
 CONNACK_TAKES_3 = b"\x20\x06\x00\x00\x03\x21\x00\x03"
@@ -205,6 +206,38 @@ def test_mqtt5_subscribe_carries_a_subscription_identifier() -> None:
     with connected_by_mqtt_5() as (connection, client):
         connection.listen(("open/+",))
         assert client.recv(1000)[4:] == b"\x02\x0b\x01\x00\x06open/+\x01"
+
+
+def test_abort_resets_the_connection_instead_of_sending_what_is_queued(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mqtt_connection, "_LOOP_S", 0.01)
+    with connected_by_mqtt_5() as (connection, client):
+        connection.publish("a", bytes(500_000))
+        client.recv(1)
+        connection.abort()
+        with pytest.raises(ConnectionResetError):
+            list(iter(lambda: client.recv(1 << 16), b""))
+
+
+def test_slowly_arriving_message_counts_as_a_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mqtt_connection, "_LOOP_S", 0.01)
+    with connected_by_mqtt_5() as (connection, client):
+        assert connection.send_queue.transfer_count == 0
+        client.sendall(b"\x30\xff\xff\x0f")
+        until(lambda: client.send(b"x") and connection.send_queue.transfer_count, what="a transfer")
+
+
+def test_long_keepalive_does_not_extend_the_wait_for_connack(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mqtt_connection, "_LOOP_S", 0.01)
+    monkeypatch.setattr(mqtt_connection, "_ACCEPT_TIMEOUT_S", 0.05)
+    events: queue.Queue[ConnectionEvent] = queue.Queue()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"mqtt://127.0.0.1:{server.getsockname()[1]}"
+        connection = UplinkConnection(url, client_id="c", topic="t", deliver=events.put, queued_bytes_max=1000)
+        connection.keepalive_s = 1200
+        connection.start()
+        event = events.get(timeout=DEADLINE_S)
+    assert isinstance(event, Disconnected)
+    assert "has not accepted the connection" in event.reason
 
 
 def test_listen_after_disconnect_sends_nothing(bench: Bench) -> None:

@@ -32,6 +32,7 @@ from edge_agent.uplink.mqtt_connection import (
     SubscriptionResult,
 )
 from edge_agent.uplink.reconnect import FAILBACK_S, ReconnectPolicy
+from edge_agent.uplink.send_queue import SendQueue
 from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.sender import INBOX_MAX, Sender
 from edge_agent.uplink.spool_writer import SubmittedBatch
@@ -470,6 +471,69 @@ class TestSmallBrokers:
         bench.sender.run_once([])
         assert self.sent(bench) == [(1, 10_000), (1, 10)]
         assert not bench.sender.status.last_error
+
+
+class TestSlowLinks:
+    """The cases that tests/simulation/flow/slow_link.py leaves out."""
+
+    @staticmethod
+    def start_transfer(bench: Bench, connection: PlayedConnection) -> None:
+        connection.send_queue = SendQueue(1 << 20, bench.clock.monotonic_s)
+        connection.send_queue.on_published(1, 100_000)
+
+    def test_batches_are_split_only_until_the_link_is_known_to_be_fast(self, bench: Bench) -> None:
+        bench.sender.run_once([SubmittedBatch(0, batch(rows=10_000))])
+        assert bench.spool.batches == 12
+        bench.connected()
+        bench.sender.run_once([SubmittedBatch(1, batch(rows=10_000))])
+        assert bench.spool.batches == 13
+
+    def test_keepalive_doubles_up_to_its_limit_and_shrinks_if_unneeded_or_refused(self, bench: Bench) -> None:
+        def reconnect() -> int:
+            bench.sender.run_once([Disconnected(bench.connections[-1], "cut")])
+            bench.clock.advance(60)
+            bench.sender.run_once([])
+            return bench.connections[-1].keepalive_s
+
+        self.start_transfer(bench, bench.connected())
+        assert reconnect() == 15, "the message had hardly waited"
+        for expected_s in (30, 60, 120, 240, 480, 960, 1200, 1200):
+            self.start_transfer(bench, bench.connected())
+            bench.clock.advance(1.5 * bench.connections[-1].keepalive_s)
+            assert reconnect() == expected_s
+        assert reconnect() == 1200, "the broker was unreachable"
+        bench.connections[-1].connect_refused = True
+        assert reconnect() == 600
+        bench.connected()
+        assert reconnect() == 300
+
+    def test_failover_and_failback_wait_for_a_slow_transfer(self, tmp_path: Path) -> None:
+        bench = Bench(tmp_path, SpoolSettings(), "mqtt://a,mqtt://b")
+        _, connection = TestSeveralBrokers.fail_over(bench)
+        self.start_transfer(bench, connection)
+        bench.sender.failover.on_hello_sent(bench.clock.monotonic_s())
+        for _ in range(30):
+            bench.clock.advance(10)
+            connection.send_queue.on_transfer()
+            bench.sender.run_once([])
+        assert (connection.open, len(bench.connections)) == (True, 2)
+        connection.send_queue.on_puback(1)
+        bench.clock.advance(BRIDGE_RESPONSE_TIMEOUT_S + 1)
+        bench.sender.run_once([])
+        assert not connection.open
+        bench.spool.close()
+
+    def test_waiting_batches_are_reported_after_30_s_until_one_is_acknowledged(self, bench: Bench) -> None:
+        connection = bench.connected()
+        bench.clock.advance(3600)
+        bench.sender.run_once([SubmittedBatch(0, batch()), SubmittedBatch(1, batch())])
+        assert bench.sender.delivery.stalled == ""
+        bench.clock.advance(31)
+        bench.sender.run_once([])
+        assert bench.sender.delivery.stalled == "nothing was delivered for 31 s"
+        assert "no rows were delivered" in bench.reports[-1].problem
+        bench.told(connection, (bench.spool.active_sessions[0].epoch, 1))
+        assert (bench.sender.delivery.stalled, bench.reports[-1].problem) == ("", "")
 
 
 class TestUrls:

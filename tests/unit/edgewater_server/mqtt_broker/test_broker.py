@@ -21,7 +21,7 @@ from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.mqtt_broker.tls_listener import TlsListener
 from tests.kit.certificates import Authority
 from tests.kit.ports import free_port
-from tests.kit.wait import DEADLINE_S
+from tests.kit.wait import DEADLINE_S, until_async
 
 
 def _text(text: str) -> bytes:
@@ -67,6 +67,26 @@ def test_client_that_stalls_within_a_packet_is_disconnected(monkeypatch: pytest.
             assert broker.counters()["connections"] <= 1
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize(("bytes_per_s", "is_cut"), [(150, False), (20, True)])
+def test_packet_may_take_minutes_only_above_the_minimum_rate(bytes_per_s: int, is_cut: bool) -> None:
+    async def story() -> bool:
+        async with _broker() as (broker, _, writer):
+            session, handler = await until_async(lambda: broker.sessions.get("c"))
+            session.keep_alive = 15
+            now_s = handler.read_at
+            handler._loop_time = lambda: now_s
+            writer.write(b"\x30\xff\xff\x0f" + _text("t"))
+            for _ in range(20):
+                now_s += 10
+                if handler.idle_too_long:
+                    return True
+                writer.write(bytes(10 * bytes_per_s))
+                await until_async(lambda now_s=now_s: handler.read_at == now_s)
+            return False
+
+    assert asyncio.run(story()) == is_cut
 
 
 def _has_nodelay_at_broker(client: asyncio.StreamWriter) -> bool:
