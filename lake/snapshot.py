@@ -420,7 +420,11 @@ class Snapshot:
         """Return the location of each summary by that of its data file (see `query/file_summaries.py`)."""
         folder = paths.summary_folder(table)
         names = self._storage.list(folder) if self.files(table) else []
-        return {self._location(table, name): self._storage.location(f"{folder}/{name}") for name in names}
+        names.sort(key=lambda name: name.startswith(paths.SUMMARY_PREFIX))  # A new summary replaces an old one.
+        return {
+            self._location(table, name.removeprefix(paths.SUMMARY_PREFIX)): self._storage.location(f"{folder}/{name}")
+            for name in names
+        }
 
     def wide_columns(self) -> list[WideColumn]:
         """Return the column of the view `wide` for each reading, even if they are too many for one query."""

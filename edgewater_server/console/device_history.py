@@ -19,7 +19,9 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from lake.derived.hours import HOURS_INPUTS, select_hours
-from lake.query.engine import QueryLimits, run_internal_query
+from lake.query.engine import QueryLimits, run_internal_query, run_query
+from lake.query.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
+from lake.query.latest_view import WINNER_FIRST, build_candidates
 from lake.query.per_file_cache import query_per_file
 from lake.query.raw_rows import raw_rows_source
 from lake.snapshot import Snapshot
@@ -188,11 +190,24 @@ def query_last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
             [(name, "ascending") for name in _ORDER_COLUMNS]
         )
         last = {row["name"] or "": row for row in newest.to_pylist()}
+        last |= _query_readings_ahead(snapshot, _ROWS if table == _MINUTES else table, device)
         values += [
             {"name": name, "value": finite_or_none(last[name]["value"]), "at": finite_or_none(last[name]["ts"])}
             for name in sorted(last)
         ]
     return values
+
+
+def _query_readings_ahead(snapshot: Snapshot, table: str, device: str) -> dict[str, dict[str, Any]]:
+    """Return the row of `latest` for each reading that has a row from the future. Minutes have no arrival times."""
+    files = snapshot.relation(table, [("device", "=", device)]).files or []
+    relations, candidates = build_candidates(snapshot, table, files, [device])
+    sql = f"""SELECT name, first({{'value': value, 'ts': epoch({SEEN_AT_SQL})}} ORDER BY {WINNER_FIRST}) AS winner
+        FROM ({candidates}) WHERE value IS NOT NULL AND unset_clock IS NULL
+        GROUP BY name HAVING bool_or({IS_AHEAD_SQL})"""  # noqa: S608 - constants
+    return {
+        row["name"] or "": row["winner"] for row in run_query(relations, sql, None, _LIMITS, is_checked=True).dicts()
+    }
 
 
 def finite_or_none(value: Any) -> Any:

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.query.engine import QueryLimits, run_query
-from lake.query.file_summaries import read_time_ranges
-from lake.query.latest_view import build_latest_rows
+from lake.query.file_summaries import list_complete_summaries, read_time_ranges
+from lake.query.future_rows import AHEAD_US, IS_AHEAD_SQL
+from lake.query.latest_view import LATEST, build_latest_relations
 from lake.snapshot import Snapshot
 
 __all__ = ["query_latest_values"]
@@ -22,27 +24,31 @@ TEXT_CHARACTERS_MAX = 40
 _LIMITS = QueryLimits(5.0, 250_000_000)
 
 
+class _FileBounds(NamedTuple):
+    """A file has no newer row than `time_us`, apart from rows that are ahead. None arrived after `arrival_us`."""
+
+    time_us: int
+    arrival_us: int
+    rows: int
+
+
 def query_latest_values(snapshot: Snapshot, devices: Sequence[str]) -> dict[str, dict[str, float | str]]:
     """Return the latest values, by device and then by reading name. A number wins over a text of the same time."""
     if not devices:
         return {}
-    relations, selects, unread_us = [], [], [-(1 << 63)]
-    for table, columns in ((READINGS, "value, NULL::VARCHAR AS text"), (READINGS_TEXT, "NULL, value")):
-        unread = _choose_unread_files(snapshot, table)
-        inputs, rows = build_latest_rows(snapshot, table, [f for f in snapshot.files(table) if f not in unread])
-        relations += inputs
-        selects.append(f"SELECT device, name, ts, unset_clock, {columns} FROM ({rows}) WHERE value IS NOT NULL")  # noqa: S608 - constants
-        unread_us += unread.values()
+    unread = _choose_unread_files(snapshot, READINGS) | _choose_unread_files(snapshot, READINGS_TEXT)
+    arrival_us = max((bounds.arrival_us for bounds in unread.values()), default=-(1 << 63))
+    time_us = max((bounds.time_us for bounds in unread.values()), default=-(1 << 63))
     sql = (
         f"SELECT device, name, value, left(text, {TEXT_CHARACTERS_MAX + 1}) AS text "  # noqa: S608 - constants
-        f"FROM ({' UNION ALL '.join(selects)}) "
-        "WHERE list_contains(?, device) AND unset_clock IS NULL AND epoch_us(ts) > ? "
-        "QUALIFY row_number() OVER (PARTITION BY device, name ORDER BY ts DESC, value IS NULL) = 1 ORDER BY ALL"
+        f"FROM {LATEST} WHERE list_contains(?, device) AND unset_clock IS NULL "
+        f"AND if({IS_AHEAD_SQL}, epoch_us(received_at) > ?, epoch_us(ts) > ?) ORDER BY ALL"
     )
     values: dict[str, dict[str, float | str]] = {}
-    for row in run_query(relations, sql, [list(devices), max(unread_us)], _LIMITS).dicts():
+    relations = build_latest_relations(snapshot, unread)
+    for row in run_query(relations, sql, [list(devices), arrival_us, time_us], _LIMITS).dicts():
         value, text = row["value"], row["text"]
-        if text is not None:
+        if value is None:
             value = text if len(text) <= TEXT_CHARACTERS_MAX else text[:TEXT_CHARACTERS_MAX] + "…"
         elif not math.isfinite(value):
             continue
@@ -50,15 +56,20 @@ def query_latest_values(snapshot: Snapshot, devices: Sequence[str]) -> dict[str,
     return values
 
 
-def _choose_unread_files(snapshot: Snapshot, table: str) -> dict[str, int]:
-    """Return the files that exceed the limit, each with its latest time in microseconds."""
-    summaries = snapshot.summaries(table)
-    whole = snapshot.relation_with_files(table, [file for file in snapshot.files(table) if file not in summaries])
-    files = whole.files or []
-    ranges = zip(files, read_time_ranges(files, whole.filesystem), strict=True)
-    unread, rows = {}, 0
-    for file, time_range in sorted(ranges, key=lambda item: -item[1].high_us):
+def _choose_unread_files(snapshot: Snapshot, table: str) -> dict[str, _FileBounds]:
+    """Return the files that exceed the limit."""
+    summaries = list_complete_summaries(snapshot, table)
+    files = [file for file in snapshot.files(table) if file not in summaries]
+    filesystem = snapshot.relation_with_files(table, None).filesystem
+    arrival_ranges = read_time_ranges(files, filesystem, "received_at")
+    bounds = {}
+    for file, times, arrivals in zip(files, read_time_ranges(files, filesystem), arrival_ranges, strict=True):
+        arrival_us = max(arrivals.high_us, times.high_us) if arrivals.has_nulls else arrivals.high_us
+        bounds[file] = _FileBounds(min(times.high_us, arrival_us + AHEAD_US), arrival_us, times.rows)
+    unread = {}
+    rows = 0
+    for file in sorted(files, key=bounds.__getitem__, reverse=True):
         if rows >= ROWS_READ_MAX:
-            unread[file] = time_range.high_us
-        rows += time_range.rows
+            unread[file] = bounds[file]
+        rows += bounds[file].rows
     return unread

@@ -24,7 +24,9 @@ from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.names import epoch_created_s
 from lake.commits import Commits
+from lake.devices.last_seen import find_start_of_future, query_seen_times
 from lake.query.engine import run_query
+from lake.query.future_rows import SEEN_AT_SQL
 from lake.snapshot import Snapshot
 from lake.tables.schema import BUILTIN_TABLES
 
@@ -95,6 +97,10 @@ def read_lake_status(commits: Commits) -> LakeStatus:
     newest = f"SELECT device, {_build_newest_time_sql('last_ts')} FROM readings_1m_partials GROUP BY device"  # noqa: S608 - constants
     for row in _query_rows(snapshot, newest):
         devices[row["device"]].complete_until = row["newest"]
+    if (future := find_start_of_future(snapshot, "readings")) is not None:
+        early = [name for name, device in devices.items() if device.complete_until and device.complete_until > future]
+        for name, seen_at in query_seen_times(snapshot, early).items():
+            devices[name].complete_until = seen_at
     _add_receive_times(snapshot, devices)
     sums = "SELECT device, coalesce(reason, '') AS reason, sum(rows) AS rows FROM skipped GROUP BY ALL ORDER BY ALL"
     for row in _query_rows(snapshot, sums):
@@ -167,7 +173,7 @@ def _add_times_from_other_streams(snapshot: Snapshot, devices: _DeviceStatuses) 
         if not others or not types.items() >= _RAW_STREAM_COLUMNS:
             continue
         relation, _ = snapshot.relation_of_newest_files(table, "received_at", FILES_READ_MAX)
-        times = f"max(received_at) AS received, {_build_newest_time_sql('ts')}"
+        times = f"max(received_at) AS received, {_build_newest_time_sql(SEEN_AT_SQL)}"
         sql = f'SELECT device, {times} FROM "{table}" WHERE unset_clock IS NULL GROUP BY device'  # noqa: S608 - checked
         for row in run_query([relation], sql).dicts():
             if (device := others.get(row["device"] or "")) is not None:

@@ -1,27 +1,36 @@
 """List the devices that have rows in the lake, with their last measurement time, row count and reading names.
 
-Limits: only the newest files are read, up to about `ROWS_READ_MAX` rows in total. They come from `readings_1m` (never
-from `readings`), `readings_text` and at most `TABLES_READ_MAX` tables of other streams.
+Limits: only the newest files are read, up to about `ROWS_READ_MAX` rows in total. They come from `readings_1m` (not
+from `readings`), `readings_text` and at most `TABLES_READ_MAX` tables of other streams. Files with times after
+the lake's last arrival have a budget of their own.
+
+A row that is ahead (see `query/future_rows.py`) counts at its arrival. Minutes have no arrival times, so they are
+compared with the raw readings, but only while they are ahead of the last arrival.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from edgewater.protocol.streams import READINGS
 from lake.query.engine import QueryLimits, run_query
 from lake.query.errors import QueryTooLargeError
+from lake.query.file_summaries import measure_time_range
+from lake.query.future_rows import AHEAD_US, SEEN_AT_SQL
+from lake.query.latest_view import build_candidates
 from lake.query.per_file_cache import query_per_file
 from lake.query.raw_rows import raw_rows_source
 from lake.snapshot import Snapshot, sort_newest_first
 from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["SeenDevice", "list_seen_devices"]
+__all__ = ["SeenDevice", "find_start_of_future", "list_seen_devices", "query_seen_times"]
 
 ROWS_READ_MAX = 10_000_000
 TABLES_READ_MAX = 20
@@ -54,11 +63,16 @@ def list_seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], dateti
     for table, time, count, name in sources:
         if table not in snapshot.tables:
             continue
-        files, before = _select_newest_files(snapshot.file_list(table), time, row_budget)
-        row_budget -= pc.sum(files["num_records"]).as_py() or 0
-        since = max(filter(None, (since, before)), default=None)
-        relation = snapshot.stored_relation(table, files)
-        newest = f"max({time}) FILTER (epoch_us({time}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
+        future = find_start_of_future(snapshot, READINGS if table == "readings_1m" else table)
+        usual, ahead = _split_files(snapshot.file_list(table), time, future)
+        usual, before = _select_newest_files(usual, time, row_budget)
+        ahead, ahead_before = _select_newest_files(ahead, time, row_budget)
+        row_budget -= pc.sum(usual["num_records"]).as_py() or 0
+        since = max(filter(None, (since, before, ahead_before)), default=None)
+        relation = snapshot.stored_relation(table, pa.concat_tables([ahead, usual]))
+        has_arrivals = any(column.name == "received_at" and column.type == "timestamp" for column in relation.columns)
+        seen = SEEN_AT_SQL if has_arrivals else time
+        newest = f"max({seen}) FILTER (epoch_us({seen}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
         columns = f"device, {name or quote_literal(table)} AS name, epoch({newest}) AS last, ({count})::BIGINT AS rows"
         try:
             rows = query_per_file(relation, snapshot.files(table), columns, "true", (), _LIMITS)
@@ -73,7 +87,45 @@ def list_seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], dateti
             summary.last_at = max(filter(None, (summary.last_at, last)), default=None)
             summary.rows += added
             summary.readings.append(reading or "")
+        if table == "readings_1m" and future is not None:
+            future_s = future.timestamp()
+            early = [device for device, summary in devices.items() if (summary.last_at or 0) > future_s]
+            for device, seen_at in query_seen_times(snapshot, early).items():
+                devices[device].last_at = seen_at.timestamp()
     return devices, since
+
+
+def find_start_of_future(snapshot: Snapshot, table: str) -> datetime | None:
+    """Return the time after which a timestamp is ahead of all arrivals in `table`, or None if it has none."""
+    files = snapshot.file_list(table)
+    arrivals = [files["max.received_at"]] if "max.received_at" in files.column_names else []
+    if (uncommitted := snapshot.uncommitted_rows(table)) is not None:
+        arrivals.append(uncommitted["received_at"])
+    last_us = max(
+        (measure_time_range(times).high_us for times in arrivals if pa.types.is_timestamp(times.type)), default=0
+    )
+    if not 0 < last_us < TIME_US_MAX - AHEAD_US:
+        return None
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=last_us + AHEAD_US)
+
+
+def query_seen_times(snapshot: Snapshot, devices: Collection[str]) -> dict[str, datetime]:
+    """Return the time of the newest raw reading of each of `devices`. A row that is ahead counts at its arrival."""
+    if not devices:
+        return {}
+    relations, candidates = build_candidates(snapshot, READINGS, snapshot.files(READINGS), devices)
+    sql = f"""SELECT device, max({SEEN_AT_SQL}) AS seen FROM ({candidates}) WHERE value IS NOT NULL
+        AND unset_clock IS NULL AND epoch_us({SEEN_AT_SQL}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX} GROUP BY device"""  # noqa: S608
+    return {row["device"]: row["seen"] for row in run_query(relations, sql, is_checked=True).dicts()}
+
+
+def _split_files(files: pa.Table, column: str, future: datetime | None) -> tuple[pa.Table, pa.Table]:
+    """Return the files without and with a time after `future`. The latter may be old, although they look newest."""
+    high = f"max.{column}"
+    if future is None or high not in files.column_names:
+        return files, files.slice(0, 0)
+    is_ahead = pc.fill_null(pc.greater(files[high], pa.scalar(future).cast(files[high].type)), False)
+    return files.filter(pc.invert(is_ahead)), files.filter(is_ahead)
 
 
 def _is_raw_stream_table(snapshot: Snapshot, table: str) -> bool:

@@ -99,7 +99,8 @@ class Vacuum:
             # List the summaries first, because a data file exists before its summary.
             folder = paths.summary_folder(table)
             if names := {*storage.list(folder)}:
-                unused += [f"{folder}/{name}" for name in names.difference(storage.list(paths.table_folder(table)))]
+                files = {*storage.list(paths.table_folder(table))}
+                unused += [f"{folder}/{name}" for name in names if name.removeprefix(paths.SUMMARY_PREFIX) not in files]
         return unused
 
     def _scan_files(self) -> VacuumPlan:

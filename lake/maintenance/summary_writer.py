@@ -17,7 +17,7 @@ from edgewater.text.plurals import count_of
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.file_replacement import SUSPENSION_S_MAX, MaintenanceContext
 from lake.maintenance.table_cache import CachedTable
-from lake.query.file_summaries import SUMMARIZED_TABLES, encode_summary, read_time_ranges
+from lake.query.file_summaries import SUMMARIZED_TABLES, encode_summary, has_row_ahead, read_time_ranges
 from lake.query.latest_view import build_summary_sql
 from lake.query.relations import Relation
 from lake.stores import paths
@@ -63,13 +63,22 @@ class SummaryWriter:
         due_s = self._due_s[table.name] = {name: known.get(name, now_s) for name in large}
         if min(due_s.values(), default=math.inf) > now_s:
             return None
-        due_s |= dict.fromkeys(self._context.storage.list(paths.summary_folder(table.name)), math.inf)
+        summaries = {*self._context.storage.list(paths.summary_folder(table.name))}
+        due_s |= {name: math.inf for name in large if paths.SUMMARY_PREFIX + name in summaries}
         return next((large[name] for name in paths.sort_data_files(large) if due_s[name] <= now_s), None)
 
     def _summarize(self, table: CachedTable, file: FileStats) -> str:
         from lake.query.engine import QueryLimits, run_query
 
         storage = self._context.storage
+        folder = paths.summary_folder(table.name)
+        path = f"{folder}/{paths.SUMMARY_PREFIX}{file.path}"
+        # The old summary stays until vacuum deletes its data file, because a query may be about to read it.
+        old = storage.read(f"{folder}/{file.path}")
+        if old is not None and not has_row_ahead(storage.location(f"{folder}/{file.path}"), storage.filesystem()):
+            storage.create(path, old, "lake.summary")
+            self._context.report.bytes_written += len(old)
+            return f"took over the summary of a file of {file.rows:,} rows"
         files = [storage.location(f"{paths.table_folder(table.name)}/{file.path}")]
         columns = add_builtin_columns(table.columns, table.name)
         relation = Relation(table.name, columns, files, evolved=True, filesystem=storage.filesystem())
@@ -80,6 +89,6 @@ class SummaryWriter:
         if rows.num_rows > rows_max:
             return f"a file of {file.rows:,} rows has too many different readings for a summary"
         content = encode_summary(rows, *read_time_ranges(files, storage.filesystem()))
-        storage.create(f"{paths.summary_folder(table.name)}/{file.path}", content, "lake.summary")
+        storage.create(path, content, "lake.summary")
         self._context.report.bytes_written += len(content)
         return f"summarized the {count_of(rows.num_rows, 'reading')} in a file of {file.rows:,} rows"

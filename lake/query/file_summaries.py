@@ -1,8 +1,11 @@
 """Summaries: small files that queries read in place of the large files of `readings` and `readings_text`.
 
-A summary is a Parquet file with the latest row of each device and name in one data file (see `latest_view.py`), so it
+A summary is a Parquet file with the candidates of each device and name in one data file (see `latest_view.py`), so it
 also has all of that file's devices and names. Its footer has the data file's `TimeRange`. Maintenance writes summaries
 (`maintenance/summary_writer.py`), and vacuum deletes each together with its data file.
+
+A summary of version 0.2 has only the row with the highest `ts`. If that row is not ahead, no row that is ahead arrived
+after it, so nothing is lacking. Otherwise the summary counts as missing for `latest`, and is written again.
 
 Guarantees: a data file never changes, so its summary is right for every snapshot that has the file. Summaries are not
 part of any transaction. Where one is missing, the data file is read.
@@ -15,17 +18,31 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
+from edgewater.errors import RejectError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from lake.query.future_rows import AHEAD_US
+from lake.stores.paths import SUMMARY_PREFIX
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = ["SUMMARIZED_TABLES", "TimeRange", "encode_summary", "measure_time_range", "read_time_ranges"]
+    from lake.snapshot import Snapshot
+
+__all__ = [
+    "SUMMARIZED_TABLES",
+    "TimeRange",
+    "encode_summary",
+    "has_row_ahead",
+    "list_complete_summaries",
+    "measure_time_range",
+    "read_time_ranges",
+]
 
 SUMMARIZED_TABLES = (READINGS, READINGS_TEXT)
 FILES_CACHED = 10_000
@@ -48,7 +65,38 @@ class TimeRange(NamedTuple):
     has_nulls: bool
 
 
-_cache: dict[str, TimeRange] = {}
+_cache: dict[tuple[str, str], TimeRange] = {}
+_old_summaries: dict[str, dict[str, bool]] = {}
+"""By table, whether each summary of version 0.2 that the last query met has a row that is ahead."""
+
+
+def list_complete_summaries(snapshot: Snapshot, table: str) -> dict[str, str]:
+    """Return those of `Snapshot.summaries()` that lack no candidate. Raise RejectError if an old one is damaged."""
+    stored = snapshot.summaries(table)
+    summaries = {file: stored[file] for file in snapshot.files(table) if file in stored}
+    old = [summary for summary in summaries.values() if not summary.rpartition("/")[2].startswith(SUMMARY_PREFIX)]
+    cached = _old_summaries.get(table, {})
+    is_ahead = {summary: cached[summary] for summary in old if summary in cached}
+    if unread := [summary for summary in old if summary not in cached]:
+        check = partial(has_row_ahead, filesystem=snapshot.relation_with_files(table, None).filesystem)
+        with ThreadPoolExecutor(_THREADS) as pool:
+            is_ahead.update(zip(unread, pool.map(check, unread), strict=True))
+    _old_summaries[table] = is_ahead
+    return {file: summary for file, summary in summaries.items() if not is_ahead.get(summary)}
+
+
+def has_row_ahead(summary: str, filesystem: FileSystem | None) -> bool:
+    """Return True if the summary at this location has a row that is ahead. Raise RejectError if it is damaged."""
+    import pyarrow.parquet as pq
+
+    try:
+        with pq.ParquetFile(
+            summary if filesystem is None else summary.partition("://")[2], filesystem=filesystem
+        ) as file:
+            times, arrivals = (column.cast(pa.int64()) for column in file.read(["ts", "received_at"]).columns)
+    except pa.ArrowInvalid as error:
+        raise RejectError(f"the file {summary} is damaged: {error}") from error
+    return bool(pc.any(pc.greater(times, pc.add(arrivals, AHEAD_US))).as_py())
 
 
 def encode_summary(rows: pa.Table, time_range: TimeRange) -> bytes:
@@ -70,28 +118,30 @@ def measure_time_range(times: pa.ChunkedArray) -> TimeRange:
     return _combine_bounds(len(times), [] if bounds["min"] is None else [(*bounds.values(),)], times.null_count > 0)
 
 
-def read_time_ranges(files: Sequence[str], filesystem: FileSystem | None) -> list[TimeRange]:
-    """Return the time range of each data file or summary in `files`. Only footers are read."""
-    ranges = {file: cached for file in files if (cached := _cache.get(file)) is not None}
+def read_time_ranges(files: Sequence[str], filesystem: FileSystem | None, column: str = "ts") -> list[TimeRange]:
+    """Return the range of `column` in each data file, or that of `ts` for a summary. Only footers are read."""
+    ranges = {file: cached for file in files if (cached := _cache.get((file, column))) is not None}
     new = [file for file in files if file not in ranges]
     # Threads pay off only while they wait for an object store.
     with ThreadPoolExecutor(1 if filesystem is None else _THREADS) as pool:
-        read = dict(zip(new, pool.map(lambda file: _read_time_range(file, filesystem), new), strict=True))
+        read = dict(zip(new, pool.map(lambda file: _read_time_range(file, filesystem, column), new), strict=True))
     if len(_cache) + len(read) > FILES_CACHED:
         _cache.clear()
-    _cache.update(read)
+    _cache.update({(file, column): time_range for file, time_range in read.items()})
     ranges |= read
     return [ranges[file] for file in files]
 
 
-def _read_time_range(file: str, filesystem: FileSystem | None) -> TimeRange:
+def _read_time_range(file: str, filesystem: FileSystem | None, name: str) -> TimeRange:
     import pyarrow.parquet as pq
 
     with pq.ParquetFile(file if filesystem is None else file.partition("://")[2], filesystem=filesystem) as parquet:
         metadata = parquet.metadata
     if stored := (metadata.metadata or {}).get(_TIME_RANGE_KEY):
         return TimeRange(**json.loads(stored))
-    column = metadata.schema.names.index("ts")
+    if name not in metadata.schema.names:
+        return _combine_bounds(metadata.num_rows, [], True)
+    column = metadata.schema.names.index(name)
     groups = [metadata.row_group(group).column(column).statistics for group in range(metadata.num_row_groups)]
     if any(
         group is None or not group.has_null_count or (group.num_values and not group.has_min_max) for group in groups

@@ -6,21 +6,27 @@ Rows are ordered as for `last` in `readings_1m`: by (ts, epoch, seq, row), where
 highest. Null values are ignored, and a row with an unset clock counts only if the reading has no other. The row has a
 `value` or a `text`, whichever is more recent, and both if they have the same time.
 
-The latest row of a table is the latest row of one of its files. So a file's summary (see `file_summaries.py`) is read
-in place of the file, and the answer is exact for any snapshot.
+A reading has up to two *candidates*: of its rows that are ahead (see `future_rows.py`) the last to arrive, and the
+newest of the others. The first wins only if it arrived strictly later. A row without `received_at` counts as having
+arrived at its `ts`.
+
+The candidates of a table are among those of its files. So a file's summary (see `file_summaries.py`) is read in place
+of the file, and the answer is exact for any snapshot.
 
 Limits: the cost is one row for each reading in each summary, and two passes over the files that have none.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from lake.query.file_summaries import list_complete_summaries
+from lake.query.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.query.relations import Relation
-from lake.tables.sql_quoting import quote_identifier
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
@@ -29,8 +35,9 @@ if TYPE_CHECKING:
 __all__ = [
     "LATEST",
     "LATEST_SQL",
+    "WINNER_FIRST",
+    "build_candidates",
     "build_latest_relations",
-    "build_latest_rows",
     "build_summary_sql",
     "has_latest_view",
 ]
@@ -49,7 +56,9 @@ _COLUMNS = (
 _ROW_COLUMNS = ("ts", "value", "epoch", "seq", "row", "received_at", "unset_clock")
 """The columns of a summary besides `device` and `name`."""
 _ROW_LIST = ", ".join(map(quote_identifier, ("device", "name", *_ROW_COLUMNS)))
-_BY_TIME = "unset_clock IS NULL DESC, ts DESC NULLS LAST"
+WINNER_FIRST = f"unset_clock IS NULL DESC, coalesce(received_at, ts) DESC NULLS LAST, {IS_AHEAD_SQL}"
+"""Orders the two candidates of a reading."""
+_BY_TIME = f"unset_clock IS NULL DESC, {SEEN_AT_SQL} DESC NULLS LAST, ts DESC"
 _LATEST_FIRST = (
     f"value IS NOT NULL DESC, {_BY_TIME}, "
     'epoch DESC NULLS FIRST, seq DESC NULLS FIRST, "row" DESC NULLS FIRST, value DESC, received_at DESC, unset_clock'
@@ -63,65 +72,76 @@ def has_latest_view(snapshot: Snapshot) -> bool:
     return not is_taken and all(entry.name != LATEST for entry in snapshot.catalog)
 
 
-def build_latest_relations(snapshot: Snapshot) -> list[Relation]:
-    """Return the view, after the relations that it reads."""
-    numbers, numbers_sql = build_latest_rows(snapshot, READINGS)
-    texts, texts_sql = build_latest_rows(snapshot, READINGS_TEXT)
-    return [*numbers, *texts, Relation(LATEST, _COLUMNS, None, select=_combine(numbers_sql, texts_sql))]
+def build_latest_relations(snapshot: Snapshot, skipped: Collection[str] = ()) -> list[Relation]:
+    """Return the view, after the relations that it reads. It leaves out the data files `skipped`."""
+    relations: list[Relation] = []
+    selects = []
+    for table in (READINGS, READINGS_TEXT):
+        inputs, select = build_candidates(
+            snapshot, table, [file for file in snapshot.files(table) if file not in skipped]
+        )
+        relations += inputs
+        selects.append(select)
+    return [*relations, Relation(LATEST, _COLUMNS, None, select=_combine(*selects))]
 
 
-def build_latest_rows(snapshot: Snapshot, table: str, files: Sequence[str] | None = None) -> tuple[list[Relation], str]:
-    """Return relations, and a SELECT on them of the latest row of each reading in `table`. Its value may be null.
+def build_candidates(
+    snapshot: Snapshot, table: str, files: Sequence[str], devices: Collection[str] = ()
+) -> tuple[list[Relation], str]:
+    """Return relations, and a SELECT on them of the candidates in `files` and in the uncommitted rows of `table`.
 
-    The uncommitted rows are included, and all files unless `files` names some.
+    A candidate's value may be null. If there are `devices`, only their rows are read.
     """
-    files = snapshot.files(table) if files is None else files
-    summaries = snapshot.summaries(table)
+    where = f"device IN ({', '.join(map(quote_literal, devices))})" if devices else "true"
+    summaries = list_complete_summaries(snapshot, table)
     whole = snapshot.relation_with_files(table, [file for file in files if file not in summaries])
     whole = replace(whole, name=f"{table} without summary")
     columns = tuple(column for column in whole.columns if column.name in ("device", "name", *_ROW_COLUMNS))
     summary_files = [summaries[file] for file in files if file in summaries]
     summarized = Relation(f"{table} summaries", columns, summary_files, filesystem=whole.filesystem)
-    relations, rows = [summarized], f"SELECT {_ROW_LIST} FROM {quote_identifier(summarized.name)}"  # noqa: S608 - quoted
+    relations = [summarized]
+    rows = f"SELECT {_ROW_LIST} FROM {quote_identifier(summarized.name)} WHERE {where}"  # noqa: S608 - quoted
     if whole.files or whole.rows is not None:
         relations.append(whole)
-        rows += f" UNION ALL {_select_candidates(whole.name)}"
+        rows += f" UNION ALL {_preselect(whole.name, where)}"
     return relations, _select_latest(f"({rows})")
 
 
 def build_summary_sql(table: str) -> str:
-    """Return a SELECT of the latest row of each device and name in `table`, even if that has no value."""
-    return f"{_select_latest(f'({_select_candidates(table)})')} ORDER BY device, name"
+    """Return a SELECT of the candidates of each device and name in `table`, even if they have no value."""
+    return f"{_select_latest(f'({_preselect(table)})')} ORDER BY device, name"
 
 
-def _select_candidates(table: str) -> str:
-    """Return a SELECT of few rows that include the latest ones. Comparing only times is much faster than ordering."""
-    source = quote_identifier(table)
-    times = f"SELECT max(ts) FROM {source} GROUP BY device, name, value IS NULL, unset_clock IS NULL"  # noqa: S608 - quoted
+def _preselect(table: str, where: str = "true") -> str:
+    """Return a SELECT of few rows that include the candidates. Comparing only times is much faster than ordering."""
+    source = f"(FROM {quote_identifier(table)} WHERE {where})"
+    groups = f"device, name, value IS NULL, unset_clock IS NULL, {IS_AHEAD_SQL}"
+    times = f"SELECT max({SEEN_AT_SQL}) FROM {source} GROUP BY {groups}"  # noqa: S608 - quoted
     rows = f"SELECT {_ROW_LIST} FROM {source}"  # noqa: S608 - quoted
-    return f"{rows} WHERE ts IN ({times}) UNION ALL {rows} WHERE ts IS NULL"
+    return f"{rows} WHERE {SEEN_AT_SQL} IN ({times}) UNION ALL {rows} WHERE ts IS NULL"
 
 
 def _select_latest(source: str) -> str:
     names = [*map(quote_identifier, _ROW_COLUMNS)]
     newest = f"first(struct_pack({', '.join(names)}) ORDER BY {_LATEST_FIRST})"
-    groups = f"SELECT device, name, {newest} AS newest FROM {source} GROUP BY device, name"  # noqa: S608 - constants
+    groups = f"SELECT device, name, {newest} AS newest FROM {source} GROUP BY device, name, {IS_AHEAD_SQL}"  # noqa: S608 - constants
     return f"SELECT device, name, {', '.join(f'newest.{name} AS {name}' for name in names)} FROM ({groups})"  # noqa: S608
 
 
 def _combine(numbers: str, texts: str) -> str:
-    """Return the view's SELECT, from those of the latest numbers and the latest texts."""
+    """Return the view's SELECT, from those of the candidates among the numbers and among the texts."""
     shared = "device, name, ts, received_at, unset_clock"
-    return f"""
+    candidates = f"""
         SELECT device, name, max(ts) AS ts, max(value) AS value, max(text) AS text,
             max(received_at) AS received_at, max(unset_clock) AS unset_clock
         FROM (
             FROM (
                 SELECT {shared}, value, NULL::VARCHAR AS text FROM ({numbers}) WHERE value IS NOT NULL
                 UNION ALL SELECT {shared}, NULL, value FROM ({texts}) WHERE value IS NOT NULL
-            ) QUALIFY rank() OVER (PARTITION BY device, name ORDER BY {_BY_TIME}) = 1
-        ) GROUP BY device, name
+            ) QUALIFY rank() OVER (PARTITION BY device, name, {IS_AHEAD_SQL} ORDER BY {_BY_TIME}) = 1
+        ) GROUP BY device, name, {IS_AHEAD_SQL}
     """  # noqa: S608 - constants
+    return f"FROM ({candidates}) QUALIFY rank() OVER (PARTITION BY device, name ORDER BY {WINNER_FIRST}) = 1"
 
 
 LATEST_SQL = _combine(_select_latest(READINGS), _select_latest(READINGS_TEXT))

@@ -8,7 +8,7 @@
     held/<holder>-<n>.rows                      a worker's uncommitted rows (see `uncommitted_rows.py`)
     tables/<table>/<staging id>-<n>.parquet     data
     tables/<table>/_delta_log/                  the table's own Delta log
-    summaries/<table>/<staging id>-<n>.parquet  a data file's summary (see `query/file_summaries.py`)
+    summaries/<table>/v2-<data file's name>     a data file's summary (see `query/file_summaries.py`)
 
 A staging id is `<base, 16 hex>-<random, 32 hex>`. The base is the last record number that its writer had seen, so a
 file's name shows how long ago it was staged.
@@ -33,6 +33,7 @@ __all__ = [
     "STAGING",
     "STATES",
     "SUMMARIES",
+    "SUMMARY_PREFIX",
     "TABLES",
     "TRANSACTIONS",
     "check_table_name",
@@ -57,6 +58,8 @@ STATES = "states"
 HELD = "held"
 TABLES = "tables"
 SUMMARIES = "summaries"
+SUMMARY_PREFIX = "v2-"
+"""Precedes the name of the data file in that of its summary. Version 0.2 wrote summaries without it."""
 
 _NUMBERED = re.compile(r"(\d{20})\.json")
 _TABLE = re.compile(r"[a-z][a-z0-9_]{0,62}")
@@ -105,7 +108,7 @@ def table_folder(table: str) -> str:
 
 
 def summary_folder(table: str) -> str:
-    """Return the folder that holds the summaries of a table's data files, under the names of those files."""
+    """Return the folder that holds the summaries of a table's data files."""
     return f"{SUMMARIES}/{table}"
 
 

@@ -22,6 +22,7 @@ from edgewater_server.console.device_history import choose_step, finite_or_none,
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
 from lake.query.engine import QueryLimits, make_fixed_interval, run_query
 from lake.query.errors import QueryTimeoutError
+from lake.query.future_rows import SEEN_AT_SQL
 from lake.query.latest_view import LATEST, build_latest_relations
 from lake.query.syntax_tree import list_parameters
 from lake.snapshot import Snapshot
@@ -128,7 +129,8 @@ class _PanelReader:
             return
         names = {name for p in panels for name in (p.readings if isinstance(p, ChartPanel) else [p.reading])}
         sql = (
-            "SELECT device, name, value, text, epoch(if(unset_clock IS NULL, ts, received_at)) AS at "  # noqa: S608 - constants
+            "SELECT device, name, value, text, epoch(if(unset_clock IS NULL, ts, received_at)) AS at, "  # noqa: S608 - constants
+            f"epoch(if(unset_clock IS NULL, {SEEN_AT_SQL}, received_at)) AS seen_at "
             f"FROM {LATEST} WHERE device IN ? AND name IN ?"
         )
         relations = build_latest_relations(self._snapshot)  # A user's table may have taken the name of the view.
@@ -171,7 +173,7 @@ class _PanelReader:
             reading = self._fleet.describe_reading(device, panel.reading)
             value = row["text"] if row["value"] is None else finite_or_none(row["value"])
             state = _compare_with_limits(row["value"], reading["low"], reading["high"])
-            values.append({**reading, "value": value, "at": finite_or_none(row["at"]), "state": state})
+            values.append({**reading, "value": value, "at": finite_or_none(row["seen_at"]), "state": state})
         values.sort(key=lambda item: item["state"] not in ("low", "high"))
         note = self._fleet.explain(panel.device)
         return {"values": values[:VALUES_MAX], "more": len(values[VALUES_MAX:]), "note": note}

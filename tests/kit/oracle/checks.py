@@ -23,7 +23,7 @@ from lake.query.engine import run_query
 
 from .answers import Answer, Row, describe_difference, to_answer
 from .queries import Comparison, QueryGenerator
-from .reference import Reference, quote
+from .reference import IS_AHEAD, SEEN_AT, Reference, quote
 from .rows import START_US
 
 __all__ = [
@@ -110,9 +110,9 @@ def check_summaries(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
     ]
     sql = f"""
         SELECT device, epoch(max(last)), sum(rows)::BIGINT, string_agg(name, ',' ORDER BY name) FROM (
-            SELECT device, name, max(ts) AS last, count(*) FILTER (NOT isnan(value)) AS rows
+            SELECT device, name, max({SEEN_AT}) AS last, count(*) FILTER (NOT isnan(value)) AS rows
             FROM {_AGGREGATED} GROUP BY ALL
-            UNION ALL SELECT device, name, max(ts), count(*) FROM readings_text GROUP BY ALL
+            UNION ALL SELECT device, name, max({SEEN_AT}), count(*) FROM readings_text GROUP BY ALL
         ) GROUP BY device
     """
     yield from _compare("seen_devices", seen, reference, sql)
@@ -154,13 +154,23 @@ def check_console(
 
 def _check_last_values(snapshot: Snapshot, reference: Reference, device: str) -> Iterator[str]:
     last = [(row["name"], row["value"], row["at"]) for row in query_last_values(snapshot, device)]
-    sql = "SELECT name, {value}, epoch(max(ts)) FROM {table} WHERE device = {device} GROUP BY name"
-    expected = [
-        row
-        for table, value in ((_AGGREGATED, _finite(f"first(value {_LATEST_FIRST})")),
-                             ("readings_text", f"first(value {_LATEST_FIRST})"))
-        for row in reference.query(sql.format(value=value, table=table, device=quote(device))).rows
-    ]  # fmt: skip
+    expected: list[Row] = []
+    for table, value in ((_AGGREGATED, _finite("value")), ("readings_text", "value")):
+        # A reading with a row that is ahead follows `latest`, which ignores nulls and unset clocks.
+        expected += reference.query(f"""
+            WITH marked AS (
+                SELECT *, {IS_AHEAD} AS ahead, value IS NOT NULL AND unset_clock IS NULL AS counts,
+                    bool_or(ahead AND counts) OVER (PARTITION BY name) AS has_ahead
+                FROM {table} WHERE device = {quote(device)}),
+            others AS (
+                SELECT DISTINCT ON (name) * FROM marked WHERE NOT has_ahead OR (counts AND NOT ahead) {_LATEST_FIRST}),
+            later AS (
+                SELECT DISTINCT ON (name) * FROM marked m
+                WHERE ahead AND counts AND received_at > ALL (SELECT received_at FROM others WHERE name = m.name)
+                {_LATEST_FIRST.replace("BY", "BY received_at DESC,")})
+            SELECT name, {value}, epoch(received_at) FROM later
+            UNION ALL SELECT name, {value}, epoch(ts) FROM others ANTI JOIN later USING (name)
+        """).rows
     if difference := describe_difference(Answer([], last), Answer([], expected)):
         yield f"last_values of {device:.50}: {difference}"
 
@@ -176,13 +186,9 @@ def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[s
             for name, value in values.items()
         ]
 
-    latest = f"""SELECT device, name, max(ts) AS ts, first(value {_LATEST_FIRST}) AS v FROM {{}}
-        WHERE value IS NOT NULL AND unset_clock IS NULL AND ts IS NOT NULL GROUP BY ALL"""
-    sql = f"""SELECT device, name, CASE WHEN is_number THEN n END, CASE WHEN NOT is_number THEN t END FROM (
-        SELECT device, name, n.v AS n, coalesce(n.ts >= t.ts, t.ts IS NULL) AS is_number,
-            if(length(t.v) > {TEXT_CHARACTERS_MAX}, left(t.v, {TEXT_CHARACTERS_MAX}) || '…', t.v) AS t
-        FROM ({latest.format("readings")}) n FULL JOIN ({latest.format("readings_text")}) t USING (device, name)
-    ) WHERE NOT is_number OR isfinite(n)"""
+    cut = f"if(length(text) > {TEXT_CHARACTERS_MAX}, left(text, {TEXT_CHARACTERS_MAX}) || '…', text)"
+    sql = f"""SELECT device, name, value, CASE WHEN value IS NULL THEN {cut} END FROM latest
+        WHERE unset_clock IS NULL AND ts IS NOT NULL AND (value IS NULL OR isfinite(value))"""
     yield from _compare("latest_values", read(), reference, sql)
     # Of a large lake only the newest files are read. Values may then be missing, but none may be outdated.
     with mock.patch("edgewater_server.console.latest_values.ROWS_READ_MAX", 1):

@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from .answers import Answer, to_answer
 
-__all__ = ["Reference", "quote"]
+__all__ = ["IS_AHEAD", "SEEN_AT", "Reference", "quote"]
 
 _END = """
     first(ts ORDER BY {order}) AS {end}_ts, first(epoch ORDER BY {order}) AS {end}_epoch,
@@ -28,21 +28,30 @@ _MINUTES = f"""
         FROM aggregated WHERE value IS NOT NULL AND unset_clock IS NULL
     ) GROUP BY minute, device, name
 """
+IS_AHEAD = "(ts > received_at + INTERVAL 1 MINUTE) IS TRUE"
+SEEN_AT = f"CASE WHEN {IS_AHEAD} THEN received_at ELSE ts END"
 _LATEST = f"""
-    WITH ranked AS (
-        SELECT *, row_number() OVER (
-            PARTITION BY device, name, text IS NULL ORDER BY unset_clock IS NOT NULL, {_LATEST_FIRST}) AS place
+    WITH marked AS (
+        SELECT *, CASE WHEN {IS_AHEAD} THEN received_at END AS ahead_at
         FROM (FROM readings UNION ALL BY NAME SELECT * EXCLUDE (value), value AS text FROM readings_text)
         WHERE value IS NOT NULL OR text IS NOT NULL
-    ), newest AS (
-        SELECT DISTINCT ON (device, name) device, name, ts, unset_clock FROM ranked
-        ORDER BY unset_clock IS NOT NULL, ts DESC
+        QUALIFY unset_clock IS NULL OR NOT bool_or(unset_clock IS NULL) OVER (PARTITION BY device, name)
+    ), ranked AS (
+        SELECT *, row_number() OVER (
+            PARTITION BY device, name, text IS NULL, ahead_at IS NULL ORDER BY ahead_at DESC, {_LATEST_FIRST}) AS place
+        FROM marked
+    ), moments AS (
+        SELECT device, name, ts, any_value(value) AS value, any_value(text) AS text,
+            max(received_at) AS received_at, unset_clock, ahead_at
+        FROM ranked WHERE place = 1 GROUP BY ALL
+    ), others AS (
+        SELECT DISTINCT ON (device, name) * FROM moments WHERE ahead_at IS NULL ORDER BY ts DESC
+    ), later AS (
+        SELECT a.* FROM moments a LEFT JOIN others o USING (device, name)
+        WHERE a.ahead_at > coalesce(o.received_at, o.ts, '-infinity')
     )
-    SELECT n.device, n.name, n.ts, any_value(value) AS value, any_value(text) AS text,
-        max(received_at) AS received_at, n.unset_clock
-    FROM newest n JOIN ranked r ON place = 1
-        AND (n.device, n.name, n.ts, n.unset_clock) IS NOT DISTINCT FROM (r.device, r.name, r.ts, r.unset_clock)
-    GROUP BY ALL
+    SELECT DISTINCT ON (device, name) * EXCLUDE (ahead_at) FROM (FROM others UNION ALL FROM later)
+    ORDER BY ahead_at DESC NULLS LAST, ts DESC
 """
 _DEVICES = """
     SELECT DISTINCT device, device AS name, NULL::VARCHAR AS site, NULL::VARCHAR AS owner, NULL::VARCHAR AS position,

@@ -38,6 +38,8 @@ class Traits:
     """Only `plant` gets these."""
     null_share: float = 0.0
     has_unset_clock: bool = False
+    leads_us: Sequence[int] = ()
+    """If there are any, each row's time is the batch's arrival plus one of these."""
 
 
 @dataclass(frozen=True)
@@ -56,6 +58,10 @@ class RowGenerator:
         self._rng = rng
         self._seq = 0
 
+    @property
+    def _received_us(self) -> int:
+        return START_US + 5 * HOUR_US + self._seq * 1_000_000
+
     def batch(
         self,
         traits: Traits = Traits(),
@@ -73,6 +79,8 @@ class RowGenerator:
             start_us = START_US + rng.randrange(4) * HOUR_US + rng.choice((0, 0, 28, 58)) * 60_000_000
         # Times repeat, and some are not whole milliseconds, which is the precision of some Delta readers.
         times = [start_us + rng.randrange(12) * 15_000_000 + rng.choice((0, 0, 0, 1500)) for _ in range(count)]
+        if traits.leads_us:
+            times = [self._received_us + rng.choice(traits.leads_us) for _ in times]
         low = rng.choice((-40, 0, 0, 20, 80))
 
         def number() -> float:
@@ -110,7 +118,7 @@ class RowGenerator:
                 "row": pa.array(range(count), pa.int32()),
                 "function": ["measure"] * count,
                 "function_version": ["1"] * count,
-                "received_at": pa.array([START_US + 5 * HOUR_US + self._seq * 1_000_000] * count, _TIMESTAMP),
+                "received_at": pa.array([self._received_us] * count, _TIMESTAMP),
                 "trace": pa.nulls(count, pa.string()),
                 "unset_clock": pa.array(marks, pa.string()),
             }

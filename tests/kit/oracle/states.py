@@ -162,6 +162,35 @@ def summarized_files(mirror: MirroredLake, rows: RowGenerator, rng: random.Rando
     yield Stage("an earlier snapshot, after a delete", "latest first_rows", before)
 
 
+def rows_from_the_future(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
+    """Each device has another history. Its first two batches get summaries, and the third is held."""
+    minute_us = HOUR_US // 60
+    right = (0,)
+    far = (90_000 * HOUR_US,)
+    histories = {
+        "hub": (right, far, right),
+        "corrected": (far, right, (-HOUR_US,)),
+        "fast": (right, far, (HOUR_US,)),
+        "forecast": ((HOUR_US, 48 * HOUR_US), (HOUR_US, 2 * HOUR_US), (HOUR_US, 3 * HOUR_US)),
+        "both": (right, right, right + far),
+        "edge": ((minute_us,), (minute_us + 1,), (0, minute_us, minute_us + 1)),
+    }
+
+    def draw(index: int) -> list[Batch]:
+        return [
+            rows.batch(dataclasses.replace(_MIXED, leads_us=leads[index]), device=device, names=["state", "temp"])
+            for device, leads in histories.items()
+        ]
+
+    mirror.commit(*draw(0))
+    mirror.commit(*draw(1))
+    yield Stage("rows from the future", "console")
+    mirror.commit(*draw(0), *draw(1))
+    mirror.lake.maintain()
+    mirror.hold(*draw(2))
+    yield Stage("rows from the future in summaries and held rows", "latest summaries console")
+
+
 def minutes_as_a_view(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
     mirror.commit(rows.batch(_MIXED), rows.batch(device="gone"))
     mirror.lake._commits.switch_minutes(to_view=True)
@@ -238,6 +267,7 @@ STATES: dict[str, State] = {
         deletes,
         retention,
         summarized_files,
+        rows_from_the_future,
         minutes_as_a_view,
         added_and_widened_columns,
         written_by_releases,

@@ -62,6 +62,25 @@ def test_latest_prefers_values_then_set_clocks_then_time_then_provenance(here: l
     }  # fmt: skip
 
 
+@pytest.mark.parametrize(
+    "rows",
+    [
+        pytest.param([(9000, 0, 0), (10, 10, 1)], id="one odd row"),
+        pytest.param([(0, 0, 0), (9000, 10, 0), (3620, 20, 1)], id="a clock that stays fast"),
+        pytest.param([(9000, 0, 0), (500, 10, 0), (800, 10, 1)], id="a forecast"),
+        pytest.param([(10, 10, 1), (9000, 10, 0)], id="good and bad rows in one batch"),
+        pytest.param([(60, 0, 1), (61, 0, 0), (10, 10, 0)], id="a minute is not ahead"),
+        pytest.param([(9000, None, 1), (10, 10, 0)], id="no arrival time"),
+        pytest.param([(0, None, 0), (9000, 10, 1)], id="a fast clock after appended history"),
+    ],
+)
+def test_row_that_is_ahead_wins_only_if_it_arrived_later(here: lake.Lake, rows: list[tuple[int, Any, int]]) -> None:
+    """The rows are the seconds of `ts` and of `received_at`, and the value 1 for the winner."""
+    numbers = [reading(second, value, received_at=reading(arrival, 0)["ts"]) for second, arrival, value in rows]
+    here.commit({"readings": pa.Table.from_pylist(numbers, READINGS)})
+    assert here.query(VALUES).dicts() == [{"device": "a", "value": 1}]
+
+
 def test_appended_row_without_provenance_wins_in_wide_latest_and_minutes(here: lake.Lake) -> None:
     with here.transaction() as change:
         change.append("readings", pa.Table.from_pylist([reading(0, 9)], READINGS))
@@ -111,7 +130,7 @@ def test_summary_is_deleted_with_its_data_file(here: lake.Lake, tmp_path: Path) 
     with lake.open(tmp_path, clock=ClockAhead(2)) as later:
         later.maintain()
     (summary,), (data,) = tmp_path.glob("summaries/readings/*"), tmp_path.glob("tables/readings/*.parquet")
-    assert summary.name == data.name
+    assert summary.name == f"v2-{data.name}"
 
 
 def test_maintenance_passes_over_files_that_it_cannot_summarize(here: lake.Lake) -> None:
