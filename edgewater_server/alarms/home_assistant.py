@@ -14,11 +14,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.system.clock import Clock
 from edgewater_server.status.device_stats import PresenceList
 from lake.devices.expectation import is_retired
+from lake.query.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
 
@@ -32,8 +33,10 @@ __all__ = ["HomeAssistantPublisher"]
 
 PUBLISH_INTERVAL_S = 2.0
 _UNWATCHED_SILENCE = timedelta(minutes=10)
-_LATEST_VALUE_COLUMNS = """r.device, r.name, r.epoch, max(r.seq) AS seq, epoch_us(max(r.ts)) AS at_us,
-    arg_max(r.value, r.ts) AS value, epoch(max(r.received_at)) AS received_s"""
+_LATEST_VALUE_COLUMNS = f"""r.device, r.name, r.epoch, {IS_AHEAD_SQL} AS is_ahead, max(r.seq) AS seq,
+    arg_max({{'seen_us': epoch_us({SEEN_AT_SQL}), 'time_us': epoch_us(ts), 'received_us': epoch_us(received_at),
+        'value': value}}, (epoch_us({SEEN_AT_SQL})::HUGEINT * {1 << 64}) + epoch_us(ts)) AS candidate,
+    epoch(max(r.received_at)) AS received_s"""
 _UNITS_BY_DEVICE_CLASS = {
     "apparent_power": "VA",
     "current": "A mA",
@@ -57,6 +60,15 @@ _UNITS_BY_DEVICE_CLASS = {
 _DEVICE_CLASSES = {unit: name for name, units in _UNITS_BY_DEVICE_CLASS.items() for unit in units.split()}
 
 
+class _Candidate(NamedTuple):
+    """A row that may be the latest of its reading (see `lake.query.latest_view`). The times give its rank."""
+
+    seen_us: int
+    time_us: int
+    received_us: int
+    value: float
+
+
 class HomeAssistantPublisher:
     """Publishes the readings of the selected devices, starting with values received in the last 24 hours."""
 
@@ -66,7 +78,8 @@ class HomeAssistantPublisher:
         self._prefix = prefix
         self._rows = IncrementalReader("readings", {})
         self._start = quote_literal((now - timedelta(days=1)).isoformat())
-        self._published_us: dict[str, int] = {}
+        self._candidates: dict[tuple[str, bool], _Candidate] = {}
+        """By topic, and by whether the row is ahead."""
         self._received_s: dict[str, float] = {}
         self._availability: dict[str, str] = {}
         self._due_s = 0.0
@@ -96,20 +109,33 @@ class HomeAssistantPublisher:
 
     def _list_values(self, snapshot: Snapshot, device_details: DeviceDetails) -> Iterator[tuple[str, Any]]:
         """Yield the topic and payload of each new value, preceded by the configuration if its sensor is new."""
-        clauses = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND r.ts < r.received_at + INTERVAL 1 DAY
+        clauses = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND isfinite(r.ts)
             AND isfinite(r.value) AND r.device IS NOT NULL GROUP BY ALL"""
+        published: dict[str, _Candidate | None] = {}
         for batch in self._rows.select_new(snapshot, _LATEST_VALUE_COLUMNS, clauses):
             self._rows.mark_read(batch)
             for row in batch.to_pylist():
-                device, reading, at_us = row["device"], row["name"], row["at_us"]
-                topic, details = self._get_topic(device, reading), device_details(device)
-                if not self._device_filter(device, details) or at_us < self._published_us.get(topic, at_us):
+                device, reading = row["device"], row["name"]
+                details = device_details(device)
+                if not self._device_filter(device, details):
                     continue
-                if topic not in self._published_us:
+                topic = self._get_topic(device, reading)
+                latest = self._get_latest(topic)
+                published.setdefault(topic, latest)
+                if latest is None:
                     yield f"{topic}/config", self._build_config(device, reading, details)
-                self._published_us[topic] = at_us
-                self._received_s[device] = max(row["received_s"], self._received_s.get(device, 0.0))
-                yield f"{topic}/state", row["value"]
+                candidate = _Candidate(**row["candidate"])
+                if candidate >= self._candidates.get((topic, row["is_ahead"]), candidate):
+                    self._candidates[topic, row["is_ahead"]] = candidate
+                    self._received_s[device] = max(row["received_s"], self._received_s.get(device, 0.0))
+        for topic, before in published.items():
+            if (latest := self._get_latest(topic)) is not None and latest != before:
+                yield f"{topic}/state", latest.value
+
+    def _get_latest(self, topic: str) -> _Candidate | None:
+        """Return the candidate that arrived later. In a tie, that is the one which is not ahead."""
+        candidates = filter(None, (self._candidates.get((topic, is_ahead)) for is_ahead in (False, True)))
+        return max(candidates, key=lambda candidate: candidate.received_us, default=None)
 
     def _list_availability(
         self, presence: PresenceList, silent_devices: Collection[str], device_details: DeviceDetails, now: datetime

@@ -21,6 +21,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock
 from edgewater.system.pacing import compute_period_s
 from lake.names.references import is_missing_name_error
+from lake.query.future_rows import AHEAD_US, IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
@@ -40,7 +41,9 @@ _NOW = "now() /* of the alarm service */"
 def build_change_query(reading: str, by: float, within_s: float, *, rises: bool) -> str:
     """Return SQL for the devices whose reading has risen, or fallen, by more than `by` in the last `within_s`.
 
-    The period is moved by the offset of each device's clock, which is taken from its most punctual row.
+    The period is moved by the offset of each device's clock, which is taken from its most punctual row. Rows from
+    the future must not move it for the others, so the rows that are not ahead are one series. If one of the last two
+    messages has a row that is ahead, the clock may be fast, and all rows up to that one are another series.
     """
     change = "value - min(value) OVER so_far" if rises else "max(value) OVER so_far - value"
     start = f"{_NOW} - to_seconds({within_s})"
@@ -49,17 +52,37 @@ def build_change_query(reading: str, by: float, within_s: float, *, rises: bool)
             SELECT device, ts, value, received_at FROM readings r
             WHERE name = {quote_literal(reading)} AND NOT isnan(value) AND {IS_LIVE_SQL} AND received_at > {start}
             QUALIFY received_at <= min(received_at) OVER (PARTITION BY device, epoch ORDER BY seq DESC)),
+        received AS (FROM arrived WHERE received_at < {_NOW} + INTERVAL 1 MINUTE),
+        messages AS (
+            SELECT device, received_at, max(ts) AS ts,
+                rank() OVER (PARTITION BY device ORDER BY received_at DESC) AS age
+            FROM received GROUP BY device, received_at),
+        series AS (
+            SELECT *, 0 AS age FROM received WHERE NOT {IS_AHEAD_SQL}
+            UNION ALL SELECT r.*, m.age FROM received r JOIN (FROM messages WHERE age <= 2 AND {IS_AHEAD_SQL}) m
+                ON r.device = m.device AND r.ts <= m.ts AND r.received_at <= m.received_at),
         recent AS (
-            FROM arrived WHERE received_at < {_NOW} + INTERVAL 1 MINUTE
-            QUALIFY epoch(ts) + min(epoch(received_at) - epoch(ts)) OVER (PARTITION BY device) > epoch({start}))
+            FROM series
+            QUALIFY epoch(ts) + min(epoch(received_at) - epoch(ts)) OVER (PARTITION BY device, age) > epoch({start}))
         SELECT device, arg_max(value, change) AS value FROM (
-            SELECT device, value, {change} AS change FROM recent WINDOW so_far AS (PARTITION BY device ORDER BY ts))
+            SELECT device, value, {change} AS change FROM recent
+            WINDOW so_far AS (PARTITION BY device, age ORDER BY ts))
         GROUP BY device HAVING max(change) > {by!r}"""  # noqa: S608
 
 
 def build_recent_rows_query(table: str, lasts_s: float) -> str:
-    """Return SQL for the devices that have a row in `table` from the last `lasts_s` seconds."""
-    return f"SELECT DISTINCT device FROM {quote_identifier(table)} WHERE ts > {_NOW} - to_seconds({lasts_s})"  # noqa: S608
+    """Return SQL for the devices that have a row in `table` from the last `lasts_s` seconds.
+
+    A row from the future must not hold the alarm open, which would hide all later rows. So it counts from its arrival,
+    or, if the table has no `received_at`, once it is at most `lasts_s` away.
+    """
+    start = f"{_NOW} - to_seconds({lasts_s})"
+    end = f"{_NOW} + to_seconds({max(lasts_s, AHEAD_US / 1e6)})"
+    rows = f"""SELECT device, ts::TIMESTAMPTZ AS ts, TRY_CAST(received_at AS TIMESTAMPTZ) AS received_at
+        FROM (FROM {quote_identifier(table)} WHERE ts > {start}
+            UNION ALL BY NAME SELECT NULL AS received_at WHERE false)"""  # noqa: S608
+    return f"""SELECT DISTINCT device FROM ({rows})
+        WHERE {SEEN_AT_SQL} > {start} AND (received_at IS NOT NULL OR ts <= {end})"""  # noqa: S608
 
 
 def run_rule_query(

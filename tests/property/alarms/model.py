@@ -15,6 +15,7 @@ from .deliveries import DeliveryChecker
 from .network import Message, Network
 from .operations import DEVICES, RECEIVER_OF, WITNESS, Behavior
 from .oracle import Alarm, Oracle, Period, Reading
+from .row_rules import Row
 from .world import World, open_lake, to_seconds
 
 _DEVICE = re.compile("|".join(DEVICES))
@@ -107,7 +108,8 @@ class Model:
                 oracle.registry[device][key] = value
                 world.register(device, key, value)
             case op.Close(choice):
-                if alarms := [alarm for alarm in oracle.list_open() if alarm.number and alarm not in oracle.closing]:
+                alarms = [alarm for alarm in oracle.list_open() if alarm.rule.kind not in op.ROW_KINDS]
+                if alarms := [alarm for alarm in alarms if alarm.number and alarm not in oracle.closing]:
                     oracle.closing.append(alarm := alarms[choice % len(alarms)])
                     self._log(f"    closes #{alarm.number}")
                     world.close_alarm(alarm.number)
@@ -124,6 +126,9 @@ class Model:
 
     def _send(self, reading: op.Send) -> None:
         self._world.send(reading)
+        self.oracle.rows[reading.device].append(
+            Row(self._now_s - reading.age_s, self._now_s, reading.value, reading.is_imported)
+        )
         if reading.is_imported:
             self.counts["imported"] += 1
         else:

@@ -18,15 +18,23 @@ ADDRESSES = {
 RECEIVER_OF = {address: name for name, addresses in ADDRESSES.items() for address in addresses}
 WITNESS = "witness"
 """A receiver of every rule that always works. It shows the events of the service."""
+RISE = 30
+LATEST_ABOVE = 75
+PERIOD_S = 205
+"""The `within` of a rise, and the `ends_after` of a table's rule."""
+ROW_KINDS = ("rise", "latest", "table")
 Behavior = Literal["works", "fails", "refuses", "hangs", "loses replies"]
 
 
 @dataclass(frozen=True, repr=False)
 class Rule:
-    """An `[[alarms]]` entry. A limit watches the reading `heat`, and a query finds the devices with `label.due=yes`."""
+    """An `[[alarms]]` entry. A limit watches the reading `heat`, and a query finds the devices with `label.due=yes`.
+
+    The other kinds watch `heat` too: with `rises`, with a query of the view `latest`, and with `table = "readings"`.
+    """
 
     name: str
-    kind: Literal["limit", "silence", "query"]
+    kind: Literal["limit", "silence", "query", "rise", "latest", "table"]
     to: tuple[str, ...] = ()
     site: str = ""
     above: int | Literal["high"] | None = None

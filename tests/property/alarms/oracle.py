@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from .operations import DEVICES, Rule
+from .row_rules import CONDITIONS, Row
 
 
 class Reading(NamedTuple):
@@ -125,6 +126,7 @@ class Oracle:
         self.rules: dict[str, Rule] = {}
         self.registry = {device: {} for device in DEVICES}
         self.readings: dict[str, list[Reading]] = {device: [] for device in DEVICES}
+        self.rows: dict[str, list[Row]] = {device: [] for device in DEVICES}
         self.closing: list[Alarm] = []
         self.events: list[Event] = []
         self.counts = Counter[str]()
@@ -159,7 +161,7 @@ class Oracle:
                     self._end(watch, now_s, "no longer watched")
                     self._watches[name, device] = _Watch()
                 else:
-                    evaluate = {"limit": self._limit, "silence": self._silence, "query": self._query}[condition.kind]
+                    evaluate = {"limit": self._limit, "silence": self._silence}.get(condition.kind, self._query)
                     evaluate(watch, condition, device, now_s)
                     watch.condition = condition
         self.previous_s = now_s
@@ -221,9 +223,13 @@ class Oracle:
             self._begin(watch, rule, device, Period(seen_s, None))
 
     def _query(self, watch: _Watch, rule: Rule, device: str, now_s: int) -> None:
-        if self.registry[device]["label.due"] != "yes" or not is_in_hours(rule, now_s):
+        if rule.kind == "query":
+            is_true = self.registry[device]["label.due"] == "yes"
+        else:
+            is_true = CONDITIONS[rule.kind](self.rows[device], now_s)
+        if not is_true or not is_in_hours(rule, now_s):
             watch.true_since_s = None
-            self._end(watch, now_s, "query ended")
+            self._end(watch, now_s, f"{rule.kind} ended")
             return
         watch.true_since_s = now_s if watch.true_since_s is None else watch.true_since_s
         if now_s - watch.true_since_s < rule.for_s:

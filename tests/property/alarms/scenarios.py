@@ -65,6 +65,8 @@ class _Generator:
             for key in ("site", "heat.high", "label.due"):
                 yield op.Register(device, key, self._random.choice(_REGISTRY[key]))
         yield from (self._edit_rule(name) for name in _KINDS if self._chance(0.85))
+        if not self._has_steps:
+            yield from (op.SetRule(Rule(kind, kind)) for kind in op.ROW_KINDS)
         yield op.Run()
         self._is_running = True
         for _ in range(ROUNDS):

@@ -17,6 +17,7 @@ CI_SEEDS = (3, 46, 52)
 EVENTS = {
     *("early", "late", "imported"),
     *("limit raised", "limit ended", "silence raised", "silence ended", "query raised", "query ended"),
+    *("rise raised", "rise ended", "latest raised", "latest ended", "table raised", "table ended"),
     *("over when found", "taken back", "raised by an edit", "ended by an edit", "no longer watched"),
     *("closed", "returned after close", "step back", "step forward"),
     *("stopped", "killed", "killed before its commit", "killed before it sends", "unrecorded at a kill"),

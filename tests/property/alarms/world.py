@@ -26,7 +26,7 @@ from lake.tables.schema import READINGS
 from tests.kit.ingest_status import build_ingest_status
 
 from .network import Network
-from .operations import OWN_CLOCKS, START, WITNESS, Rule, Send
+from .operations import LATEST_ABOVE, OWN_CLOCKS, PERIOD_S, RISE, START, WITNESS, Rule, Send
 
 _MEMORY = Path("/dev/shm")  # noqa: S108 - for a folder with a name of its own
 _SETTINGS = f"""\
@@ -183,5 +183,8 @@ def _format_rule(rule: Rule) -> str:
         "limit": {"reading": "heat"},
         "silence": {"silent": f"{rule.silent_s}s", "together": "none"},
         "query": {"sql": "SELECT device FROM devices WHERE label.due = 'yes'"},
+        "rise": {"reading": "heat", "rises": RISE, "within": f"{PERIOD_S}s"},
+        "latest": {"sql": f"SELECT device FROM latest WHERE value > {LATEST_ABOVE}"},
+        "table": {"table": "readings", "ends_after": f"{PERIOD_S}s"},
     }[rule.kind]
     return "[[alarms]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items() if value)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 
@@ -27,6 +27,8 @@ class Home:
         lake, at = open_commits(folder / "lake", create=True), datetime.now(UTC)
         row = {"ts": at, "received_at": at, "epoch": 1, "seq": 1, "row": 0, "name": "x", "value": 1.0}
         lake.write({"readings": pa.Table.from_pylist([row | {"device": device} for device in units], READINGS)})
+        self._lake = lake
+        self._row = row
         self._snapshot = lake.snapshot()
         receivers = {HOME_ASSISTANT: Receiver(HOME_ASSISTANT, "mqtt", ("home",))}
         self._outbox = NotificationOutbox(
@@ -53,6 +55,19 @@ class Home:
             waiting.clear()
         return {name: self._retained[config["availability_topic"]] for name, config in self.configs().items()}
 
+    def send(self, device: str, values_by_hours_ahead: dict[int, float]) -> float:
+        """Publish a batch that arrives a second after the last one, and return the state of the sensor."""
+        at = self._row["received_at"] + timedelta(seconds=1)
+        self._row |= {"device": device, "received_at": at, "seq": self._row["seq"] + 1}
+        rows = [
+            self._row | {"ts": at + timedelta(hours=hours), "value": value}
+            for hours, value in values_by_hours_ahead.items()
+        ]
+        self._lake.write({"readings": pa.Table.from_pylist(rows, READINGS)})
+        self._snapshot = self._lake.snapshot()
+        self.publish()
+        return self._retained[self.configs()[device]["state_topic"]]
+
     def configs(self):
         return {value["device"]["name"]: value for topic, value in self._retained.items() if topic.endswith("/config")}
 
@@ -64,6 +79,12 @@ def test_sensor_is_unavailable_only_while_its_device_is_silent(tmp_path) -> None
     assert home.publish(a="alive", b="alive", alarmed=["b"]) == {"a": "online", "b": "offline"}
     assert home.publish(3600, a="alive", b="alive") == {"a": "online", "b": "online"}
     assert home.publish(a="ended") == {"a": "offline", "b": "offline"}
+
+
+def test_value_from_the_future_is_the_state_only_until_a_later_one_arrives(tmp_path) -> None:
+    home = Home(tmp_path, a="")
+    batches = ({5: 2}, {0: 3}, {0: 4, 5: -1}, {-1: -1}, {48: 5}, {2: 6})
+    assert [home.send("a", batch) for batch in batches] == [2, 3, 4, 4, 5, 6]
 
 
 def test_sensor_of_a_retired_device_is_unavailable(tmp_path) -> None:

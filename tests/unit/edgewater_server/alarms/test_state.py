@@ -249,6 +249,24 @@ def test_rise_is_found_for_a_device_whose_clock_is_hours_behind(tmp_path) -> Non
     assert plant.advance(3600) == ["ended"]
 
 
+@pytest.mark.parametrize("clock_hours", [0, 2])
+def test_row_from_the_future_neither_hides_nor_ends_a_rise(tmp_path, clock_hours) -> None:
+    plant = Plant(tmp_path, RISES)
+    events = []
+    for value, days in ((10, 0), (10, 3650), (20, 0), (20, 3650)):
+        plant.write(value, read_utc(plant.clock) + timedelta(days=days, hours=clock_hours))
+        events.append(plant.advance(5))
+    assert events == [[], [], ["raised"], []]
+
+
+def test_row_from_the_future_holds_no_alarm_open_in_a_table_without_arrival_times(tmp_path) -> None:
+    plant = Plant(tmp_path, 'table = "worn"\nends_after = "1h"\n')
+    rows = table_of([{"device": "a", "ts": START + timedelta(days=days)} for days in (0, 3650)])
+    plant.lake.write({"worn": rows.select(["device", "ts"])})
+    assert plant.advance(5) == ["raised"]
+    assert plant.advance(3600) == ["ended"]
+
+
 def test_step_back_together_with_an_edit_does_not_shorten_a_silence(tmp_path) -> None:
     plant = Plant(tmp_path, SILENT)
     assert plant.send(20) == []
