@@ -17,6 +17,7 @@ from stream_jobs.kafka_client import LogClient
 from stream_jobs.kafka_connection import KafkaConnection
 from tests.kit.certificates import Authority
 from tests.kit.mistakes import mistake
+from tests.kit.processes import Product
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt
 from tests.kit.tls_chain import identities, join_step_group, landed
 from tests.kit.wait import DEADLINE_S, until
@@ -49,6 +50,22 @@ def test_rows_reach_the_lake_once_through_a_tls_log(own: dict[str, str], log: Em
     with EmbeddedMqtt(tmp_path / "run") as mqtt:
         assert landed(tmp_path, mqtt.url, log.bootstrap_servers, own) == 150
     join_step_group(tmp_path, log.bootstrap_servers, own)
+
+
+def test_running_services_leave_a_revoked_log_and_return_to_its_new_certificate(ca: Authority, tmp_path: Path) -> None:
+    own = identities(ca, tmp_path / "identities")
+    run_dir = tmp_path / "run"
+
+    def replace_certificate(bridge: Product, worker: Product) -> None:
+        until(lambda: "partitions 0 from" in worker.tail(), what="the worker reads the log")
+        for part in ("bridge", "worker"):
+            ca.revoke(Path(own[part]), Path(own["log"]))
+        until(lambda: "was revoked" in bridge.tail() and "was revoked" in worker.tail(), what="both give the reason")
+        until(lambda: "ERROR aiokafka: Unable connect" in worker.tail(), what="Faust has left too")
+        ca.identity(Path(own["log"]), "service:log")
+
+    with EmbeddedLog(tmp_path / "log", run_dir, "--identity", own["log"]) as log, EmbeddedMqtt(run_dir) as mqtt:
+        assert landed(tmp_path, mqtt.url, log.bootstrap_servers, own, before_sending=replace_certificate) == 150
 
 
 def refusal(servers: str, identity: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
 from pathlib import Path
 
 from .bridge_device import ScriptedDevice
@@ -42,11 +43,11 @@ def identities(ca: Authority, directory: Path) -> dict[str, str]:
 
 def landed(
     directory: Path, mqtt_url: str, bootstrap_servers: str, own: dict[str, str], tls: ssl.SSLContext | None = None,
-    *, batches: int = 50,
+    *, batches: int = 50, before_sending: Callable[[Product, Product], None] = lambda *_: None,
 ) -> int:  # fmt: skip
     """Send `batches` from a device that connects with `tls`, and return the number of rows in the lake.
 
-    All batches must be acknowledged.
+    All batches must be acknowledged. `before_sending` is called with the running bridge and worker.
     """
     run_dir, place = directory / "run", directory / "lake"
     bridge = edgewater(
@@ -68,6 +69,7 @@ def landed(
         Product(run_dir, "worker", worker) as second,
         _Device(mqtt_url, "pump", tls=tls) as device,
     ):
+        before_sending(first, second)
         device.accept(batches)
         try:
             until(lambda: device.drained, 2 * DEADLINE_S, "the device's watermark")
