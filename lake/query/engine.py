@@ -28,6 +28,7 @@ from edgewater.limits import MIB
 from lake.lazy_imports.lazy_module import LazyModule
 from lake.query.connection_cache import BorrowedDatabase, borrow_database, is_stateless_query, open_shared_cursor
 from lake.query.deadline import QueryDeadline
+from lake.query.exact_types import build_exact_projection
 from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits
 from lake.query.local_buckets import CREATE_LOCAL_BUCKETS, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.macros import MACROS, uses_macros
@@ -391,6 +392,8 @@ class _Query:
             )
         sql = _remove_semicolons(self._sql) if schema_only else self._sql
         relation: Any = self._connection.sql(sql, params=self._parameters)
+        if projection := build_exact_projection(relation.columns, [str(sql_type) for sql_type in relation.types]):
+            relation = self._connection.sql(_remove_semicolons(sql), params=self._parameters).project(projection)
         if not schema_only:
             return relation.to_arrow_reader(batch_rows)
         # LIMIT 0 renames columns that have the same name.

@@ -36,6 +36,7 @@ _UNKNOWN_FUNCTION = re.compile(
 _MISSING_FILE = re.compile(r"No files found that match the pattern \"(.+?)\"")
 _MISSING_ALLOWED_FILE = re.compile(r"Permission Error: Cannot access file \"(.+\.parquet)/\*\*/\*\.parquet\"")
 """DuckDB tries a file that it cannot find as a folder, which a query may not read."""
+_UNSIGNED_OVERFLOW = re.compile(r"Type UINT128 with value (\d+) can't be cast .* type INT128")
 _ERROR_PREFIX = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Range|Not implemented) Error: ")
 
 
@@ -107,6 +108,8 @@ def _explain_failure(
         return _explain_unknown_column(match[2], _find_relevant_columns(sql, relations), position, names)
     if match := _UNKNOWN_COLUMN.search(reason):
         return _explain_unknown_column(match[1], _find_relevant_columns(sql, relations), position, names)
+    if match := _UNSIGNED_OVERFLOW.search(reason):
+        return f"the UHUGEINT {match[1]} is too large for a signed number of 128 bits; cast it to VARCHAR or DOUBLE"
     if match := _MISSING_FILE.search(reason):
         return _explain_missing_file(match[1])
     if match := _UNKNOWN_FUNCTION.search(reason):

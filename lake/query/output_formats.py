@@ -28,6 +28,7 @@ from edgewater.text.tables import escape_text
 __all__ = [
     "FORMULA_CHARACTERS",
     "ROWS_PER_CHUNK",
+    "check_decimal_digits",
     "convert_for_csv",
     "format_cells",
     "is_number",
@@ -52,6 +53,19 @@ _FEW_ROWS = 1000
 def is_number(type: pa.DataType) -> bool:
     """Return True for integer, floating-point and decimal types."""
     return bool(pa.types.is_integer(type) or pa.types.is_floating(type) or pa.types.is_decimal(type))
+
+
+def check_decimal_digits(rows: pa.Table | pa.RecordBatch, target: str) -> None:
+    """Raise RejectError for a HUGEINT of 39 digits, which DuckDB labels as a decimal of 38 and `target` misreads."""
+    for field, column in zip(rows.schema, rows.columns, strict=True):
+        if "decimal128(38, 0)" in str(field.type):  # also within a nested type
+            try:
+                column.validate(full=True)
+            except pa.ArrowInvalid as error:
+                raise RejectError(
+                    f"column {quote_value(field.name)} has a number of more than 38 digits, which {target} cannot "
+                    "hold; cast it to VARCHAR or DOUBLE"
+                ) from error
 
 
 def write_csv(
@@ -99,6 +113,7 @@ def write_parquet(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: 
     try:
         with pq.ParquetWriter(pa.PythonFile(_CountingWriter(output), "w"), schema, compression="zstd") as writer:
             for batch in batches:
+                check_decimal_digits(batch, "Parquet")
                 writer.write_batch(batch)
     except pa.ArrowNotImplementedError as error:
         raise RejectError(f"Parquet cannot store a column of the result ({error}); cast it to VARCHAR") from error

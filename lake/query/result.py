@@ -17,7 +17,7 @@ import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text, format_table
-from lake.query.output_formats import format_cells, is_number, write_csv, write_json
+from lake.query.output_formats import check_decimal_digits, format_cells, is_number, write_csv, write_json
 
 __all__ = ["Result"]
 
@@ -92,6 +92,7 @@ class Result:
 
     def pl(self) -> Any:
         """Return the result as a `polars.DataFrame`. Raise ModuleNotFoundError if Polars is not installed."""
+        check_decimal_digits(self._table, "Polars")
         return _import_optional("polars").from_arrow(self._table)
 
     pandas = df

@@ -57,6 +57,15 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator:
         yield served
 
 
+@pytest.mark.parametrize("binary", [False, True])
+def test_wide_integers_and_bits_are_exact_or_refused(port, binary: bool) -> None:
+    with psycopg.connect(port.uri) as connection:
+        sql = f"SELECT {2**127 - 1}::UHUGEINT, '{2**200}'::BIGNUM, '0101'::BIT"
+        assert connection.execute(sql, binary=binary).fetchall() == [(2**127 - 1, str(2**200), "0101")]
+        with pytest.raises(psycopg.Error, match="cast it to VARCHAR"):
+            connection.execute(f"SELECT {2**127}::UHUGEINT", binary=binary)
+
+
 def normalize(rows) -> list[tuple]:
     """Return rows that can be compared with `==`, for which NaN would differ from itself."""
 
