@@ -107,7 +107,7 @@ class EnrollmentToken:
     @classmethod
     def read(cls, text: str) -> EnrollmentToken:
         """Parse a token. Raise DecodeError, without revealing the text, if it is incomplete or invalid."""
-        text = "".join(text.split())
+        text = "".join(text.removeprefix("\N{BYTE ORDER MARK}").split())
         message = "the token is incomplete; copy all that `edgewater enroll` printed, starting with edgewater-1-"
         encoded = text.removeprefix(_PREFIX)
         if encoded == text or len(text) > 2 * URL_CHARACTERS_MAX:

@@ -50,7 +50,7 @@ class JoinToken:
             "--join needs all of HOST:PORT#TOKEN, as `edgewater up --host 0.0.0.0` printed it; `edgewater enroll` on "
             "that machine prints another"
         )
-        address, _, encoded = "".join(text.split())[:CHARACTERS_MAX].rpartition("#")
+        address, _, encoded = "".join(text.removeprefix("\N{BYTE ORDER MARK}").split())[:CHARACTERS_MAX].rpartition("#")
         try:
             data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
             broker = parse_mqtt_url(f"mqtts://{address}")

@@ -30,7 +30,7 @@ class LoginToken:
     @classmethod
     def read(cls, text: str) -> LoginToken:
         """Parse a login token. Raise DecodeError, without revealing the text, if it is incomplete or invalid."""
-        controller, _, token = "".join(text.split()).rpartition("#")
+        controller, _, token = "".join(text.removeprefix("\N{BYTE ORDER MARK}").split()).rpartition("#")
         try:
             parse_ca_url(f"https://{controller}")
             return cls(controller, EnrollmentToken.read(token))

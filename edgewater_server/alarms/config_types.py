@@ -64,7 +64,9 @@ def resolve_secret(reference: str) -> str:
             raise StopError(f"there is no environment variable {location}; set it for the alarms service")
         return os.environ[location]
     try:
-        return Path(location).expanduser().read_text("utf-8").strip()
+        return Path(location).expanduser().read_text("utf-8-sig").strip()
+    except UnicodeDecodeError:
+        raise StopError(f"{location} is not UTF-8 text; save it with that encoding") from None
     except OSError as error:
         raise StopError(f"{location} cannot be read: {error.strerror}") from None
 

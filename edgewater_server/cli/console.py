@@ -144,7 +144,7 @@ def _manage_user(arguments: argparse.Namespace) -> int:
 def _read_password(name: str) -> str:
     """Prompt for the password twice. If standard input is not a terminal, read its first line instead."""
     if not sys.stdin.isatty():
-        return sys.stdin.readline().rstrip("\r\n")
+        return sys.stdin.readline().removeprefix("\N{BYTE ORDER MARK}").rstrip("\r\n")
     from getpass import getpass
 
     password = getpass(f"new password for {name}: ")

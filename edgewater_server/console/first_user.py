@@ -46,6 +46,6 @@ def create_first_user(directory: Path, host: str, settings: ConsoleSettings) -> 
 
 def _set_password_from_file(directory: Path, file: Path) -> None:
     try:
-        set_password(directory, _NAME, file.read_text("utf-8").rstrip("\r\n"))
+        set_password(directory, _NAME, file.read_text("utf-8-sig").rstrip("\r\n"))
     except (OSError, UnicodeDecodeError, RejectError) as error:
         raise SettingsError(f"cannot use {file}, the admin_password_file of section [console]: {error}") from None
