@@ -5,7 +5,7 @@ running, because a bridge replies to a device with the nonce of its latest hello
 so it changes no state (see docs/internals/acknowledgements.md). To test the broker's rules for deployments, it
 publishes an empty message, which the controller ignores.
 
-Limits: each network step times out after STEP_TIMEOUT_S.
+Limits: each network step times out after STEP_TIMEOUT_S. Handshakes get the agent's CONNECT_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from edge_agent.settings import AgentSettings, default_device_name
 from edge_agent.spool.inspection import SpoolBacklog, read_spool
 from edge_agent.spool_file import FILE_NAME
 from edge_agent.uplink.mqtt_connection import (
+    CONNECT_TIMEOUT_S,
     Connected,
     ConnectionEvent,
     Disconnected,
@@ -174,7 +175,9 @@ def _refuses_deployment_topics(url: str, device: str, context: ssl.SSLContext | 
         )
         connection.start()
         try:
-            event = _wait_for_event(events, lambda event: isinstance(event, (Connected, Disconnected)))
+            event = _wait_for_event(
+                events, lambda event: isinstance(event, (Connected, Disconnected)), CONNECT_TIMEOUT_S
+            )
             if isinstance(event, Connected):
                 connection.has_room()  # There is none, so the PUBACK causes an event.
                 connection.publish(topics.REPORTED_TOPIC_PREFIX + device, b"")
@@ -323,7 +326,7 @@ def _probe_broker(
         if address.tls:
             try:
                 context = client_context(identity, MQTT_SERVICE) if identity else create_anonymous_context(MQTT_SERVICE)
-                with start_tls(plain, context, address.host, STEP_TIMEOUT_S) as secure:
+                with start_tls(plain, context, address.host, CONNECT_TIMEOUT_S) as secure:
                     certificate = secure.getpeercert() or {}
                     fields |= {"handshake": "", "tls_version": secure.version() or ""}
                     if "notAfter" in certificate:
@@ -356,7 +359,7 @@ def _probe_mqtt_session(
     )
     connection.start()
     try:
-        event = _wait_for_event(events, lambda event: isinstance(event, (Connected, Disconnected)))
+        event = _wait_for_event(events, lambda event: isinstance(event, (Connected, Disconnected)), CONNECT_TIMEOUT_S)
         if not isinstance(event, Connected):
             return (event.reason if isinstance(event, Disconnected) else "no answer to CONNECT"), None, None
         if not ask:
@@ -385,10 +388,12 @@ def _parse_acknowledgement(event: ConnectionEvent, nonce: bytes) -> acknowledgem
 
 
 def _wait_for_event(
-    events: queue.Queue[ConnectionEvent], predicate: Callable[[ConnectionEvent], bool]
+    events: queue.Queue[ConnectionEvent],
+    predicate: Callable[[ConnectionEvent], bool],
+    timeout_s: float = STEP_TIMEOUT_S,
 ) -> ConnectionEvent | None:
-    """Return the first event that satisfies `predicate`, or None after STEP_TIMEOUT_S."""
-    deadline_s = time.monotonic() + STEP_TIMEOUT_S
+    """Return the first event that satisfies `predicate`, or None after `timeout_s`."""
+    deadline_s = time.monotonic() + timeout_s
     while (remaining_s := deadline_s - time.monotonic()) > 0:
         try:
             event = events.get(timeout=remaining_s)

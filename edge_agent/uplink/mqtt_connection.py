@@ -37,12 +37,15 @@ from edgewater.protocol.acknowledgements import MESSAGE_BYTES_MAX
 from edgewater.protocol.mqtt_reason_codes import advice_for_reason_code, advice_on_connect, explain_close_before_connack
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.paho_adapter import TruncatingPahoClient
+from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.server_check import create_anonymous_context
 
 from .send_queue import SendQueue
 from .subscriptions import SubscriptionPlanner
 
 __all__ = [
+    "CONNECT_TIMEOUT_S",
     "KEEPALIVE_S",
     "Connected",
     "ConnectionEvent",
@@ -183,7 +186,7 @@ class UplinkConnection:
     def _make_client(self, client_id: str, version: str, tls: ssl.SSLContext | None) -> TruncatingPahoClient:
         client = TruncatingPahoClient(
             client_id,
-            tls=(tls or ssl.create_default_context()) if self._address.tls else None,
+            tls=(tls or create_anonymous_context(MQTT_SERVICE)) if self._address.tls else None,
             connect_timeout_s=CONNECT_TIMEOUT_S,
             packet_bytes_max=PACKET_BYTES_MAX,
             clean_session=None if version == "5" else True,

@@ -148,7 +148,8 @@ def test_download_at_128_kbit_delays_rows_by_at_most_two_seconds(tmp_path: Path)
 @pytest.mark.timeout(10 * DEADLINE_S)
 def test_tls_a_deployment_and_a_call_work_beside_a_backlog_at_12_kbit(tmp_path: Path) -> None:
     model = random.randbytes(60_000)
-    with fleet_under_up(tmp_path) as fleet, SlowLink(fleet.mqtt_port, kbit_per_s=12, round_trip_s=1.0) as link:
+    rule = '[[calls]]\nfunction = "level"\ntimeout_s = 60\n'
+    with fleet_under_up(tmp_path, rule) as fleet, SlowLink(fleet.mqtt_port, kbit_per_s=12, round_trip_s=1.0) as link:
         observer = fleet.observe_broker()
         agent = fleet.add_device("pump-7", fleet.write("backlog.py", BACKLOG), site="north", mqtt_port=link.port)
         until(lambda: read_status(agent)["spool_bytes"] > 32 * KIB, what="a backlog")

@@ -185,7 +185,7 @@ class Fleet:
 
 
 @contextmanager
-def fleet_under_up(directory: Path) -> Iterator[Fleet]:
+def fleet_under_up(directory: Path, more_settings: str = "") -> Iterator[Fleet]:
     """Run the server with `edgewater up`. Commands need no login, because they run on the server."""
     requires("openssl")
     with ExitStack() as exits:
@@ -195,7 +195,7 @@ def fleet_under_up(directory: Path) -> Iterator[Fleet]:
         settings = fleet.write(
             "edgewater.toml",
             f'[ca]\nport = {ca_port}\nurl = "https://{_HOST}:{ca_port}"\n'
-            f"[controller]\nport = {free_port()}\n[gateway]\nport = {free_port()}\n",
+            f"[controller]\nport = {free_port()}\n[gateway]\nport = {free_port()}\n{more_settings}",
         )
         up = Running(
             fleet.data_dir, "--host", "0.0.0.0", "--mqtt-port", str(fleet.mqtt_port), "--config", str(settings)
