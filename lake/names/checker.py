@@ -13,6 +13,7 @@ from itertools import islice
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import DOES_NOT_EXIST, WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
 from edgewater.text.tables import truncate_to_width
+from lake.derived.pinned_columns import read_pins
 from lake.maintenance.retention_policy import find_time_column
 from lake.query.wide_view import wide_columns
 from lake.snapshot import Snapshot
@@ -177,6 +178,9 @@ class _Catalog:
                 return self._texts.names
             case Kind.WIDE_COLUMN:
                 columns = wide_columns([*self._numbers.names], [*self._texts.names])
+                sources = {column.source for column in columns}
+                for entry in snapshot.catalog:  # A job may have a reading under another name.
+                    columns += [pin for pin in read_pins(snapshot, entry.name) if pin.source in sources]
                 return [column.name.lower() for column in columns]
 
 

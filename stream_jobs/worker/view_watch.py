@@ -1,6 +1,7 @@
 """Find the views of jobs that cannot be read. Nothing runs a view, so otherwise only its next reader would notice.
 
-The default worker does this, because a job that has only views needs neither a process nor an engine.
+The default worker does this, because a job that has only views needs neither a process nor an engine. For the same
+reason it pins the columns of `wide` for the views that work, and it warns of readings that compete for a column.
 
 Limits: a view is bound to the columns of its inputs but not run, so an error that only some values cause is not found.
 """
@@ -9,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -16,15 +18,20 @@ from edgewater.errors import EdgewaterError, RejectError
 from edgewater.system.notices import NOTICES_MAX, Notice
 from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry, list_entries, sort_by_dependency
+from lake.derived.view_pins import record_view_pins
 from lake.names.references import list_queryable_tables
 from lake.snapshot import WIDE, Snapshot
 from lake.tables.sql_quoting import quote_identifier
+
+from .column_conflicts import list_column_conflicts
 
 __all__ = ["ViewWatch"]
 
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 5.0
+_STORE_CONFLICTS_INTERVAL_S = 300.0
+"""Listing the names of readings costs requests in an object store."""
 _CLOSE_S = 1.0
 _TEXT_CHARACTERS_MAX = 500
 
@@ -36,6 +43,9 @@ class ViewWatch:
         self._lake = lake
         self._notices: list[Notice] = []
         self._checked: object = None
+        self._conflicts: list[Notice] = []
+        self._conflicts_checked: object = None
+        self._conflicts_due_s = 0.0
         self._error = ""
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="views", daemon=True)
@@ -48,9 +58,9 @@ class ViewWatch:
         self._thread.join(_CLOSE_S)
 
     def list_notices(self, unmatched_names: Iterable[Mapping[str, Any]] = ()) -> list[Notice]:
-        """Return a warning for each broken view, unless a warning about a name in its job already gives the cause."""
+        """Return the warnings. A broken view has none if a warning about a name in its job already gives the cause."""
         causes = [(name["job"], quote_identifier(name["name"])) for name in unmatched_names]
-        return [
+        return self._conflicts + [
             notice
             for notice in self._notices
             if not any(job == notice["job"] and cause in notice["text"] for job, cause in causes)
@@ -60,6 +70,7 @@ class ViewWatch:
         """Check once. If the lake cannot be read, the last result stays."""
         try:
             self._check()
+            self._check_conflicts()
         except (EdgewaterError, OSError) as error:
             if str(error) != self._error:
                 _log.warning("cannot check the views of jobs: %s", error)
@@ -82,7 +93,19 @@ class ViewWatch:
         )
         if state != self._checked:
             self._notices = _find_broken_views(snapshot, views)[:NOTICES_MAX] if views else []
+            record_view_pins(self._lake, snapshot)
             self._checked = state
+
+    def _check_conflicts(self) -> None:
+        if time.monotonic() < self._conflicts_due_s:
+            return
+        is_folder = "://" not in self._lake.location
+        snapshot = self._lake.snapshot(held=is_folder)
+        state = snapshot.transaction, snapshot.uncommitted_file_names
+        if state != self._conflicts_checked:
+            self._conflicts_due_s = 0.0 if is_folder else time.monotonic() + _STORE_CONFLICTS_INTERVAL_S
+            self._conflicts = list_column_conflicts(snapshot)
+            self._conflicts_checked = state
 
     def _run(self) -> None:
         while not self._stopping.wait(INTERVAL_S):

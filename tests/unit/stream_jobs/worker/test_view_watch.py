@@ -12,11 +12,13 @@ import pytest
 from edgewater import Job
 from lake.commits import Commits, open_commits
 from lake.snapshot import Snapshot
+from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.job_names import JobNameWatch
 from stream_jobs.worker.view_watch import ViewWatch
 from tests.kit.named_rows import readings_named
+from tests.kit.wait import DEADLINE_S
 
 
 @pytest.fixture
@@ -59,6 +61,28 @@ def test_view_of_wide_waits_for_readings_and_a_missing_one_is_reported_once(lake
     assert watch.list_notices(names.fields()["warnings"]) == []
     lake.write({"readings": readings_named("co2")})
     assert check(watch) == []
+
+
+def test_competing_readings_are_reported_until_one_is_deleted(lake: Commits) -> None:
+    watch = ViewWatch(lake)
+    lake.write({"readings": readings_named("temp", "Temp", "ts")})
+    (text,) = check(watch)
+    assert "column 'temp' of wide: it has the numbers of 'Temp', and the numbers of 'temp' are 'temp_2'" in text
+    transact(lake, lambda change: change.delete("readings", "name = 'Temp'"), DEADLINE_S)
+    assert check(watch) == []
+
+
+def test_view_is_pinned_when_its_reading_arrives_and_can_read_the_rival_by_the_reported_name(lake: Commits) -> None:
+    watch = watch_views(lake, air="SELECT ts, co2 FROM wide")
+    lake.write({"readings": readings_named("co2")})
+    assert check(watch) == []
+    lake.write({"readings": readings_named("CO2")})
+    (text,) = check(watch)
+    assert "air of job shop keeps the numbers of 'co2' and has the others as 'CO2_3'" in text
+    assert check(watch_views(lake, air="SELECT ts, co2, CO2_3 FROM wide")) == [text]
+    names = JobNameWatch(lake, default_job, ())
+    names.check()
+    assert names.fields()["warnings"] == []
 
 
 def test_new_rows_with_the_same_columns_cause_no_query(lake: Commits) -> None:
