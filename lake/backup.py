@@ -23,9 +23,11 @@ import pyarrow.parquet as pq
 from edgewater.errors import RetryError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
 from edgewater.text.plurals import count_of
+from lake.devices.tombstones import HISTORY_DELETED, TOMBSTONES_POSITION
 from lake.doctor.table_checks import check_tables, get_expected_tables
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage, Storage
+from lake.tables.delta import delete_versions_before
 from lake.tables.delta_log_cleanup import parse_checkpoint_versions
 from lake.tables.staging import read_blob
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
@@ -74,6 +76,7 @@ class PinnedLake:
     _files: tuple[str, ...]
     _states: tuple[str, ...]
     _versions: Mapping[str, int]
+    _has_erased_history: bool
 
     @classmethod
     def capture(cls, storage: Storage, coordinator: Coordinator) -> PinnedLake:
@@ -102,6 +105,10 @@ class PinnedLake:
         for table, version in self._versions.items():
             for path in self._list_delta_log_files(table, version):
                 self._copy(path, target)
+        if self._has_erased_history:
+            # Earlier versions have the smallest and largest values of the files that had the erased device's rows.
+            for table, version in self._versions.items():
+                delete_versions_before(DirectoryStorage(target), paths.table_folder(table), version)
         copied = CopiedFiles()
         for path in self._files:
             (target / path).parent.mkdir(exist_ok=True)
@@ -278,6 +285,7 @@ def _pin_log_state(storage: Storage, coordinator: Coordinator, identity: bytes, 
         state.forgotten_through = state.publications[-2].through
         del state.publications[:-1]
     files = {(name, path) for name, table in state.tables.items() for path in table.files} | pending_removals
+    erasure = state.chains.get(TOMBSTONES_POSITION)
     return PinnedLake(
         state.number,
         {key: chain.offset for key, chain in state.chains.items() if chain.topic_id},
@@ -288,4 +296,5 @@ def _pin_log_state(storage: Storage, coordinator: Coordinator, identity: bytes, 
         tuple(f"{paths.table_folder(name)}/{path}" for name, path in sorted(files)),
         tuple(sorted({blob.path for blob in _iter_state_blobs(state) if blob.path})),
         versions,
+        erasure is not None and erasure.offset != HISTORY_DELETED,
     )

@@ -22,7 +22,14 @@ from edgewater.protocol.decoding_types import prepare_type
 from .atomic_files import Sync, open_replacement
 from .durable_folders import make_folder
 
-__all__ = ["STORE_NAME", "DeletionNote", "lock_import_folder", "noting_deletion", "read_deletion_notes"]
+__all__ = [
+    "STORE_NAME",
+    "DeletionNote",
+    "find_import_folders",
+    "lock_import_folder",
+    "noting_deletion",
+    "read_deletion_notes",
+]
 
 STORE_NAME = "imports.sqlite"
 
@@ -32,6 +39,11 @@ class DeletionNote(msgspec.Struct, frozen=True):
 
     device: str
     period_us: tuple[int, int] | None = None
+
+
+def find_import_folders(directory: Path) -> list[Path]:
+    """Return the folders of the import stores in a stack's directory."""
+    return [file.parent for pattern in ("import", "import/*") for file in directory.glob(f"{pattern}/{STORE_NAME}")]
 
 
 def lock_import_folder(folder: Path) -> int:
@@ -55,7 +67,7 @@ def noting_deletion(directory: Path, note: DeletionNote) -> Iterator[None]:
 
     Raise StopError before the block if an import is running.
     """
-    folders = [file.parent for pattern in ("import", "import/*") for file in directory.glob(f"{pattern}/{STORE_NAME}")]
+    folders = find_import_folders(directory)
     with contextlib.ExitStack() as locks:
         for folder in folders:
             locks.callback(os.close, lock_import_folder(folder))

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import check_device
-from edgewater.system.import_folders import DeletionNote, noting_deletion
+from edgewater.system.import_folders import DeletionNote, find_import_folders, noting_deletion
 from edgewater.text.plurals import count_of
 from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.status.reader import open_stack_lake
@@ -79,6 +79,7 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
 
 
 def _erase(arguments: argparse.Namespace) -> int:
+    from edge_agent.file_import.device_erasure import erase_imported_device
     from edgewater.system.clock import SystemClock
     from stream_jobs.engine.erasure import count_device_rows, erase_device
 
@@ -93,6 +94,8 @@ def _erase(arguments: argparse.Namespace) -> int:
         confirm(f"Erase {device}? This cannot be undone.", arguments.yes)
         with noting_deletion(arguments.dir, DeletionNote(device)):
             number = erase_device(lake, device, SystemClock())
+        for folder in find_import_folders(arguments.dir):
+            erase_imported_device(folder, device)
         print(f"Erased {device} in transaction {number}. Rows that it sends from now on are stored. What remains:")
         print("\n".join(f"  - {line}" for line in _list_remains(lake.snapshot(merged=False), device, arguments.dir)))
     return 0
@@ -104,13 +107,14 @@ def _list_remains(snapshot: Snapshot, device: str, directory: Path) -> list[str]
 
     remains = [
         "its messages in the message log, until the log is trimmed (`log_kept_s`, a day by default); jobs skip them",
-        "the replaced files of the tables, until maintenance deletes them after an hour; `query --at` can read them",
-        "backups, exported results, and the files from which it was imported",
+        "replaced files and their statistics, until maintenance deletes them after an hour; `query --at` reads them",
+        "earlier backups, and the copy of the message log in new ones until the log is trimmed",
+        "exported results, its own spool, and the files from which it was imported",
     ]
-    if folders := [str(folder) for name in ("import", "uploads") if (folder := directory / name).is_dir()]:
-        remains.append(f"what imports have left in {' and '.join(folders)}")
+    if (directory / "uploads").is_dir():
+        remains.append(f"the files of unfinished imports in {directory / 'uploads'}")
     if (directory / "import").is_dir():
-        remains.append("the importer's copy of its imported readings, until you run `edgewater imports list`")
+        remains.append("the names, columns and periods of imported files (`edgewater imports list`)")
     if letters := snapshot.query("SELECT count(*) AS n FROM dead_letters WHERE device IS NULL").dicts()[0]["n"]:
         remains.append(f"{count_of(letters, 'dead letter')} of unknown devices (`edgewater dead-letters list`)")
     if tables := find_unerasable_tables(snapshot):

@@ -26,6 +26,7 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 from lake.maintenance.compaction_plan import FileStats, MergeLimits, choose_files_to_merge
+from lake.maintenance.erased_history import ErasedHistoryCleaner
 from lake.maintenance.file_deletion import Vacuum
 from lake.maintenance.file_merging import MergeInput
 from lake.maintenance.file_replacement import MaintenanceContext, MaintenancePolicy
@@ -64,6 +65,7 @@ class Maintenance:
         self._is_turn_of_hours = False
         self._retention = RetentionEnforcer(self._context, lake, self._hours)
         self._vacuum = Vacuum(self._context)
+        self._erased_history = ErasedHistoryCleaner(self._context)
         self._summaries = SummaryWriter(self._context)
         self._upgraded: set[str] = set()
 
@@ -82,7 +84,8 @@ class Maintenance:
         self._context.tables.refresh(rest)
         self.report.tables = self._context.tables.sizes()
         description = self._vacuum.step() or self._retention.step(rest) or self._take_turns(rest)
-        return description or self._summaries.step() or self._upgrade_table() or self._vacuum.advance_idle_clock()
+        description = description or self._summaries.step() or self._upgrade_table()
+        return description or self._vacuum.advance_idle_clock() or self._erased_history.step()
 
     def _take_turns(self, rest: Callable[[], None]) -> str | None:
         """Compact files or store hours. Either can have work for a long time, and must not starve the other."""

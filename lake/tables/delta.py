@@ -54,7 +54,12 @@ from lake.tables.delta_log_cache import (
     read_checkpoint_hint,
     remember_file,
 )
-from lake.tables.delta_log_cleanup import find_expired_log_files, parse_checkpoint_versions, read_modification_times
+from lake.tables.delta_log_cleanup import (
+    find_expired_log_files,
+    find_log_files_before,
+    parse_checkpoint_versions,
+    read_modification_times,
+)
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.log_state import merge_schemas
 from lake.transaction_log.records import Column, File, RemovedFile, TableChange
@@ -63,6 +68,7 @@ __all__ = [
     "COMMITS_BETWEEN_CHECKPOINTS",
     "COMMITS_BETWEEN_CHECKPOINTS_REMOTE",
     "DeltaLog",
+    "delete_versions_before",
     "has_skipping_columns",
     "net_changes",
     "read_file_list",
@@ -398,10 +404,7 @@ class DeltaLog:
         if self._synced - self._checkpointed < interval:
             return False
         try:
-            if self._options is None:
-                make_checkpoint(self._storage, self._folder, self._synced, self._write_checkpoint)
-            else:
-                self._upload_checkpoint()
+            _write_checkpoint(self._storage, self._folder, self._synced)
             crash_point("lake.delta_checkpoint.before_sync")
             log = f"{self._folder}/_delta_log"
             self._storage.sync_files([f"{log}/{self._synced:020d}.checkpoint.parquet", f"{log}/_last_checkpoint"])
@@ -416,20 +419,48 @@ class DeltaLog:
             self._table = None
         return True
 
-    def _write_checkpoint(self, location: str) -> None:
-        # Use a fresh handle: the cached one has become slow, and may be ahead of the synced version.
-        options = self._options if location == self._location else None
-        DeltaTable(location, version=self._synced, storage_options=options).create_checkpoint()
-
-    def _upload_checkpoint(self) -> None:
-        with copy_delta_log(self._storage, self._folder, self._synced) as copy:
-            self._write_checkpoint(copy or self._location)
-            for name in (checkpoint_name(self._synced), HINT) if copy else ():
-                with self._storage.open_output(f"{self._folder}/_delta_log/{name}") as output:
-                    output.write(Path(f"{copy}/_delta_log/{name}").read_bytes())
-
     def _commits_between_checkpoints(self) -> int:
         return COMMITS_BETWEEN_CHECKPOINTS if self._options is None else COMMITS_BETWEEN_CHECKPOINTS_REMOTE
+
+
+def _write_checkpoint(storage: Storage, folder: str, version: int) -> None:
+    def write(location: str) -> None:
+        # Use a fresh handle: a cached one has become slow, and may be ahead of the version.
+        options = storage.options() if location == storage.location(folder) else None
+        DeltaTable(location, version=version, storage_options=options).create_checkpoint()
+
+    if storage.options() is None:
+        make_checkpoint(storage, folder, version, write)
+        return
+    with copy_delta_log(storage, folder, version) as copy:
+        write(copy or storage.location(folder))
+        for name in (checkpoint_name(version), HINT) if copy else ():
+            with storage.open_output(f"{folder}/_delta_log/{name}") as output:
+                output.write(Path(f"{copy}/_delta_log/{name}").read_bytes())
+
+
+def delete_versions_before(storage: Storage, folder: str, version: int) -> None:
+    """Make a Delta log begin at the published `version`, so that it has no statistics of files removed before.
+
+    Raise RetryError if the log cannot be read or written.
+    """
+    log = f"{folder}/_delta_log"
+    names = storage.list(log)
+    old_names = find_log_files_before(names, version)
+    if not old_names:
+        return
+    try:
+        if checkpoint_name(version) not in names:
+            _write_checkpoint(storage, folder, version)
+        # The hint must neither name a checkpoint that is about to be deleted, nor hide a newer one.
+        if read_checkpoint_hint(storage, folder) != max([version, *parse_checkpoint_versions(names)]):
+            storage.delete(f"{log}/{HINT}")
+        storage.sync(log)
+        for name in old_names:
+            storage.delete(f"{log}/{name}")
+        storage.sync(log)
+    except (DeltaError, OSError) as error:
+        raise RetryError(f"Delta checkpoint of {folder}: {summarize_store_error(error)}") from error
 
 
 def _widens(narrower: Any, wider: Any) -> bool:

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Mapping
 from lake.stores.paths import parse_record_numbers
 from lake.stores.storage import Storage
 
-__all__ = ["find_expired_log_files", "parse_checkpoint_versions", "read_modification_times"]
+__all__ = ["find_expired_log_files", "find_log_files_before", "parse_checkpoint_versions", "read_modification_times"]
 
 _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.parquet")
 _VERSIONED_FILE = re.compile(r"(\d{20})\..+")
@@ -47,9 +47,12 @@ def find_expired_log_files(written: Mapping[str, int], checkpoint: int, kept_s: 
     recent = [name for name, written_at in written.items() if written_at > now - kept_s * 1_000_000_000]
     first = min(parse_record_numbers(recent), default=checkpoint + 1)
     oldest_needed = max((number for number in parse_checkpoint_versions(written) if number < first), default=0)
-    return sorted(
-        name for name in written if (match := _VERSIONED_FILE.fullmatch(name)) and int(match[1]) < oldest_needed
-    )
+    return find_log_files_before(written, oldest_needed)
+
+
+def find_log_files_before(names: Iterable[str], version: int) -> list[str]:
+    """Return the commits and checkpoints among `names` that are older than `version`, oldest first."""
+    return sorted(name for name in names if (match := _VERSIONED_FILE.fullmatch(name)) and int(match[1]) < version)
 
 
 def parse_checkpoint_versions(names: Iterable[str]) -> list[int]:

@@ -340,6 +340,12 @@ class Coordinator:
         with self._log_lock:
             self._log.checkpoint_if_due()
 
+    def write_checkpoint(self) -> None:
+        """Write a checkpoint of the transaction log before it is due. May raise RetryError."""
+        with self._log_lock:
+            self._log.refresh()
+            self._log.write_checkpoint()
+
     def release_dead_lease(self, lease: int) -> None:
         """Release the lease in record `lease`, whose holder is dead, if it is still current. May raise RetryError."""
         with self._log_lock:

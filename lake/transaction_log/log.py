@@ -206,6 +206,11 @@ class TransactionLog:
         """
         if not is_checkpoint_due(self.state, self._checkpoint):
             return False
+        self.write_checkpoint()
+        return True
+
+    def write_checkpoint(self) -> None:
+        """Write a checkpoint, and delete the records up to the previous one."""
         self.sync()
         number = self.state.number
         path = paths.checkpoint_path(number)
@@ -213,7 +218,6 @@ class TransactionLog:
             self._storage.sync(paths.CHECKPOINTS)
         self._checkpoint = number
         self._delete_old_records()
-        return True
 
     def _delete_old_records(self) -> None:
         """Delete everything below the second-newest checkpoint, which stays for readers that have just selected it."""

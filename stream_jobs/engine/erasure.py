@@ -144,7 +144,8 @@ class _Erasure:
         lake = self.lake
         commit_pending_rows(lake)
         snapshot = lake.snapshot(held=False)
-        links = [build_tombstone_update(lake, self.device, self.clock.time_us())] if inputs else []
+        # The time 0 leaves the tombstone where it is. Its update still tells maintenance where the erasure ends.
+        links = [build_tombstone_update(lake, self.device, self.clock.time_us() if inputs else 0)]
         stored = [table for table in snapshot.tables if snapshot.get_source(table) == table]
         tables = stored if inputs else (*find_owners(snapshot.catalog), STORED_HOURS)
         conditions = {table: [match] for table, match in _match_device(snapshot, self.device, tables).items()}

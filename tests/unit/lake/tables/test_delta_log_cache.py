@@ -12,7 +12,7 @@ import pytest
 from deltalake import DeltaTable
 
 from lake.stores.storage import DirectoryStorage
-from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE, DeltaLog, read_file_list
+from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE, DeltaLog, delete_versions_before, read_file_list
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import File, TableChange
 
@@ -60,6 +60,22 @@ def name_files(last: int) -> set[str]:
 
 def list_stored_files(folder: Path) -> set[str]:
     return set(pa.table(DeltaTable(folder / FOLDER).get_add_actions())["path"].to_pylist())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("last", "first_kept"), [(1, 1), (5, 2), (5, 4), (5, 5)])
+def test_leaders_and_readers_continue_after_early_versions_are_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: int, first_kept: int
+) -> None:
+    monkeypatch.setattr("lake.tables.delta.COMMITS_BETWEEN_CHECKPOINTS_REMOTE", 4)
+    leader = Leader(tmp_path)
+    published = leader.publish_each(-1, range(1, last + 1))
+    delete_versions_before(RemoteStorage(tmp_path), FOLDER, first_kept)
+    assert int(min(os.listdir(tmp_path / FOLDER / "_delta_log"))[:20]) == first_kept
+    assert Leader(tmp_path).list_files(first_kept) == name_files(first_kept)
+    published = Leader(tmp_path).publish_each(published, range(last + 1, last + 2))
+    published = leader.publish_each(published, range(last + 2, last + 4))
+    assert leader.list_files(published) == list_stored_files(tmp_path) == name_files(last + 3)
 
 
 @pytest.mark.long

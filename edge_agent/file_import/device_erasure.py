@@ -1,0 +1,53 @@
+"""Remove what the importer has of an erased device: copies of its rows, unsent rows, and cells that plans quote.
+
+Guarantees: every step can be repeated, so erasing again completes the work after a crash.
+
+Limits: the store is rewritten, which takes free disk space of up to twice its size.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sqlite3
+from contextlib import closing, suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from edgewater.errors import StopError
+from edgewater.protocol.decoding_types import prepare_type
+
+from .import_store import ImportRecord, ImportStore
+from .row_changes import RowChanges
+
+__all__ = ["erase_imported_device"]
+
+
+def erase_imported_device(folder: Path, device: str) -> None:
+    """Erase `device`, a valid name, from the import store in `folder`. Raise StopError if that fails."""
+    with closing(ImportStore(folder)) as store:
+        RowChanges(store).forget_deleted_rows()
+        with store.transaction():
+            # The rest of an interrupted import would bring the device back.
+            store.execute("DELETE FROM bodies WHERE id IN (SELECT id FROM blocks WHERE device = ?)", (device,))
+            for table in ("blocks", "waiting", "deletions", "sessions"):
+                store.execute(f"DELETE FROM {table} WHERE device = ?", (device,))  # noqa: S608 - fixed names
+            _remove_quoted_cells(store, device)
+        try:
+            with suppress(FileNotFoundError):
+                shutil.rmtree(folder / "devices" / device)
+            # Free pages still have the rows that passed through the backlog, and backups copy those pages too.
+            store.execute("VACUUM")
+            store.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        except (OSError, sqlite3.Error) as error:
+            raise StopError(f"{folder} may still have values of {device}: {error}; fix that and erase again") from None
+
+
+def _remove_quoted_cells(store: ImportStore, device: str) -> None:
+    """Remove the remarks about each file that may have had the device's rows. They give cells as examples."""
+    for file_id, encoded in store.execute("SELECT id, file FROM files").fetchall():
+        record = msgspec.json.decode(encoded, type=prepare_type(ImportRecord))
+        if record.device == device or record.plan.device_index is not None:
+            record = replace(record, plan=replace(record.plan, notes=(), left_out=()))
+            store.execute("UPDATE files SET file = ? WHERE id = ?", (msgspec.json.encode(record), file_id))

@@ -1,0 +1,138 @@
+"""Search the decoded contents of a data folder and of its backup for the values of an erased device."""
+
+from __future__ import annotations
+
+import base64
+import re
+import sqlite3
+import struct
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pyarrow.parquet as pq
+import pytest
+from deltalake import DeltaTable
+
+from edge_agent.file_import.series import decode_series
+from edgewater.cli.main import main
+from edgewater.system.clock import ManualClock
+from edgewater_server.backup.create import back_up
+from lake.commits import Commits, open_commits
+from tests.kit.import_world import ImportWorld
+from tests.kit.replay_world import Died
+
+pytestmark = pytest.mark.slow
+
+NUMBER = 987654.3125
+TEXT = "zzsecret"
+MARKERS = (TEXT.encode(), str(NUMBER).encode(), struct.pack("<d", NUMBER))
+
+
+def decode_file(path: Path) -> bytes:
+    """Return the bytes of a file, followed by whatever is compressed or encoded in them."""
+    content = path.read_bytes()
+    if content.startswith(b"PAR1"):
+        content += str(pq.ParquetFile(path).read().to_pylist()).encode()
+    elif path.name == "imports.sqlite":
+        with closing(sqlite3.connect(f"file:{path}?immutable=1", uri=True)) as database:
+            content += str([decode_series(body) for (body,) in database.execute("SELECT body FROM bodies")]).encode()
+    return content + b"".join(map(base64.b64decode, re.findall(rb'"inline":"([^"]*)"', content)))
+
+
+def find_markers(folder: Path) -> list[str]:
+    contents = {str(path.relative_to(folder)): decode_file(path) for path in folder.rglob("*") if path.is_file()}
+    return sorted(name for name, content in contents.items() if any(marker in content for marker in MARKERS))
+
+
+def import_day(world: ImportWorld, device: str, day: int) -> None:
+    number, text = (NUMBER, TEXT) if device == "anna" else (1.5, "idle")
+    lines = [f"2024-03-{day:02}T{minute // 60:02}:{minute % 60:02}:00Z,{number},{text}\n" for minute in range(900)]
+    file = world.directory.parent / f"{device}-{day}.csv"
+    file.write_text(f"Report on {text}\ntime,level,state\n{''.join(lines)}")
+    world.run_import(file, device=device)
+    world.run_worker()
+
+
+def maintain(world: ImportWorld, later_s: int) -> str:
+    with open_commits(world.directory / "lake", clock=ManualClock(time.time_ns() // 1000 + later_s * 10**6)) as lake:
+        return "\n".join(iter(lake.maintenance().step, None))
+
+
+def count_readings(lake: Commits, at: int | None = None) -> dict[str, int]:
+    rows = lake.snapshot(at).query("SELECT device, count(*) AS n FROM readings GROUP BY ALL").dicts()
+    return {row["device"]: row["n"] for row in rows}
+
+
+def erase(world: ImportWorld) -> None:
+    world.lake.close()
+    assert main(["devices", "erase", "anna", "--yes", "--dir", str(world.directory)]) == 0
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ImportWorld:
+    connect = sqlite3.connect
+
+    def connect_like_upstream(*arguments: Any, **options: Any) -> sqlite3.Connection:
+        database = connect(*arguments, **options)
+        database.execute("PRAGMA secure_delete = OFF")  # Debian's build has it on, which would hide the free pages.
+        return database
+
+    monkeypatch.setattr(sqlite3, "connect", connect_like_upstream)
+    monkeypatch.setattr("lake.tables.delta.COMMITS_BETWEEN_CHECKPOINTS", 3)
+    monkeypatch.setattr("lake.maintenance.summary_writer.ROWS_MIN", 1)
+    monkeypatch.setattr("lake.transaction_log.log.CLOCK_AHEAD_S_MAX", 86_400)
+    (tmp_path / "data" / "run").mkdir(parents=True)
+    world = ImportWorld(tmp_path / "data")
+    for device, day in ("bob", 1), ("anna", 1), ("anna", 2):
+        import_day(world, device, day)
+    world.lake.close()
+    maintain(world, 0)
+    return world
+
+
+def test_backup_right_after_an_erasure_has_no_value_and_is_a_working_lake(world: ImportWorld, tmp_path: Path) -> None:
+    def make_backup() -> Path:
+        return back_up(world.directory, str(world.directory / "lake"), tmp_path / "backups", pytest.fail).path
+
+    assert "import/imports.sqlite" in find_markers(make_backup())
+    erase(world)
+    backup = make_backup()
+    assert find_markers(backup) == []
+    assert main(["restore", str(backup), "--dir", str(tmp_path / "restored")]) == 0
+    with open_commits(tmp_path / "restored" / "lake") as lake:
+        lake.write({"readings": lake.snapshot().scan("readings")}, [])
+        assert count_readings(lake) == {"bob": 1800}
+
+
+def test_quiet_data_folder_has_no_value_an_hour_after_an_erasure(world: ImportWorld) -> None:
+    places = " ".join(find_markers(world.directory))
+    for place in ("imports.sqlite", "summaries/", "transactions/", "_delta_log/", ".checkpoint.parquet"):
+        assert place in places
+    before = world.lake.snapshot().transaction
+    erase(world)
+    for day in (2, 3, 4):
+        import_day(world, "bob", day)
+    world.lake.close()
+    assert "history" not in maintain(world, 1800)
+    assert count_readings(world.lake, before) == {"anna": 1800, "bob": 900}
+    assert "deleted the history" in maintain(world, 3601)
+    assert find_markers(world.directory) == []
+    assert "history" not in maintain(world, 8000)
+    import_day(world, "bob", 5)
+    assert count_readings(world.lake) == {"bob": 4500}
+    assert DeltaTable(world.directory / "lake" / "tables" / "readings").to_pyarrow_table().num_rows == 4500
+
+
+def test_interrupted_import_does_not_bring_an_erased_device_back(world: ImportWorld) -> None:
+    world.die_at = 1
+    with pytest.raises(Died):
+        import_day(world, "anna", 3)
+    world.die_at = 0
+    erase(world)
+    assert find_markers(world.directory / "import") == []
+    import_day(world, "bob", 2)
+    assert not (world.directory / "import" / "devices" / "anna").exists()
+    world.undo(2)
+    assert count_readings(world.lake) == {"bob": 1800}
