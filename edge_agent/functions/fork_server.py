@@ -24,7 +24,7 @@ import socket
 import struct
 
 from .child_main import exit_with_parent, main
-from .fork_warmup import warm_up
+from .fork_warmup import fill_heap_gaps, warm_up
 
 __all__ = ["FORK", "FORK_REPLY", "REAP", "REAP_REQUEST", "run"]
 
@@ -48,6 +48,7 @@ def run(descriptor: int, agent_pid: int) -> None:
     server_pid = os.getpid()
     control = socket.socket(fileno=descriptor)
     gc.collect()
+    _filler = fill_heap_gaps()
     gc.freeze()
     while True:
         request, descriptors, _, _ = socket.recv_fds(control, REAP_REQUEST.size, 1)

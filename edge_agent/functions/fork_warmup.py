@@ -13,37 +13,43 @@ from pathlib import Path
 from edgewater.system.clock import SystemClock
 
 from . import ipc_messages
-from .child_main import serve
-from .invocation import FunctionInvoker
+from .child_main import FunctionRunner, serve
 from .loader import load_file
 
-__all__ = ["warm_up"]
+__all__ = ["fill_heap_gaps", "warm_up"]
 
 ROUNDS = 20
 """This exceeds the eight calls after which CPython 3.11 starts to specialize bytecode."""
+_FILLER_BYTES = 8 * 1024
+
+
+def fill_heap_gaps() -> list[bytes]:
+    """Return small objects that occupy the gaps between the existing ones. Keep them for as long as the process lives.
+
+    A child would otherwise put its new objects into these gaps, and copy a whole page for each.
+    """
+    overhead = sys.getsizeof(b"")
+    block_sizes = range(48, 513, 16)  # These are the size classes of CPython's allocator.
+    return [bytes(size - overhead) for size in block_sizes for _ in range(_FILLER_BYTES // size)]
 
 
 def warm_up() -> None:
     """Exercise the code paths of a function's process: load a file, serve until Stop, call the function and encode."""
     file = Path(__file__).with_name("fork_warmup_function.py")
     original_sys_path = list(sys.path)
+    load = ipc_messages.Load(False, str(file), "", 10, 0.1)
+    stop = ipc_messages.encode(ipc_messages.Stop())
     for _ in range(ROUNDS):
         agent_end, child_end = socket.socketpair()
         with agent_end, child_end:
-            agent_end.sendall(
-                ipc_messages.encode(ipc_messages.Load(False, str(file), "", 10, 0.1))
-                + ipc_messages.encode(ipc_messages.Stop())
-            )
+            agent_end.sendall(ipc_messages.encode(load) + stop)
             channel = ipc_messages.AgentChannel(child_end)
             serve(channel)
+            # Outside `run()`, a call starts no thread, which a process that forks must not have.
+            runner = FunctionRunner(channel, load, load_file(file), SystemClock())
+            runner.call_on_timer()
+            runner.flush()
             agent_end.sendall(ipc_messages.encode(ipc_messages.BatchAck()))
             channel.receive(1.0)
-        program = load_file(file)
-        (declared,) = program.functions.values()
-        invoker = FunctionInvoker("warm_up_function", declared, SystemClock(), batch_rows=10, flush_interval_s=0.1)
-        list(invoker.call_on_timer())
-        for batch in invoker.flush():
-            ipc_messages.encode(batch)
-        invoker.close()
         sys.path[:] = original_sys_path
         del sys.modules[file.stem]
