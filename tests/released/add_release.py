@@ -37,19 +37,28 @@ def run_script(commit: str, script: str, *arguments: str, cwd: Path, environment
     subprocess.run(command, cwd=cwd, env=inherited | release | environment, check=True)
 
 
+def build_shifted_clock(now: datetime, folder: Path) -> dict[str, str]:
+    """Compile the clock library into `folder`, and return the variables that set a process's clock to `now`."""
+    library = folder / "shifted_clock.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, RELEASES_FOLDER / "shifted_clock.c"], check=True)
+    return {"LD_PRELOAD": str(library), "CLOCK_SHIFT_S": str(round(now.timestamp() - time.time()))}
+
+
 def write_samples(commit: str, work: Path) -> Path:
     """Let the release write its samples below `work`, and return the folder that holds them."""
-    library, samples = work / "shifted_clock.so", work / "samples"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, RELEASES_FOLDER / "shifted_clock.c"], check=True)
+    samples = work / "samples"
     samples.mkdir()
     for day, cwd, *script in (
         (FIRST_DAY, work, "write_basic_samples.py"),
         (FIRST_DAY, samples / "plant", "write_plant_sample.py", "1"),
         (SECOND_DAY, samples / "plant", "write_plant_sample.py", "2"),
         (FIRST_DAY, samples / "alarms", "write_alarm_sample.py"),
+        (FIRST_DAY, samples / "derived", "write_derived_sample.py"),
+        (FIRST_DAY, samples / "imports", "write_import_sample.py"),
+        (FIRST_DAY, samples / "summaries", "write_summary_sample.py"),
+        (FIRST_DAY, samples / "deployments", "write_deployment_sample.py"),
     ):
-        shift_s = round(day.timestamp() - time.time())
-        environment = {"LD_PRELOAD": str(library), "CLOCK_SHIFT_S": str(shift_s), "LOGNAME": "anna"}
+        environment = build_shifted_clock(day, work) | {"LOGNAME": "anna"}
         run_script(commit, *script, cwd=cwd, environment=environment)
     return samples
 

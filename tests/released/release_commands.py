@@ -6,6 +6,8 @@ These scripts use only what the release documents, and nothing of tests.kit, whi
 from __future__ import annotations
 
 import contextlib
+import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -31,11 +33,17 @@ def edgewater(*words: str | Path, status: int = 0, input: str = "") -> str:
 
 
 @contextlib.contextmanager
-def running(*words: str | Path, ready: str) -> Iterator[subprocess.Popen[bytes]]:
+def running(*words: str | Path, ready: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
     """Start `edgewater WORDS`, wait until it has printed `ready`, and stop it with Ctrl-C at the end."""
     with tempfile.NamedTemporaryFile("rb") as file:
         command, output = [*EDGEWATER, *map(str, words)], Path(file.name)
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file.fileno(), stderr=subprocess.STDOUT)
+        process = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=file.fileno(),
+            stderr=subprocess.STDOUT,
+            env=os.environ | variables,
+        )
         try:
             until(lambda: ready in output.read_text("utf-8") or process.poll() is not None, f"{words} prints {ready!r}")
             assert process.poll() is None, f"{words} exited"
@@ -80,3 +88,14 @@ def wait_for_rows(sql: str, rows: list[list[object]]) -> None:
         until(lambda: query(sql) == rows, f"{sql} returns {rows}")
     except SystemExit as error:
         raise SystemExit(f"{error}; it returns {query(sql)}") from None
+
+
+def keep_only(*names: str) -> None:
+    """Delete everything else in the current folder and in `data`. It describes the machine, not the data."""
+    for path in (*Path().iterdir(), *Path("data").iterdir()):
+        if path.name in ("data", *names):
+            continue
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()

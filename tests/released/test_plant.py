@@ -2,7 +2,7 @@
 
 `write_plant_sample.py` wrote the sample. All expected values can be derived by hand from these temperatures:
 
-    2025-01-15 (since deleted)      boiler-1: 95, 96, 70   boiler-2: 85, 87
+    2025-01-15 (deleted in b4a9e3b) boiler-1: 95, 96, 70   boiler-2: 85, 87
     2025-01-16 (uncommitted rows)   boiler-1: 91, 93       boiler-3: 82
 """
 
@@ -32,11 +32,12 @@ from lake.tables.schema import READINGS
 from tests.kit import forked
 from tests.kit.acknowledger import Acknowledger
 from tests.kit.processes import Product, edgewater
+from tests.kit.released_wheels import RELEASES_FOLDER
 from tests.kit.services import EmbeddedLog, EmbeddedMqtt
 from tests.kit.wait import DEADLINE_S, until
 from tests.released.samples import releases_with, rows_of, unpacked, wait_for_rows
 
-TEMPERATURES = "SELECT device, value FROM readings ORDER BY device, ts"
+TEMPERATURES = "SELECT device, value FROM readings WHERE day(ts) = 16 ORDER BY device, ts"
 HELD = [("boiler-1", 91), ("boiler-1", 93), ("boiler-3", 82)]
 
 HOT = "SELECT device, value FROM hot ORDER BY device, ts"
@@ -125,13 +126,14 @@ def paged(plant: Path) -> list[tuple[str, str, str]]:
 
 def test_held_rows_are_read_and_then_committed_once(plant: Path, here: Lake) -> None:
     table = plant / "data" / "lake" / "tables" / "readings"
-    assert DeltaTable(table).to_pyarrow_table().num_rows == 0
+    first_day = [value for (value,) in rows_of(here, "SELECT value FROM readings WHERE day(ts) = 15 ORDER BY ALL")]
+    assert sorted(DeltaTable(table).to_pyarrow_table()["value"].to_pylist()) == first_day
     assert rows_of(here, TEMPERATURES) == HELD
     assert rows_of(here, "SELECT sum(count), sum(sum) FROM readings_1m") == [(8, 699)]
     with here.transaction() as change:
         change.delete("readings", where="device = 'boiler-3'")
     assert rows_of(here, TEMPERATURES) == HELD[:2]
-    assert sorted(DeltaTable(table).to_pyarrow_table()["value"].to_pylist()) == [91, 93]
+    assert sorted(DeltaTable(table).to_pyarrow_table()["value"].to_pylist()) == sorted([*first_day, 91, 93])
     assert rows_of(here, "SELECT sum(count), sum(sum) FROM readings_1m") == [(7, 617)]
 
 
@@ -147,7 +149,7 @@ def test_tables_of_every_kind_of_job_have_their_rows(here: Lake) -> None:
 def assert_jobs_continued(here: Lake) -> None:
     """Check the view, the `key=` step, and the stored and final queries after boiler-1 has sent 98 for the second day.
 
-    The first day's readings are gone, so its results and the running total can only come from the stored state.
+    Where the first day's readings are gone, its results and the running total can only come from the stored state.
     """
     assert rows_of(here, MEANS) == [("boiler-1", 94), ("boiler-3", 82)]
     wait_for_rows(here, RUNNING, [*RUNNING_1, ("boiler-1", 6, 543), *RUNNING_OTHERS])
@@ -227,6 +229,7 @@ def test_import_sends_only_waiting_and_new_rows(plant: Path, embedded_mqtt: Embe
     assert sorted(sent) == [("boiler-1", 98), ("valve", "ajar"), ("valve", "shut")]
 
 
+@pytest.mark.parametrize("plant", [RELEASES_FOLDER / "b4a9e3b"], ids=["b4a9e3b"], indirect=True)
 def test_imports_are_listed_but_cannot_be_undone_or_replaced(
     plant: Path, embedded_mqtt: EmbeddedMqtt, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -21,7 +21,7 @@ from pathlib import Path
 from aiosmtpd.controller import Controller
 from aiosmtpd.handlers import Sink
 
-from tests.released.release_commands import edgewater, running, until, wait_for_rows
+from tests.released.release_commands import edgewater, keep_only, running, until, wait_for_rows
 
 DEVICE = """\
 import json
@@ -90,7 +90,7 @@ def main() -> None:
         wait_for_alarm(2, "door open")
         edgewater("devices", "set", "pump-7", "site=west", "--new", "--dir", "data")
         wait_for_alarm(3, "silent")
-        wait_for_rows(MESSAGES, [[7, 7]])
+        wait_for_rows(MESSAGES, [[14, 14]])
         mail_server.stop()
         shutil.rmtree("pager")
         # The port stays ours, and refuses connections.
@@ -103,10 +103,8 @@ def main() -> None:
         send(pressure=7)
         wait_for_alarm(5, "pressure")
         edgewater("alarms", "mute", "5", "--for", "8h", "--dir", "data")
-    wait_for_rows(MESSAGES, [[7, 13]])
-    for path in (*Path().iterdir(), *Path("data").iterdir()):
-        if path.name not in ("edgewater.toml", "data", "lake"):
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
+    wait_for_rows(MESSAGES, [[14, 26]])
+    keep_only("edgewater.toml", "lake")
 
 
 if __name__ == "__main__":

@@ -1,15 +1,15 @@
 """Write the sample `plant`: the folder of a stack that ran on two days and was then killed.
 
-`add_release.py` runs this with the release's code, once for each day, with the clock set to noon of that day. The
-readings of the first day are deleted on the second, as retention would do. So the results of that day exist only in
-what the jobs have stored, and code that recomputes them from the readings gets other numbers.
+`add_release.py` runs this with the release's code, once for each day, with the clock set to noon of that day. In
+the sample of b4a9e3b, the first day's readings are deleted, so its results exist only in what the jobs have stored.
+Later releases apply deletes to results, and their sample `derived` covers results without readings.
 
     held rows       the readings of the second day, which no transaction has yet
     jobs            a batch step (hot.py), a view (means.sql), a `key=` step, a stored and a final query (totals.py)
     alarms          ended, confirmed and open ones of three kinds, and a threshold whose delay is still running
     messages        sent ones, one that the receiver `pager` could not take, and a result that was sent
     registry        names, sites, labels and units, one of them changed
-    import records  a file that was imported as it grew, and one whose rows wait for the bridge
+    import records  a file whose rows wait for the bridge; in b4a9e3b, all temperatures came from plant.csv too
     console users   one of each role
 """
 
@@ -20,12 +20,12 @@ import json
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import psutil
 from deltalake import DeltaTable
 
-import lake
 from tests.released.release_commands import edgewater, running, until, wait_for_rows
 
 FILES = {
@@ -41,7 +41,7 @@ job = Job("hot")
 def above_90(rows):
     return rows.filter(pc.greater(rows["value"], 90.0)).select(["ts", "device", "value"])
 """,
-    "means.sql": "SELECT device, avg(value) AS mean FROM readings GROUP BY ALL\n",
+    "means.sql": "SELECT device, avg(value) AS mean FROM readings WHERE day(ts) = 16 GROUP BY ALL\n",
     "totals.py": '''\
 from edgewater import Job
 
@@ -99,11 +99,15 @@ ALARMS = "SELECT rule, device, state FROM edgewater_alarms WHERE alarm = {}"
 MESSAGES = "SELECT count(sent_at), count(*) FROM edgewater_messages"
 
 
-def import_rows(*lines: str) -> None:
-    """Append lines to plant.csv and import it again."""
-    with Path("plant.csv").open("a") as file:
-        file.writelines(f"{line}\n" for line in lines)
-    edgewater("import", "plant.csv", "--device-column", "boiler", "--dir", "data")
+def send_rows(*lines: str) -> None:
+    """Replay lines of time, device and temperature. Imported rows would raise no alarm."""
+    url = f"mqtt://127.0.0.1:{json.loads(Path('data/ports.json').read_bytes())['mqtt']}"
+    for line in lines:
+        time, device, value = line.split(",")
+        with tempfile.TemporaryDirectory() as folder:
+            file = Path(folder, "live.csv")
+            file.write_text(f"time,temperature\n{time},{value}\n")
+            edgewater("agent", "replay", file, "--device", device, "--time", "time", "--dir", folder, "--mqtt", url)
 
 
 def register(device: str, *values: str) -> None:
@@ -117,9 +121,9 @@ def run_first_day() -> None:
         Path(name).write_text(text)
     Path("pager").mkdir()
     with running(*UP, ready="Ctrl-C ends"):
-        import_rows("2025-01-15T10:00:00,boiler-1,95", "2025-01-15T10:15:00,boiler-1,96")
+        send_rows("2025-01-15T10:00:00,boiler-1,95", "2025-01-15T10:15:00,boiler-1,96")
         wait_for_rows(ALARMS.format(1), [["too hot", "boiler-1", "raised"]])
-        import_rows(
+        send_rows(
             "2025-01-15T10:30:00,boiler-1,70", "2025-01-15T10:00:00,boiler-2,85", "2025-01-15T10:15:00,boiler-2,87"
         )
         wait_for_rows(ALARMS.format(1), [["too hot", "boiler-1", "ended"]])
@@ -145,12 +149,10 @@ def run_second_day() -> None:
         wait_for_rows("SELECT device, total FROM bills ORDER BY ALL", [["boiler-1", 261], ["boiler-2", 172]])
         until(lambda: Path("erp.jsonl").exists() and Path("erp.jsonl").read_text().count("\n") == 2, "bills are sent")
     wait_for_rows("SELECT count(*) FROM edgewater_sent", [[2]])
-    with lake.open("data") as here, here.transaction() as change:
-        change.delete("readings", where="ts < '2025-01-16T00:00:00Z'")
     shutil.rmtree("pager")
     Path("erp.jsonl").unlink()
     with running(*UP, ready="Ctrl-C ends") as up:
-        import_rows(
+        send_rows(
             "2025-01-16T10:00:00,boiler-1,91", "2025-01-16T10:15:00,boiler-1,93", "2025-01-16T10:00:00,boiler-3,82"
         )
         wait_for_rows(ALARMS.format(5), [["too hot", "boiler-1", "raised"]])
@@ -163,8 +165,8 @@ def run_second_day() -> None:
             edgewater("import", "valve.csv", "--dir", "data", "--timeout-s", "1", status=1)
         finally:
             kill_stack(up)
-    wait_for_rows("SELECT count(*) FROM readings", [[3]])
-    assert DeltaTable("data/lake/tables/readings").to_pyarrow_table().num_rows == 0, "the rows are not held"
+    wait_for_rows("SELECT count(*) FROM readings", [[8]])
+    assert DeltaTable("data/lake/tables/readings").to_pyarrow_table().num_rows == 5, "the rows are not held"
     # Status files, service logs and ports describe the machine, not the data.
     for path in Path("data/run").iterdir():
         if path.is_symlink():

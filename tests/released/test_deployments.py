@@ -1,0 +1,35 @@
+"""Test that a release's controller and devices continue. `write_deployment_sample.py` describes the sample."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.kit.required import requires
+from tests.kit.wait import DEADLINE_S, until
+from tests.released.add_release import SECOND_DAY, build_shifted_clock
+from tests.released.release_commands import edgewater
+from tests.released.samples import releases_with, unpacked
+from tests.released.write_deployment_sample import read_outputs, running_controller, running_devices, running_service
+
+
+@pytest.mark.long
+@pytest.mark.timeout(5 * DEADLINE_S)
+@pytest.mark.parametrize("release", releases_with("deployments.tar.xz"), ids=lambda release: release.name)
+def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(release, tmp_path, monkeypatch):
+    requires("c-compiler")
+    monkeypatch.chdir(unpacked(release, "deployments", tmp_path))
+    # The sample's certificates have expired since.
+    for name, value in build_shifted_clock(SECOND_DAY, tmp_path).items():
+        monkeypatch.setenv(name, value)
+
+    def count_complete_revisions():
+        return edgewater("deployments", "history", "boiler", "--dir", "data").count(" complete")
+
+    with running_service("mqtt") as broker, running_devices(broker["port"]):
+        until(lambda: sorted(code for code, *_ in read_outputs()) == ["new", "old"], what="the stored revisions")
+        assert [values for _, *values in read_outputs()] == [[85, "sample"], [85, None]]
+        with running_controller(broker["port"]):
+            until(lambda: read_outputs() == [["new", 85, "sample"], ["new", 85, None]], what="revision 4")
+            until(lambda: count_complete_revisions() == 4, what="the end of the rollout", poll_s=1)
+            edgewater("deployments", "rollback", "boiler", "1", "--dir", "data")
+            until(lambda: read_outputs() == [["old", 90, "sample"], ["old", 90, None]], what="the rollback")

@@ -1,0 +1,56 @@
+"""Test that a release's frozen results and dashboards remain. `write_derived_sample.py` describes the sample."""
+
+from __future__ import annotations
+
+import re
+
+import httpx2
+import pytest
+
+import edgewater
+from tests.kit.wait import DEADLINE_S, until
+from tests.released.samples import releases_with, rows_of, unpacked, wait_for_rows
+from tests.released.test_plant import running
+from tests.released.write_derived_sample import DASHBOARD, RESULTS, append_readings
+
+ONE_DAY_MORE = [(101, 101), (101, 25.25), (101, 100), (101, 2020), (202, 2020)]
+
+
+@pytest.fixture(params=releases_with("derived.tar.xz"), ids=lambda release: release.name)
+def folder(request, tmp_path):
+    return unpacked(request.param, "derived", tmp_path)
+
+
+def test_frozen_results_are_read_although_their_readings_are_gone(folder):
+    with edgewater.open(folder / "data") as lake:
+        assert rows_of(lake, "SELECT count(*) FROM readings") == [(58,)]
+        assert rows_of(lake, "SELECT count(*), max(temp) FROM warm") == [(29, 20)]
+        for sql, row in RESULTS.items():
+            assert rows_of(lake, sql) == [tuple(row)], sql
+
+
+@pytest.mark.long
+def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_results(folder):
+    """All readings of the sample have passed the retention age by now, including the one that no job has read."""
+    with edgewater.open(folder / "data") as lake:
+        append_readings(lake, range(1))
+        with running(folder, "up", "energy.py", "--config", "edgewater.toml", "--mqtt-port", "0", "--http-port", "0"):
+            for sql, row in zip(RESULTS, ONE_DAY_MORE, strict=True):
+                wait_for_rows(lake, sql, [row])
+            wait_for_rows(lake, "SELECT count(*) FROM readings", [(0,)])
+        assert [rows_of(lake, sql)[0] for sql in RESULTS] == ONE_DAY_MORE
+
+
+@pytest.mark.long
+def test_dashboard_opens_with_its_panels_and_can_be_saved_again(folder):
+    with running(folder, "console", "--port", "0") as console:
+        url = until(lambda: re.search(r"http://127\.0\.0\.1:\d+", console.tail()), what="the console's address")[0]
+        with httpx2.Client(base_url=url, timeout=DEADLINE_S, trust_env=False) as client:
+            (listed,) = client.get("/api/dashboards").json()["dashboards"]
+            answer = client.get("/api/dashboard-data", params={"id": listed["id"]}).json()
+            for written, read in zip(DASHBOARD["panels"], answer["dashboard"]["panels"], strict=True):
+                assert written.items() <= read.items()
+            assert [panel.get("error") for panel in answer["panels"]] == [None] * 4
+            assert [float(value) for (value,) in answer["panels"][2]["rows"]] == [100]
+            change = {key: answer[key] for key in ("id", "revision", "dashboard")}
+            assert client.post("/api/do/save-dashboard", json=change).status_code == 200
