@@ -114,19 +114,21 @@ services:
 
   s3:
     <<: *confined
-    image: ${MINIO_IMAGE:-quay.io/minio/minio:RELEASE.2025-09-07T16-13-09Z}
-    entrypoint: [sh, -c, "mkdir -p /data/edgewater && exec minio server --quiet --certs-dir /tmp/none /data"]
+    image: ${SEAWEEDFS_IMAGE:-docker.io/chrislusf/seaweedfs:4.18}
+    user: "1000:1000"  # the owner of /data in that image
+    entrypoint: [sh, /start/seaweedfs.sh]
     networks: [services]
     environment:
-      MINIO_ROOT_USER: edgewater
-      MINIO_ROOT_PASSWORD: *s3-secret
-      MINIO_BROWSER: "off"
-      MINIO_UPDATE: "off"
+      AWS_ACCESS_KEY_ID: edgewater
+      AWS_SECRET_ACCESS_KEY: *s3-secret
     volumes:
-      - s3:/data
+      - ./start:/start:ro,z
+      - seaweedfs:/data
+      - s3:/minio:ro  # It refuses to start empty beside a lake of MinIO.
     healthcheck:
       <<: *checks
-      test: [CMD, bash, -c, "exec 3<>/dev/tcp/127.0.0.1/9000"]
+      # The bucket exists, and port 9000 listens.
+      test: 'test -e /data/ready && grep -qs ":2328 0*:0000 0A" /proc/net/tcp /proc/net/tcp6'
 
   # Edgewater's services
 
@@ -283,7 +285,8 @@ volumes:
   console:
   controller:
   kafka:
-  s3:
+  s3:  # MinIO's; see compose.minio.yaml
+  seaweedfs:
   # Only the CA writes these.
   alarms-certificate:
   bridge-certificate:

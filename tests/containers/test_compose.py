@@ -95,7 +95,7 @@ def wait_for_alarm(project: ComposeProject, rule: str, state: str = "raised") ->
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComposeProject]:
-    for part in ("podman", "kafka", "minio"):
+    for part in ("podman", "kafka", "minio", "seaweedfs"):
         requires(part)
     with run_compose_project(tmp_path_factory.mktemp("compose") / "project", MORE_SETTINGS) as project:
         for service in project.list_services():
@@ -117,9 +117,10 @@ def deployed(project: ComposeProject) -> ComposeProject:
     return project
 
 
-def test_docker_compose_accepts_the_file_without_a_warning() -> None:
+@pytest.mark.parametrize("files", [["compose.yaml"], ["compose.yaml", "compose.minio.yaml"], ["copy-lake.yaml"]])
+def test_docker_compose_accepts_the_file_without_a_warning(files: list[str]) -> None:
     requires("docker-compose")
-    command = [docker_compose_binary(), "config", "--quiet"]
+    command = [docker_compose_binary(), *(f"--file={file}" for file in files), "config", "--quiet"]
     done = subprocess.run(command, cwd=COMPOSE_FOLDER, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 

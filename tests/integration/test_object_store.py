@@ -1,4 +1,4 @@
-"""Test a lake in an object store (moto), with errors, lost responses and kills.
+"""Test a lake in an object store (moto, and the SeaweedFS of deploy/compose), with errors, lost responses and kills.
 
 Each test's bucket is named after the first 60 characters of its name and parameters, which must therefore be unique.
 """
@@ -37,6 +37,8 @@ from tests.kit.lake_rows import readings
 from tests.kit.moto_server import KEY_ID, SECRET, Moto, environment
 from tests.kit.ports import free_port
 from tests.kit.processes import ROOT, python_module
+from tests.kit.required import requires
+from tests.kit.seaweedfs_server import SeaweedFs
 from tests.kit.store_writer import ROWS, STATE_BYTES, fill, whole
 from tests.kit.wait import DEADLINE_S, until
 from tests.kit.worker_chain import Chain
@@ -48,13 +50,27 @@ WRITERS = 4
 TRANSACTIONS = 3
 
 
+on_both_stores = pytest.mark.parametrize(
+    "store", ["moto", pytest.param("seaweedfs", marks=pytest.mark.story)], indirect=True
+)
+pytestmark = pytest.mark.real
+
+
+@pytest.fixture(scope="module")
+def seaweedfs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeaweedFs]:
+    requires("seaweedfs")
+    with SeaweedFs(tmp_path_factory.mktemp("seaweedfs")) as server:
+        yield server
+
+
 @pytest.fixture
-def store(moto: Moto, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Moto:
+def store(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Moto | SeaweedFs:
     """Create an empty bucket for this test, point the environment at the store, and return the store."""
-    for name, value in moto.environment().items():
+    server = request.getfixturevalue(getattr(request, "param", "moto"))
+    for name, value in server.environment().items():
         monkeypatch.setenv(name, value)
-    moto.make_bucket(_bucket(request))
-    return moto
+    server.make_bucket(_bucket(request))
+    return server
 
 
 @pytest.fixture
@@ -118,6 +134,7 @@ def _storage(place: str) -> ObjectStorage:
     return ObjectStorage(StoreAddress.parse(place, os.environ))
 
 
+@on_both_stores
 def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) -> None:
     storage = _storage(place)
     storage.make_folders()
@@ -141,6 +158,26 @@ def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) 
         storage.lock_exclusively("t")  # An object store is never repaired by deleting later records.
 
 
+@pytest.mark.story
+@pytest.mark.parametrize("store", ["seaweedfs"], indirect=True)
+def test_one_of_eight_racing_puts_wins_and_is_read_and_listed(place: str) -> None:
+    storage = _storage(place)
+    names = [f"{number:04}" for number in range(50)]
+    contents = [bytes([writer]) * 100 for writer in range(8)]
+
+    def race(name: str) -> None:
+        with ThreadPoolExecutor(len(contents)) as pool:
+            puts = {content: pool.submit(storage.create, f"log/{name}", content, "test") for content in contents}
+        assert [content for content, put in puts.items() if put.result()] == [storage.read(f"log/{name}")]
+        assert name in storage.list("log")
+
+    # SeaweedFS lets a put that meets another wait for a second, so several races run at once.
+    with ThreadPoolExecutor(10) as races:
+        list(races.map(race, names))
+    assert storage.list_after("log", f"log/{names[20]}") == names[21:]
+
+
+@on_both_stores
 def test_clock_probe_measures_the_offset_and_leaves_one_object(place: str) -> None:
     storage = _storage(place)
     assert all(abs(storage.clock_ahead_s()) < 10 for _ in range(2))
@@ -148,6 +185,7 @@ def test_clock_probe_measures_the_offset_and_leaves_one_object(place: str) -> No
 
 
 @pytest.mark.parametrize("size", [0, 3_000, 21_000_000])
+@on_both_stores
 def test_output_file_appears_only_when_closed(place: str, size: int) -> None:
     storage, content = _storage(place), random.Random(size).randbytes(size)
     with storage.open_output("tables/t/a.parquet") as output:
@@ -169,6 +207,7 @@ def test_output_file_abandoned_by_an_error_leaves_no_object(
     assert b"<Key>" not in store.listing(_bucket(request))
 
 
+@on_both_stores
 def test_commit_with_lost_response_is_recorded_once(proxy: FaultProxy, place: str) -> None:
     storage = _storage(place)
     proxy.faults.only, proxy.faults.lost, proxy.faults.times = "PUT", 1.0, 1
@@ -270,6 +309,7 @@ def test_kill_during_multipart_upload_leaves_no_object_and_a_usable_lake(
     assert whole(lake.open(place).snapshot()) == 2
 
 
+@on_both_stores
 def test_delta_checkpoint_deletes_expired_log_versions(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.tables.delta._LOG_KEPT_BEYOND_SNAPSHOTS_S", -LakeParameters().snapshots_kept_s)
     with lake.open(place, create=True) as here:
@@ -360,6 +400,7 @@ def _opened(place: str) -> lake.Lake | None:
 
 
 @pytest.mark.long
+@on_both_stores
 def test_concurrent_writers_commit_each_transaction_once_and_atomically(
     store: Moto, place: str, tmp_path: Path
 ) -> None:
@@ -372,6 +413,7 @@ def test_concurrent_writers_commit_each_transaction_once_and_atomically(
 
 
 @pytest.mark.long
+@on_both_stores
 def test_writers_under_injected_faults_commit_each_transaction_once(
     proxy: FaultProxy, store: Moto, place: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -388,6 +430,7 @@ def test_writers_under_injected_faults_commit_each_transaction_once(
     )
 
 
+@on_both_stores
 def test_maintenance_merges_small_objects_and_later_deletes_old_ones(place: str) -> None:
     clock = ManualClock()
     with lake.open(place, create=True, clock=clock) as here:
@@ -412,6 +455,7 @@ def test_maintenance_merges_small_objects_and_later_deletes_old_ones(place: str)
 
 @pytest.mark.story
 @pytest.mark.usefixtures("store")
+@on_both_stores
 def test_multi_table_transactions_and_time_travel_work_in_a_store(place: str) -> None:
     with lake.open(place, create=True) as here:
         for first in (0, 3):

@@ -30,6 +30,7 @@ from .containers import Container, Podman, containers_cache
 from .minio_server import minio_binary
 from .old_clients import fetched
 from .processes import ROOT
+from .seaweedfs_server import seaweedfs_binary
 from .wait import DEADLINE_S, until
 
 __all__ = ["COMPOSE_FOLDER", "ComposeProject", "run_compose_project"]
@@ -42,18 +43,26 @@ COPY . /opt/kafka/libs
 RUN chmod -R a+rX /opt/kafka && useradd --uid 1000 appuser && install -d -o appuser /var/lib/kafka/data
 USER appuser
 """
+_SEAWEEDFS_DOCKERFILE = """\
+FROM {base}
+COPY weed /usr/bin/
+RUN install -d -o 1000 -g 1000 /data /data/filerldb2
+WORKDIR /data
+"""
 
 
 def _build_images() -> dict[str, str]:
     """Return the variables that replace the images of the Compose file."""
     base = base_image("mosquitto", "openjdk-17-jre-headless")
     minio = Path(minio_binary() or "")
+    weed = Path(seaweedfs_binary() or "")
     return {
         "EDGEWATER_IMAGE": server_image(),
         "EDGEWATER_AGENT_IMAGE": agent_image(),
         "MOSQUITTO_IMAGE": base,
         "KAFKA_IMAGE": build_image("kafka", _KAFKA_DOCKERFILE.format(base=base), fetch_jars()),
         "MINIO_IMAGE": build_image("minio", f"FROM {base}\nCOPY minio /usr/bin/\n", _link_alone(minio)),
+        "SEAWEEDFS_IMAGE": build_image("seaweedfs", _SEAWEEDFS_DOCKERFILE.format(base=base), _link_alone(weed)),
     }
 
 
@@ -69,7 +78,7 @@ def _install_podman_compose() -> Path:
 
 
 @contextlib.contextmanager
-def run_compose_project(folder: Path, more_settings: str = "") -> Iterator[ComposeProject]:
+def run_compose_project(folder: Path, more_settings: str = "", *, start: bool = True) -> Iterator[ComposeProject]:
     """Start a copy of deploy/compose in `folder`, whose settings file ends with `more_settings`.
 
     At the end, the output of each container is saved in `folder/logs`.
@@ -81,8 +90,9 @@ def run_compose_project(folder: Path, more_settings: str = "") -> Iterator[Compo
     with Podman() as podman:
         project = ComposeProject(podman, folder, variables)
         try:
-            done = project.compose("up", "--detach", "--no-build")
-            assert done.returncode == 0, done.stderr
+            if start:
+                done = project.compose("up", "--detach", "--no-build")
+                assert done.returncode == 0, done.stderr
             yield project
         finally:
             (folder / "logs").mkdir()

@@ -23,7 +23,7 @@ from .moto_server import KEY_ID, SECRET, environment
 from .ports import free_port
 from .wait import DEADLINE_S, until
 
-__all__ = ["SERVER_ENVIRONMENT", "Minio", "minio_binary", "missing_minio"]
+__all__ = ["SERVER_ENVIRONMENT", "Minio", "S3Server", "minio_binary", "missing_minio"]
 
 SERVER_ENVIRONMENT = {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
 """Without these, MinIO opens a second port and asks its makers for a newer release."""
@@ -40,8 +40,8 @@ def missing_minio() -> str:
     return "" if minio_binary() else f"minio is missing ({install})"
 
 
-class Minio:
-    """A MinIO server that keeps its objects and its output in `directory`."""
+class S3Server:
+    """The address and the buckets of a server that keeps its objects and its output in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self.port = 0
@@ -68,6 +68,10 @@ class Minio:
             endpoint_override=self.endpoint,
             allow_bucket_creation=True,
         ).create_dir(name)
+
+
+class Minio(S3Server):
+    """A MinIO server."""
 
     def __enter__(self) -> Self:
         binary = minio_binary()

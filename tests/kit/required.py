@@ -31,6 +31,7 @@ from .old_clients import missing_clients
 from .postgres import missing_postgres
 from .postgres_clients import missing_jdbc, missing_odbc, missing_psql
 from .released_wheels import missing_history
+from .seaweedfs_server import missing_seaweedfs
 from .spark import missing_spark
 from .sparkplug import missing_aiospb
 from .two_machines import missing_machines
@@ -87,6 +88,10 @@ def _openssl() -> str:
     return "" if shutil.which("openssl") else "openssl is missing (apt-get install openssl)"
 
 
+def _c_compiler() -> str:
+    return "" if shutil.which("cc") else "a C compiler is missing (apt-get install gcc libc6-dev)"
+
+
 def _jdk() -> str:
     return "" if shutil.which("javac") else "the Java compiler is missing (apt-get install openjdk-17-jdk-headless)"
 
@@ -137,6 +142,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     **{name: functools.partial(_shell, name) for name in ("bash", "fish", "zsh")},
     "aiospb": missing_aiospb,
     "arm-emulation": missing_emulation,
+    "c-compiler": _c_compiler,
     "chromium": _chromium,
     "curl": _curl,
     "docker-compose": _docker_compose,
@@ -158,6 +164,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "openssl": _openssl,
     "released-wheels": missing_history,
     "root": _root,
+    "seaweedfs": missing_seaweedfs,
     "spark": missing_spark,
     "systemd-analyze": _systemd_analyze,
     "tc-netem": _traffic_control,
