@@ -98,7 +98,7 @@ class StatusRenderer:
     def _add_open_alarms(self) -> None:
         alarms = self.document["open_alarms"]
         for alarm in alarms:
-            line = escape_text(f"alarm {alarm['alarm']} ({alarm['severity']}): {alarm['text']}")
+            line = escape_text(f"alarm {alarm['alarm']}: {alarm['text']}")
             self._lines.append(self._colourize(line, _RED if alarm["severity"] == "critical" else _YELLOW))
         if self.document["alarms_open"] > len(alarms):
             self._lines.append("(edgewater alarms lists all open alarms)")

@@ -14,8 +14,10 @@ from .report_types import ProcessStatus
 __all__ = ["describe_agent_problem", "describe_process", "find_process_problems", "is_disk_full"]
 
 STALE_S = 5.0
-REMOTE_STALE_S = 15.0
-"""A status that comes through the log is a few seconds old at best."""
+SLOW_STALE_S = 15.0
+"""The limit for a status that comes through the log, which is a few seconds old at best, and for _QUERYING_SERVICES."""
+_QUERYING_SERVICES = ("alarms", "console")
+"""These run users' queries, which may delay their status for seconds."""
 DISK_FULL_BYTES = 2 * STATUS_BYTES_MAX
 
 
@@ -27,7 +29,8 @@ def describe_process(name: str, observation: StackObservation, service: StatusFi
         file = None  # The file is from the previous process.
     alive = observation.alive.get(name, False) if file is not None else bool(started_pid)
     age_s = None if file is None else observation.at_s - (as_number(file.get("at")) or 0.0)
-    stale_s = STALE_S if observation.get_remote_service(name) is None else REMOTE_STALE_S
+    is_slow = name in _QUERYING_SERVICES or observation.get_remote_service(name) is not None
+    stale_s = SLOW_STALE_S if is_slow else STALE_S
     return {
         "name": name,
         "state": _derive_state(file, alive=alive, age_s=age_s, stale_s=stale_s),

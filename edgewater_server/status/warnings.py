@@ -2,7 +2,7 @@
 
 The warnings are about settings that match nothing (see `edgewater.settings.unmatched_names`), about tables of jobs
 that are far behind or incomplete, about devices whose clock is far off, about topic settings that the log does not
-report, and about a status that cannot be shared.
+report, and about a status that cannot be shared. A full disk, a lasting service alert and a notice are warnings too.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from stream_jobs.kafka_connection import format_unreported_warning
 
 from .raw_values import DEVICES_SUFFIX, StackObservation, StatusFields, as_mappings, as_number, as_string, as_strings
 from .report_types import ProcessStatus, StatusReport, TableEntry, WarningEntry
+from .service_alerts import parse_alerts
 from .service_health import is_disk_full
 
 __all__ = [
@@ -31,6 +32,8 @@ __all__ = [
 
 DELAY_S = 4.0
 """A warning is printed when it outlasts the next check, since the first rows with the name may be on their way."""
+_ALERT = "alert"
+"""The kind of warning for a service alert that still holds. `up` has printed it as an alert."""
 _SAVED_FILE = "file"
 """The kind of warning for a saved file that is not in effect. `stack/auto_reload.py` prints these itself."""
 
@@ -97,7 +100,16 @@ def collect_warnings(observation: StackObservation) -> list[WarningEntry]:
     }
     log_warnings = [*_list_unreported_settings(files), *_list_sharing_warnings(observation, files)]
     notices = collect_notices(observation, "warning")
-    return [*saved_files, *notices, *warnings.values(), *clocks.values(), *log_warnings]
+    return [*saved_files, *_list_lasting_alerts(files), *notices, *warnings.values(), *clocks.values(), *log_warnings]
+
+
+def _list_lasting_alerts(files: Mapping[str, StatusFields]) -> list[WarningEntry]:
+    """Return a warning for each service with an alert that still holds, such as a certificate that is not renewed."""
+    warnings = []
+    for service, file in files.items():
+        if texts := [alert.text for alert in parse_alerts(service, file) if alert.at_s is None]:
+            warnings.append(make_warning(service, _ALERT, "", f"{service}: {texts[0]}"))
+    return warnings
 
 
 def list_disk_warnings(observation: StackObservation, processes: list[ProcessStatus]) -> list[WarningEntry]:
@@ -193,7 +205,7 @@ class WarningWatch:
         current = {
             (entry["setting"], entry["kind"], entry["name"]): entry
             for entry in document["warnings"]
-            if entry["kind"] != _SAVED_FILE
+            if entry["kind"] not in (_SAVED_FILE, _ALERT)
         }
         for key, entry in current.items():
             active = self._active.setdefault(key, _ActiveWarning(now_s))

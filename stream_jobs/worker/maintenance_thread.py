@@ -32,6 +32,7 @@ _log = logging.getLogger("edgewater.worker")
 
 BACKOFF_S_MAX = 60.0
 _IDLE_S = 1.0
+_TRANSIENT_FAILURES_MAX = 2
 _CLOSE_S = 1.0
 
 
@@ -64,6 +65,7 @@ class MaintenanceThread:
         self._trimmer = trimming
         self._maintenance: MaintenanceRunner | None = None
         self._alarm = alarm
+        self._failure = ""
         self._stopping = threading.Event()
         self._throttle = MaintenanceThrottle(share, clock, self._wait, bytes_per_s)
         self._thread = threading.Thread(target=self._run, name="upkeep", daemon=True)
@@ -85,7 +87,9 @@ class MaintenanceThread:
         }
 
     def list_notices(self) -> list[Notice]:
-        """Return the waits of retention, which only the leader follows."""
+        """Return why maintenance keeps failing, or else the waits of retention, which only the leader follows."""
+        if failure := self._failure:
+            return [{"level": "warning", "kind": "maintenance", "name": "lake", "text": failure}]
         if self._maintenance is None or not self._maintenance.report.elected:
             return []
         return self._maintenance.report.notices[:NOTICES_MAX]
@@ -102,14 +106,16 @@ class MaintenanceThread:
         except _StoppedError:
             return
         except Exception as error:
-            self._alarm(
+            self._failure = (
                 f"lake maintenance has stopped ({type(error).__name__}: {error}); writing continues. Restart the "
                 "worker, and report it"
             )
+            self._alarm(self._failure)
             raise
 
     def _run_loop(self, maintenance: MaintenanceRunner) -> None:
         backoff = Backoff(_IDLE_S, BACKOFF_S_MAX)
+        failures = 0
         while True:
             self._throttle.start_work()
             try:
@@ -120,9 +126,14 @@ class MaintenanceThread:
             except EdgewaterError as error:
                 maintenance.report.record_error(str(error))
                 _log.warning("maintenance: %s", error)
+                failures += 1
+                if failures > _TRANSIENT_FAILURES_MAX:
+                    self._failure = f"lake maintenance keeps failing: {error}"
                 self._wait(backoff.next_s())
                 continue
             backoff.reset()
+            failures = 0
+            self._failure = ""
             self._throttle.record_bytes(maintenance.report.bytes_moved)
             self._throttle.sleep()
             if summary:

@@ -348,6 +348,7 @@ class _WorkerProcess:
         def report(fields: Mapping[str, Any]) -> None:
             # `edgewater import` reads this to warn about rows that are older than the retention period.
             retention = {"retention_s": self._retention_s} if settings.upkeep else {}
+            stalled = fields["stalled"] or _describe_stall()
             fields = {**fields, **names.fields(), "job": job.name}
             fields["notices"] = views.list_notices(fields["warnings"] or ())
             if engine is not None:
@@ -355,7 +356,7 @@ class _WorkerProcess:
             if maintenance is not None:
                 fields["notices"] = [*maintenance.list_notices(), *fields["notices"]]
             upkeep = {"upkeep": maintenance.fields()} if maintenance else {}
-            self._status.write(**{**fields, "stalled": _describe_stall()}, **retention, **upkeep)
+            self._status.write(**{**fields, "stalled": stalled}, **retention, **upkeep)
 
         views = ViewWatch(commits)
         maintenance, engine = None, None

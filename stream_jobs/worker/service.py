@@ -480,6 +480,7 @@ class WorkerService:
                 _log.info("cannot check the log and the lake for changes: %s", error)
                 self.idle_problem = f"cannot reach the log or the lake: {error}"
             except FencedError as error:
+                self.idle_problem = ""  # Both have answered.
                 if generation == self._generation:
                     await self._reload(str(error))
             else:
@@ -510,6 +511,7 @@ class WorkerService:
         return {
             **build_status_fields(self.writer, self._written_offsets, ends, self._clock.monotonic_s()),
             **({"state": state} if state else {}),
+            "stalled": self.idle_problem,
             "alarms": list(self._alerts),
             "alarm_count": self._alert_count,
             "fenced": self._fenced_count,

@@ -40,7 +40,7 @@ def _files() -> dict[str, Mapping[str, Any]]:
         "worker": _file(
             "worker", 4, state="running", rows_landed=900, dead_letters=2, freshness={"p50_s": 0.5, "p99_s": 1.25},
             partitions={"1": {"offset": 5, "end": 8, "lag": 3}, "0": {"offset": 5, "end": None, "lag": None}},
-            alarms=["a hole"], applied_transaction=8, last_transaction=9,
+            alarms=[{"at": NOW_S - 600, "text": "a hole"}], applied_transaction=8, last_transaction=9,
         ),
     }  # fmt: skip
 
@@ -121,7 +121,7 @@ def test_healthy_stack_is_ok_and_has_rates_lag_and_devices() -> None:
     assert [part["partition"] for part in worker["partitions"]] == [0, 1]
     assert found["devices"]["known"] == 3
     assert [one["backlog_batches"] for one in found["devices"]["devices"]] == [None, 4]
-    assert found["alarms"] == [{"part": "worker", "at": None, "text": "a hole"}]
+    assert found["alarms"] == [{"part": "worker", "at": NOW_S - 600, "text": "a hole"}]
     assert found["lake"]["transaction"] == 8
 
 
@@ -163,7 +163,8 @@ def test_full_disk_is_reported_instead_of_stale_services() -> None:
 
 
 def test_alert_without_a_time_is_shown_as_now() -> None:
-    assert "\nnow       worker: a hole" in StatusRenderer(_document(_files())).render()
+    files = {**_files(), "worker": _file("worker", 4, alarms=["a hole"])}
+    assert "\nnow       worker: a hole" in StatusRenderer(_document(files)).render()
 
 
 def test_stopped_or_killed_up_is_reported_as_a_single_problem() -> None:

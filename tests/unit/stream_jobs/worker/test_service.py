@@ -331,6 +331,24 @@ def test_records_dropped_by_the_consumer_are_refetched_when_idle(monkeypatch: py
     run(world, story)
 
 
+def test_idle_worker_reports_that_it_cannot_reach_the_log_until_it_can(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its lag is 0 meanwhile, because it does not learn of new records."""
+    monkeypatch.setattr("stream_jobs.worker.service._IDLE_CHECK_INTERVAL_S", 0.01)
+    world = World()
+
+    def refuse(*_: object) -> None:
+        raise RetryError("connection refused")
+
+    async def story() -> None:
+        await world.service.on_assigned([0])
+        with monkeypatch.context() as outage:
+            outage.setattr(world.log, "end", refuse)
+            await until_async(lambda: "connection refused" in world.reports[-1]["stalled"], "the report")
+        await until_async(lambda: not world.reports[-1]["stalled"], "the recovery")
+
+    run(world, story)
+
+
 def test_recreated_topic_is_reread_from_the_start_without_duplicates() -> None:
     world = World()
     made = world.batches(4)
