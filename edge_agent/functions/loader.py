@@ -173,7 +173,7 @@ def load_file(path: Path, overrides: Mapping[str, Any] | None = None) -> Functio
     """
     _check_stem(path)
     source = _read_source(path)
-    folder = str(path.resolve().parent)
+    folder = os.path.dirname(os.path.realpath(path))  # With `pathlib`, each forked process copies more pages.
     if folder not in sys.path:
         sys.path.insert(0, folder)
     module = types.ModuleType(path.stem)

@@ -13,7 +13,6 @@ Limits: an extension that holds the GIL for the whole call blocks the second thr
 from __future__ import annotations
 
 import _thread  # `threading` would make each forked process larger.
-import contextlib
 from collections.abc import Callable
 
 from edgewater.system.clock import Clock
@@ -57,10 +56,11 @@ class LongCallWatcher:
             self._poll_s = _POLL_S  # Most functions never need the thread this often.
             self._wake_up.release()
         if not self._started:
-            # At the system's thread limit the call must still run. The next call tries again.
-            with contextlib.suppress(RuntimeError):
+            try:
                 _thread.start_new_thread(self._watch, ())
                 self._started = True
+            except RuntimeError:
+                pass  # At the system's thread limit the call must still run. The next call tries again.
         self._call_started_s = self._clock.monotonic_s()
 
     def __exit__(self, *_: object) -> None:
@@ -74,10 +74,9 @@ class LongCallWatcher:
 
     def _watch(self) -> None:
         located_s = float("-inf")
-        # If the agent is gone, the main thread gets the same error after its call and ends the process.
-        with contextlib.suppress(EOFError, OSError):
+        try:
             while not self._closed:
-                self._wake_up.acquire(timeout=self._poll_s)
+                self._wake_up.acquire(True, self._poll_s)
                 with self._lock:
                     started_s = self._call_started_s
                     now_s = self._clock.monotonic_s()
@@ -88,3 +87,5 @@ class LongCallWatcher:
                         self._report_location()
                     if self._began_with_rows:
                         self._housekeeping()
+        except (EOFError, OSError):
+            pass  # The agent is gone. The main thread gets the same error after its call and ends the process.

@@ -1,4 +1,4 @@
-"""A call that does not return is reported with its line, and a function that only waits is not."""
+"""What the agent learns about calls that do not fail: where one is stuck, and hints on its result."""
 
 from __future__ import annotations
 
@@ -120,6 +120,13 @@ def test_one_stuck_request_is_reported_until_it_is_answered(device: Device, monk
         device.wait(lambda: device.state("file_0")["stuck_call"].endswith(f"(file_0.py:{len(HEADER.splitlines())})"))
         device.open("call")
         device.wait(lambda: not list_stuck_calls(device))
+
+
+@pytest.mark.slow
+def test_hint_on_a_key_reaches_the_agent_and_is_no_problem(device: Device) -> None:
+    device.start("@every(1)\ndef tank(): return {'ts': 5}\n")
+    device.wait(lambda: "the key 'ts'" in device.supervisor.functions[0].report.hint)
+    assert device.supervisor.problem == ""
 
 
 def test_request_is_timed_from_its_last_output_and_not_while_a_gateway_waits(monkeypatch: pytest.MonkeyPatch) -> None:
