@@ -24,6 +24,8 @@ __all__ = ["BasePahoClient", "PacketFedPahoClient", "TruncatingPahoClient"]
 
 _READ_BYTES = 64 * KIB
 _PUBACK = struct.Struct("!BBH")
+_TCPI_SACKED = struct.Struct("28xI")
+"""The field `tcpi_sacked` of Linux's `struct tcp_info`."""
 
 
 def _set_tcp_nodelay(_client: paho.Client, _userdata: Any, sock: Any) -> None:
@@ -31,15 +33,20 @@ def _set_tcp_nodelay(_client: paho.Client, _userdata: Any, sock: Any) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
-def _count_undelivered_bytes(sock: Any) -> int:
-    """Return the written bytes that the peer's TCP has not acknowledged, or 0 if the system does not tell."""
+def _read_tcp_queue(sock: Any) -> tuple[int, int]:
+    """Return the bytes that the peer's TCP has not acknowledged, and the segments that it holds behind a lost one.
+
+    Both are 0 if the system does not tell.
+    """
     if sys.platform == "linux" and sock is not None:
         import fcntl
         import termios
 
-        with contextlib.suppress(OSError):
-            return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-    return 0
+        with contextlib.suppress(OSError, struct.error):
+            undelivered = int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+            (sacked,) = _TCPI_SACKED.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCPI_SACKED.size))
+            return undelivered, sacked
+    return 0, 0
 
 
 class BasePahoClient(paho.Client):
@@ -85,7 +92,7 @@ class TruncatingPahoClient(BasePahoClient):
         super().__init__(client_id, **options)
         self._packet_bytes_max = packet_bytes_max
         self._written_bytes = 0
-        self._previous_check = (0, 0, 0)
+        self._previous_check = (0, 0, 0, 0)
 
     def check_transfer(self) -> bool:
         """Return True if a transfer in either direction has advanced since the last call, but is still incomplete.
@@ -93,12 +100,13 @@ class TruncatingPahoClient(BasePahoClient):
         A ping waits behind such a transfer, so it does not time out in that case. Call this about once a second, from
         the thread that runs the loop.
         """
-        written_before, delivered_before, missing_before = self._previous_check
-        delivered = self._written_bytes - _count_undelivered_bytes(self.socket())
+        written_before, delivered_before, sacked_before, missing_before = self._previous_check
+        undelivered, sacked = _read_tcp_queue(self.socket())
+        delivered = self._written_bytes - undelivered
         missing = self._in_packet["to_process"]
-        self._previous_check = self._written_bytes, delivered, missing
+        self._previous_check = self._written_bytes, delivered, sacked, missing
         # Bytes that are delivered at once prove nothing, because the kernel of a hung broker accepts them too.
-        is_sending = delivered_before < delivered < written_before
+        is_sending = delivered_before < delivered < written_before or sacked > sacked_before
         is_receiving = 0 < missing < missing_before
         if is_sending or is_receiving:
             self._ping_t = 0.0  # paho has no way to extend a ping's timeout. This makes it send another ping instead.

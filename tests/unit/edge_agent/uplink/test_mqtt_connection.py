@@ -8,12 +8,15 @@ import socket
 import struct
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from edge_agent.file_import.device_senders import DeviceSenderPool
 from edge_agent.functions.mailbox import MESSAGE_BYTES_MAX
-from edge_agent.uplink import mqtt_connection
+from edge_agent.settings import AgentSettings
+from edge_agent.uplink import broker_failover, mqtt_connection
 from edge_agent.uplink.mqtt_connection import (
     PACKET_BYTES_MAX,
     Connected,
@@ -25,6 +28,9 @@ from edge_agent.uplink.mqtt_connection import (
 )
 from edgewater.errors import DecodeError
 from edgewater.protocol.acknowledgements import decode_acknowledgement
+from edgewater.system import paho_adapter
+from edgewater.system.clock import SystemClock
+from tests.kit.spooled import batch
 from tests.kit.wait import DEADLINE_S, until
 
 CONNACK = b"\x20\x02\x00\x00"
@@ -224,6 +230,38 @@ def test_slowly_arriving_message_counts_as_a_transfer(monkeypatch: pytest.Monkey
         assert connection.send_queue.transfer_count == 0
         client.sendall(b"\x30\xff\xff\x0f")
         until(lambda: client.send(b"x") and connection.send_queue.transfer_count, what="a transfer")
+
+
+def test_only_an_advancing_and_incomplete_upload_counts_as_a_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = paho_adapter.TruncatingPahoClient("c", tls=None, connect_timeout_s=1, packet_bytes_max=1000)
+
+    def check(*, written: int = 0, undelivered: int, sacked: int = 0) -> bool:
+        client._written_bytes += written
+        monkeypatch.setattr(paho_adapter, "_read_tcp_queue", lambda _: (undelivered, sacked))
+        return client.check_transfer()
+
+    assert not check(written=100, undelivered=0), "a hung broker's kernel accepts this too"
+    assert not check(written=9000, undelivered=9000)
+    assert check(undelivered=8000)
+    assert check(undelivered=8000, sacked=1), "segments arrive behind a lost one"
+    assert not check(undelivered=8000, sacked=1)
+
+
+@pytest.mark.slow
+def test_withheld_puback_leads_to_a_new_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(broker_failover, "PUBACK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(broker_failover, "KEEPALIVE_S", 1200)
+    with contextlib.ExitStack() as stack:
+        broker = stack.enter_context(contextlib.closing(FewLines(set())))
+        settings = AgentSettings(mqtt=f"mqtt://127.0.0.1:{broker.port}")
+        pool = DeviceSenderPool(tmp_path, settings, DEADLINE_S, SystemClock())
+        stack.callback(pool.close_all)
+        device = pool.open("d")
+        device.submit([batch()], {})
+        until(lambda: "has not acknowledged a message" in device.sender.status.last_error, what="the timeout")
+        broker._server.settimeout(DEADLINE_S)
+        second, _ = broker._server.accept()
+        second.close()
 
 
 def test_long_keepalive_does_not_extend_the_wait_for_connack(monkeypatch: pytest.MonkeyPatch) -> None:
