@@ -4,7 +4,7 @@ Guarantees: rows, progress and carried rows are committed together, and nothing 
 killed at any point, and of two engines that refresh the same table, one is fenced.
 
 Limits: a table is refreshed at most every `INTERVAL_S`, except while it catches up. Tables that are not merged on read,
-and failing ones, get a tenth of the time.
+and failing ones, get a tenth of the time, but pause for at most `PAUSE_S_MAX`.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import RejectError
 from edgewater.system.clock import Clock
+from edgewater.system.pacing import compute_period_s
 from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry
 from lake.derived.frozen_results import (
@@ -46,11 +47,18 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Regi
 from . import evaluation
 from .replacement import Replacement, commit_replacements, plan_replacement
 
-__all__ = ["ERROR_CHARACTERS_MAX", "INTERVAL_S", "EngineContext", "StoredTable", "refresh_without_holding"]
+__all__ = [
+    "ERROR_CHARACTERS_MAX",
+    "INTERVAL_S",
+    "PAUSE_S_MAX",
+    "EngineContext",
+    "StoredTable",
+    "refresh_without_holding",
+]
 
 INTERVAL_S = 60.0
 ERROR_CHARACTERS_MAX = 1000
-_PACE = 10
+PAUSE_S_MAX = 1200.0
 _REPORTED_SPANS_MAX = 4
 
 
@@ -89,7 +97,8 @@ class StoredTable:
         is_catching_up = bool(refresh.progress.invalid) and not refresh.has_failed
         if refresh.has_queried and not is_catching_up:
             is_costly = refresh.progress.error or not refresh.is_merged_on_read
-            self._due_s = started_s + max(INTERVAL_S, _PACE * (clock.monotonic_s() - started_s) * bool(is_costly))
+            period_s = compute_period_s(clock.monotonic_s() - started_s, PAUSE_S_MAX) if is_costly else 0.0
+            self._due_s = started_s + max(INTERVAL_S, period_s)
         return is_committed
 
 

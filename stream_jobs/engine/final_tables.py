@@ -18,12 +18,13 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError, RetryError
+from edgewater.system.pacing import compute_period_s
 from lake.derived.catalog import CatalogEntry
 from lake.derived.horizons import find_horizon, find_next_cutoff, read_retentions
 from lake.derived.plan import sum_shifts
 from lake.derived.progress import REFRESH, Progress, Retention
 from lake.derived.replacement import Replacement, commit_replacements
-from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, EngineContext
+from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, PAUSE_S_MAX, EngineContext
 from lake.query.engine import open_in_memory_session
 from lake.snapshot import Snapshot
 from lake.tables.row_regions import time_literal, to_microseconds
@@ -38,7 +39,6 @@ __all__ = ["IDLE_INTERVAL_S", "QUERIES_MAX", "RETRY_INTERVAL_S", "FinalTable"]
 IDLE_INTERVAL_S = 3600.0
 RETRY_INTERVAL_S = 5.0
 QUERIES_MAX = 32
-_PACE = 10
 _IDLE_COMMITS_PER_AGE = 16
 _REPORTED_SPANS_MAX = 4
 
@@ -71,7 +71,8 @@ class FinalTable:
         try:
             return self._advance(snapshot, stored)
         except RejectError as error:
-            self._due_s = started_s + max(RETRY_INTERVAL_S, _PACE * (clock.monotonic_s() - started_s))
+            period_s = compute_period_s(clock.monotonic_s() - started_s, PAUSE_S_MAX)
+            self._due_s = started_s + max(RETRY_INTERVAL_S, period_s)
             return self._report(snapshot, stored, str(error))
 
     def _advance(self, snapshot: Snapshot, stored: Progress) -> bool:

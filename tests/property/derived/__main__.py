@@ -16,25 +16,31 @@ from tests.simulation.lake_transaction.sabotages import edited
 
 from . import operations as op
 from .model import run_scenario
-from .sabotages import SABOTAGES
+from .retention_scenarios import generate_retention_scenario
+from .sabotages import RETENTION_SABOTAGES, SABOTAGES
 from .scenarios import generate_scenario
 
 
 def main() -> int:
+    sabotages = SABOTAGES | RETENTION_SABOTAGES
     parser = argparse.ArgumentParser(prog="python -m tests.property.derived", description=__doc__)
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds to run")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--shrink-s", type=float, default=60.0, help="the time for shrinking each failure")
-    parser.add_argument("--sabotage", choices=SABOTAGES, help="break the product, and stop at the first failure")
+    parser.add_argument("--sabotage", choices=sabotages, help="break the product, and stop at the first failure")
+    parser.add_argument("--retention", action="store_true", help="use the scenarios about retention and edits")
     arguments = parser.parse_args()
+    generate = generate_scenario
+    if arguments.retention or arguments.sabotage in RETENTION_SABOTAGES:
+        generate = generate_retention_scenario
     logging.disable(logging.WARNING)
     outcomes: Counter[str] = Counter()
     failed = []
     started_s = time.process_time()
-    with edited(SABOTAGES[arguments.sabotage].edits) if arguments.sabotage else nullcontext():
+    with edited(sabotages[arguments.sabotage].edits) if arguments.sabotage else nullcontext():
         for seed in range(arguments.first, arguments.first + arguments.seeds):
             outcomes["seeds"] += 1
-            operations = generate_scenario(seed)
+            operations = generate(seed)
             try:
                 outcomes += run_scenario(operations)
             except Exception as error:  # noqa: BLE001 - any error of the product fails the seed

@@ -42,6 +42,7 @@ from stream_jobs.jobs.job import Job
 
 from . import operations as op
 from .oracle import NEVER, STREAMS, Inputs, Oracle, Row, Table, from_us, get_time, to_us
+from .retention_checks import RetentionChecks
 from .steps import INITIAL_STATE, STEPS
 from .world import Killed, World
 
@@ -67,7 +68,7 @@ def run_scenario(operations: Sequence[op.Operation], timezone: str = "UTC") -> C
         stack.enter_context(patch("lake.maintenance.file_deletion.delete_leftovers", lambda: 0))
         stack.enter_context(patch("lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN", 8))
         # An operation during a refresh moves the clock, and a refresh that seems slow would pause its table.
-        stack.enter_context(patch("lake.derived.stored_tables._PACE", 0))
+        stack.enter_context(patch("lake.derived.stored_tables.compute_period_s", lambda *_: 0))
         model = Model(World(Path(folder)), timezone)
         stack.enter_context(closing(model.world.worker))
         for number, operation in enumerate(operations):
@@ -87,6 +88,7 @@ class Model:
         self._timezone = timezone
         self.oracle = Oracle(world.clock.time_us)
         self.outcomes: Counter[str] = Counter()
+        self._retention = RetentionChecks(world, self.oracle, self.outcomes)
         self._has_had_retention = False
         self._highest_cutoff = NEVER
         self._published_horizons: dict[str, int] = {}
@@ -169,6 +171,7 @@ class Model:
         self.world.transact(lambda transaction: transaction.overwrite("sites", pa.Table.from_pylist(rows), where))
         self.oracle.delete("sites", lambda row: change.device in (None, row["device"]))
         self.oracle.append("sites", rows)
+        self._retention.note_lookup_change()
 
     @apply.register
     def _(self, deploy: op.Deploy) -> None:
@@ -177,7 +180,7 @@ class Model:
             _define(job, table)
         try:
             with self.world.turn() as lake:
-                register_job(lake, job, self.world.retention_s)
+                register_job(lake, job, self.world.retention_s, keeps_previous=bool(deploy.tables[0].layout))
         except StopError as error:
             if not any(self._may_refuse(table, str(error)) for table in deploy.tables):
                 raise
@@ -185,7 +188,11 @@ class Model:
             return
         self.world.jobs[deploy.job] = job
         for definition in deploy.tables:
-            table = self.oracle.tables.setdefault(definition.name, Table(deploy.job, definition))
+            if definition.layout and self._retention.check_edit(definition):
+                self.outcomes["refused"] += 1
+                continue
+            new_table = Table(deploy.job, definition, awaited_since=self.world.clock.time_us())
+            table = self.oracle.tables.setdefault(definition.name, new_table)
             if _list_windows(table.definition) != _list_windows(definition):
                 self._reshaped.add(definition.name)
             table.define(definition)
@@ -224,10 +231,13 @@ class Model:
 
     @apply.register
     def _(self, retention: op.SetRetention) -> None:
+        if retention.age_s != self.world.retention_s.get("readings"):
+            for table in self.oracle.tables.values():
+                self._retention.restart_wait(table)
         self.world.retention_s = {} if retention.age_s is None else dict.fromkeys(STREAMS, retention.age_s)
         self._has_had_retention |= retention.age_s is not None
         self.world.restart()
-        self.world.maintain()
+        self._retention.maintain()
 
     @apply.register
     def _(self, wait: op.Wait) -> None:
@@ -235,7 +245,7 @@ class Model:
 
     @apply.register
     def _(self, _: op.Maintain) -> None:
-        self.world.maintain()
+        self._retention.maintain()
 
     @apply.register
     def _(self, restart: op.Restart) -> None:
@@ -273,6 +283,7 @@ class Model:
         for _round in range(_ROUNDS_MAX):
             self.world.clock.advance(INTERVAL_S)
             if not any([self._step(op.Step(0)), self._step(op.Step(1))]):
+                self._retention.check_idle()
                 return
         raise AssertionError(f"the engines still commit after {_ROUNDS_MAX} rounds")
 
@@ -314,12 +325,16 @@ class Model:
             if (lost := self._find_lost_time(name, before)) > NEVER:
                 if not earlier.columns:
                     table.optional_before = lost
+                    if table.definition.kind == "stored":
+                        self._retention.check_start(name, before)
                 if _reads_neighbors(table.definition):
                     self._continue_from_remaining_rows(table, inputs, before)
             else:
                 assert progress.incomplete == earlier.incomplete, f"{name} is marked incomplete, but lost no rows"
             if any(self._is_inexact(read, before) for read in self.oracle.list_reads(name) if read not in inputs):
                 table.unknown.append((table.horizon, progress.horizon))
+            if table.definition.kind == "stored":
+                self._retention.restart_wait(table)
             self.oracle.freeze(name, inputs, progress.horizon, progress.keep_from)
             self.outcomes["frozen"] += 1
 
@@ -335,7 +350,10 @@ class Model:
                 assert earlier.incomplete or cutoff > earlier.horizon, f"{name} is marked incomplete, but lost no rows"
                 table.unknown.append((progress.incomplete[0].start, -NEVER))  # Later totals lack those rows as well.
             if not earlier.definition:
+                if not table.withheld_by_key:
+                    self._retention.check_start(name, before)
                 table.freeze_key(key, (), cutoff)  # A new step starts with the rows that retention has not touched.
+            self._retention.restart_wait(table)
             table.freeze_key(key, inputs[source], progress.horizon)
             self.outcomes["frozen"] += 1
 
@@ -347,7 +365,7 @@ class Model:
             return
         for age_s in self.world.retention_s.values():
             self._highest_cutoff = max(self._highest_cutoff, self.world.clock.time_us() - age_s * 875_000)
-        limit = self._highest_cutoff + table.definition.lookback_us
+        limit = max(self._highest_cutoff, self._retention.highest_cutoff) + table.definition.lookback_us
         assert horizon <= limit, f"{table.definition.name} is frozen until {from_us(horizon)}, which is too early"
 
     def _find_lost_time(self, name: str, snapshot: Snapshot) -> int:

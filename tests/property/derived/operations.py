@@ -32,6 +32,7 @@ class Definition:
         window_s: The length of a final table's windows, or 0 if it works row by row. `readings` drives it.
             For a step, the idle time.
         source: The table that a step reads.
+        layout: A name for its columns and keys, if the scenario edits those. Frozen results must keep it.
     """
 
     name: str
@@ -43,6 +44,7 @@ class Definition:
     final_s: int = 0
     window_s: int = 0
     source: str = ""
+    layout: str = ""
 
 
 @dataclass(frozen=True)

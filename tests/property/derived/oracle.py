@@ -80,6 +80,8 @@ class Table:
         unknown: Ranges of time in which the results may be anything.
         withheld_by_key: For a step, the horizon of each key, and its rows before that.
         grace_s: The grace periods of a final table, by the first window to which each applies.
+        awaited_since: Retention must wait for the table for a quarter of its age from this time on.
+        has_missed_lookup: Whether `sites` has changed while the table had frozen results.
     """
 
     job: str
@@ -91,6 +93,8 @@ class Table:
     unknown: list[tuple[int, int]] = field(default_factory=list)
     withheld_by_key: dict[str, tuple[int, tuple[Row, ...]]] = field(default_factory=dict)
     grace_s: dict[int, int] = field(default_factory=dict)
+    awaited_since: int = NEVER
+    has_missed_lookup: bool = False
 
     def define(self, definition: Definition) -> None:
         self.definition = definition

@@ -2,6 +2,7 @@
 
 They replace text in the product's source, as `tests.simulation.lake_transaction.sabotages` does. After a change to the
 scenarios, find a new seed with `python -m tests.property.derived --sabotage NAME --shrink-s 0`.
+The seeds of RETENTION_SABOTAGES are those of `retention_scenarios.py`.
 """
 
 from __future__ import annotations
@@ -77,5 +78,26 @@ SABOTAGES = {
     "steps-do-not-rewind": _replace(61, "stream_jobs.engine.steps.history:History.rewind", "self.last >= time or ", ""),
     "finals-count-late-rows": _replace(
         68, "stream_jobs.engine.final_slicing:FinalSlicer._select_counted", "{window.is_on_time(self._final_s)}", "true"
+    ),
+}
+
+_WAITS = "lake.derived.retention_waits:"
+_EDITS = "stream_jobs.engine.frozen_edits:FrozenEdits."
+
+RETENTION_SABOTAGES = {
+    "waits-count-event-time": _replace(10, f"{_WAITS}limit_cutoff", "if wait.is_over:", "if True:"),
+    "new-jobs-hold-nothing": _replace(10, "lake.derived.readers:Reader.find_keep_from", "BEFORE_ALL", "AFTER_ALL"),
+    "tables-exclude-rows-silently": _replace(9, f"{_REFRESH}_skip_expired", ", excluded_before=horizon", ""),
+    "steps-exclude-rows-silently": _replace(
+        1, "stream_jobs.engine.steps.step_share:StepShare._skip_expired", ", excluded_before=horizon", ""
+    ),
+    "frozen-columns-can-be-renamed": _replace(
+        34, "lake.derived.frozen_results:explain_hidden_columns", "if not hidden:", "if True:"
+    ),
+    "frozen-keys-can-change": _replace(13, f"{_EDITS}_check_query", "list_changed_keys(old_plan, new_plan)", "[]"),
+    "frozen-steps-can-change-keys": _replace(1, f"{_EDITS}check", "self._check_step_key(old, progress)", "pass"),
+    "formulas-apply-silently": _replace(9, f"{_EDITS}_check_query", "new_plan.sql != old_plan.sql", "False"),
+    "lookups-apply-silently": _replace(
+        34, f"{_REFRESH}compute", "self._note_unapplied_changes(plan, retentions)", "pass"
     ),
 }

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from . import operations as op
-from .steps import STEPS
+from .steps import FIRST_STEPS
 from .templates import FINALS, FIRST_LINKS, NEXT_LINKS, TEMPLATES, Template, fill_template
 
 DEVICES = ("a", "b", "c")
@@ -26,10 +26,10 @@ _LASTING_ROWS = tuple(op.Reading(300 * _YEAR_US, name, 1.0) for name in ("heat",
 
 def generate_scenario(seed: int, first: Template | None = None) -> list[op.Operation]:
     """Return a scenario whose first table is made from `first`. By default, consecutive seeds try all templates."""
-    return _Generator(seed, first or [*TEMPLATES.values()][seed % len(TEMPLATES)]).generate()
+    return Generator(seed, first or [*TEMPLATES.values()][seed % len(TEMPLATES)]).generate()
 
 
-class _Generator:
+class Generator:
     def __init__(self, seed: int, first: Template) -> None:
         self._seed = seed
         self._first = first
@@ -45,16 +45,20 @@ class _Generator:
     def generate(self) -> list[op.Operation]:
         chance = self._random.random
         deploys = self._create_jobs()
-        operations: list[op.Operation] = [op.SetSites(_SITES), op.Send("readings", "z", _LASTING_ROWS)]
-        operations += [self._send("readings", device, 14, self._pick_past) for device in DEVICES[:2]]
-        if "doors" in self._streams:
-            operations += [self._send("doors", device, 6, self._pick_past) for device in DEVICES[:2]]
+        operations = self._load_history()
         setup = [deploys, [self._set_retention()] if self._has_retention else []]
         self._random.shuffle(setup)
         operations += [*setup[0], *setup[1], *([op.Settle()] if chance() < 0.85 else [])]
         for _ in range(self._random.randint(5, 9)):
             operations += self._pick_operations()
         return [*operations, op.Settle()]
+
+    def _load_history(self) -> list[op.Operation]:
+        operations: list[op.Operation] = [op.SetSites(_SITES), op.Send("readings", "z", _LASTING_ROWS)]
+        operations += [self._send("readings", device, 14, self._pick_past) for device in DEVICES[:2]]
+        if "doors" in self._streams:
+            operations += [self._send("doors", device, 6, self._pick_past) for device in DEVICES[:2]]
+        return operations
 
     # Jobs
 
@@ -68,7 +72,7 @@ class _Generator:
             last = {
                 "chain": (choose(NEXT_LINKS), "t2"),
                 "final": (choose(FINALS), ""),
-                "step": (Template(choose([*STEPS])), "readings"),
+                "step": (Template(choose([*FIRST_STEPS])), "readings"),
                 "step of a table": (Template(choose(("fold", "sessions"))), "t2"),
             }[extra]
             self._jobs.setdefault(choose(("first", "second")), []).append(("t3", *last))
@@ -165,6 +169,11 @@ class _Generator:
         self._now_units += chosen
         return op.Wait(chosen * self._unit_s)
 
+    def _outlast_retention(self) -> list[op.Operation]:
+        """Let maintenance run twice without an engine. It starts to wait the first time, and may give up the second."""
+        half = op.Wait(self._wait(8, 24).seconds // 2)
+        return [half, op.Maintain(), half, op.Maintain()]
+
     def _step(self) -> op.Step:
         choose = self._random.choice
         engine = self._random.randrange(2)
@@ -202,7 +211,7 @@ class _Generator:
         if self._has_retention:
             choices += [
                 (6, lambda: [self._wait(4, 8, 16), op.Settle(), op.Maintain()]),
-                (1, lambda: [self._wait(8, 24), op.Maintain()]),
+                (1, self._outlast_retention),
                 (0.5, lambda: [self._set_retention()]),
             ]
         return self._random.choices([make for _, make in choices], [weight for weight, _ in choices])[0]()

@@ -47,13 +47,15 @@ class Step(NamedTuple):
 
 
 INITIAL_STATE = {"hash": 0}
-STEPS = {
+FIRST_STEPS = {
     "fold": Step(fold),
     "fold with a codec": Step(fold_some, has_codec=True),
     "fold by name": Step(fold, ("name",)),
     "fold some": Step(fold_some, ("device", "name")),
     "sessions": Step(count, on_idle=close),
 }
+"""The steps that scenarios start with. The seeds of the sabotages depend on their number."""
+STEPS = FIRST_STEPS | {"fold by device and name": Step(fold, ("device", "name"))}
 
 
 def run_step(step: Step, idle: timedelta, rows: Iterable[Row], now: datetime) -> list[Row]:

@@ -1,0 +1,63 @@
+"""Scenarios in which retention is set, shortened and removed while jobs are added and edited."""
+
+from __future__ import annotations
+
+from . import operations as op
+from .scenarios import DEVICES, Generator
+from .templates import TEMPLATES
+
+_LAYOUTS = {
+    "plain": "site, count(*) AS n",
+    "renamed column": "site, count(*) AS samples",
+    "added key": "site, name, count(*) AS n",
+    "replaced key": "device AS site, count(*) AS n",
+}
+_STEP_LAYOUTS = ("fold", "fold by device and name")
+
+
+def generate_retention_scenario(seed: int) -> list[op.Operation]:
+    templates = [template for template in TEMPLATES.values() if "doors" not in template.sql]
+    return _RetentionGenerator(seed, templates[seed % len(templates)]).generate()
+
+
+class _RetentionGenerator(Generator):
+    def generate(self) -> list[op.Operation]:
+        self._jobs["first"] = [("t1", self._first, "")]
+        operations = self._load_history()
+        # Files that expire as a whole. Those of the other rows mostly leave some behind.
+        operations += [self._send("readings", device, 2, self._pick_old) for device in DEVICES[:2]]
+        deploy = self._random.choice((self._deploy_rollup, self._deploy_rollup, self._deploy_step))
+        setup = [deploy(), self._set_retention()]
+        self._random.shuffle(setup)
+        operations += setup
+        choices = [
+            (5, lambda: [op.Settle(), self._wait(4, 12), op.Settle(), op.Maintain(), deploy()]),
+            (2, lambda: [deploy()]),
+            (1, lambda: [self._deploy("first")]),
+            (1, lambda: [self._random.choice((self._deploy_rollup, self._deploy_step))()]),
+            (2, lambda: [self._set_retention()]),
+            (1, lambda: [op.SetRetention(None), self._send("readings", "a", 2, self._pick_old)]),
+            (2, lambda: [self._wait(3, 12), op.Restart(), op.Maintain()]),
+            (2, lambda: [self._set_sites()]),
+            (2, lambda: [self._send_few(), op.Step(self._random.randrange(2), op.Maintain())]),
+        ]
+        weights, makers = zip(*choices, strict=True)
+        for make in self._random.choices(makers, weights, k=4):
+            operations += make()
+        return [*operations, op.Settle()]
+
+    def _pick_old(self) -> int:
+        return self._to_us(self._now_units - self._random.randint(55, 70))
+
+    def _set_retention(self) -> op.SetRetention:
+        return op.SetRetention(self._unit_s * self._random.choice((20, 32, 40)))
+
+    def _deploy_rollup(self) -> op.Deploy:
+        layout = self._random.choice(["plain", *_LAYOUTS])
+        sql = f"""SELECT time_bucket(INTERVAL '{3 * self._unit_s} s', ts) AS start, {_LAYOUTS[layout]},
+            sum(value) * {self._random.randint(1, 3)} AS total FROM readings JOIN sites USING (device) GROUP BY ALL"""
+        return op.Deploy("rollup", (op.Definition("t4", sql, layout=layout),))
+
+    def _deploy_step(self) -> op.Deploy:
+        layout = self._random.choice(_STEP_LAYOUTS)
+        return op.Deploy("step", (op.Definition("t5", layout, "keyed", source="readings", layout=layout),))

@@ -1,0 +1,45 @@
+"""Run the model test on the scenarios about retention and edits, and check that it can fail."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.property.derived.model import run_scenario
+from tests.property.derived.retention_scenarios import generate_retention_scenario
+from tests.property.derived.sabotages import RETENTION_SABOTAGES
+from tests.simulation.lake_transaction.sabotages import edited
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", sorted({sabotage.seed for sabotage in RETENTION_SABOTAGES.values()}))
+def test_retention_waits_and_frozen_results_survive_edits(number: int) -> None:
+    run_scenario(generate_retention_scenario(number))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_many_scenarios_pass_and_have_refusals_and_late_jobs(seed: int) -> None:
+    outcomes: Counter[str] = Counter()
+    for number in range(seed, seed + 60):
+        try:
+            outcomes += run_scenario(generate_retention_scenario(number))
+        except Exception as error:
+            error.add_note(f"shrink it with: python -m tests.property.derived --retention --first {number} --seeds 1")
+            raise
+    assert min(outcomes["refused"], outcomes["excluded"]) >= 5, outcomes
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", RETENTION_SABOTAGES)
+def test_a_sabotage_is_noticed(name: str) -> None:
+    sabotage = RETENTION_SABOTAGES[name]
+    with edited(sabotage.edits), pytest.raises(AssertionError, match=r"^retention: "):
+        run_scenario(generate_retention_scenario(sabotage.seed))
+
+
+@pytest.mark.parametrize("name", RETENTION_SABOTAGES)
+def test_a_sabotage_matches_the_source(name: str) -> None:
+    with edited(RETENTION_SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
+        pass
