@@ -120,11 +120,13 @@ class Wait(msgspec.Struct, frozen=True, omit_defaults=True):
     """Retention waits until `deadline_us` for a derived table that needs rows from before `cutoff`.
 
     `backlog_s` is how far behind the table was at the last check (see `readers.measure_backlog_s()`).
+    `is_ending` says that a check has seen the deadline come near.
     """
 
     cutoff: int
     deadline_us: int
     backlog_s: int
+    is_ending: bool = False
     is_over: bool = False
 
 

@@ -26,6 +26,8 @@ __all__ = ["CutoffLimit", "describe_waits", "limit_cutoff"]
 
 _USUAL_DELAY_US = 300_000_000
 """An engine moves a horizon a minute or so after that is due. Retention waits for that without recording it."""
+_LAST_CHANCE_US = 600_000_000
+"""The time that is left for a job if its deadline has passed while nothing ran, or because the clock jumped."""
 _WARNING_SHARE = 0.75
 """A wait is a warning once only this share of it is left."""
 
@@ -71,6 +73,8 @@ def _continue_wait(stored: Wait | None, fresh: Wait, now_us: int) -> Wait:
     if stored is None or fresh.backlog_s < stored.backlog_s:
         return fresh
     deadline_us = min(stored.deadline_us, fresh.deadline_us)  # The clock may have been set back.
+    if not stored.is_ending and deadline_us < now_us + _LAST_CHANCE_US:
+        return replace(stored, deadline_us=now_us + _LAST_CHANCE_US, is_ending=True)
     return replace(stored, deadline_us=deadline_us, backlog_s=fresh.backlog_s, is_over=now_us >= deadline_us)
 
 

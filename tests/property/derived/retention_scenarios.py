@@ -37,7 +37,7 @@ class _RetentionGenerator(Generator):
             (1, lambda: [self._random.choice((self._deploy_rollup, self._deploy_step))()]),
             (2, lambda: [self._set_retention()]),
             (1, lambda: [op.SetRetention(None), self._send("readings", "a", 2, self._pick_old)]),
-            (2, lambda: [self._wait(3, 12), op.Restart(), op.Maintain()]),
+            (2, lambda: [self._wait(3, 12), op.Restart(), op.Maintain(), op.Wait(600), op.Maintain()]),
             (2, lambda: [self._set_sites()]),
             (2, lambda: [self._send_few(), op.Step(self._random.randrange(2), op.Maintain())]),
         ]

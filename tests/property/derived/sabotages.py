@@ -85,16 +85,18 @@ _WAITS = "lake.derived.retention_waits:"
 _EDITS = "stream_jobs.engine.frozen_edits:FrozenEdits."
 
 RETENTION_SABOTAGES = {
-    "waits-count-event-time": _replace(10, f"{_WAITS}limit_cutoff", "if wait.is_over:", "if True:"),
+    "waits-count-event-time": _replace(
+        10, f"{_WAITS}_continue_wait", "return fresh", "return replace(fresh, is_over=True)"
+    ),
     "new-jobs-hold-nothing": _replace(10, "lake.derived.readers:Reader.find_keep_from", "BEFORE_ALL", "AFTER_ALL"),
     "tables-exclude-rows-silently": _replace(9, f"{_REFRESH}_skip_expired", ", excluded_before=horizon", ""),
     "steps-exclude-rows-silently": _replace(
         1, "stream_jobs.engine.steps.step_share:StepShare._skip_expired", ", excluded_before=horizon", ""
     ),
     "frozen-columns-can-be-renamed": _replace(
-        34, "lake.derived.frozen_results:explain_hidden_columns", "if not hidden:", "if True:"
+        34, f"{_EDITS}_check_query", "_list_columns(checker, old.name, new_plan) or ", ""
     ),
-    "frozen-keys-can-change": _replace(13, f"{_EDITS}_check_query", "list_changed_keys(old_plan, new_plan)", "[]"),
+    "frozen-keys-can-change": _replace(10, f"{_EDITS}_check_query", "list_changed_keys(old_plan, new_plan)", "[]"),
     "frozen-steps-can-change-keys": _replace(1, f"{_EDITS}check", "self._check_step_key(old, progress)", "pass"),
     "formulas-apply-silently": _replace(9, f"{_EDITS}_check_query", "new_plan.sql != old_plan.sql", "False"),
     "lookups-apply-silently": _replace(

@@ -170,9 +170,9 @@ class Generator:
         return op.Wait(chosen * self._unit_s)
 
     def _outlast_retention(self) -> list[op.Operation]:
-        """Let maintenance run twice without an engine. It starts to wait the first time, and may give up the second."""
-        half = op.Wait(self._wait(8, 24).seconds // 2)
-        return [half, op.Maintain(), half, op.Maintain()]
+        """Let maintenance run without an engine: it starts to wait, gives a last chance, and may then give up."""
+        half_s = self._wait(8, 24).seconds // 2
+        return [step for seconds in (half_s, half_s - 600, 600) for step in (op.Wait(seconds), op.Maintain())]
 
     def _step(self) -> op.Step:
         choose = self._random.choice

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 
 HOUR_S = 3600
 HOUR_US = HOUR_S * 1_000_000
+OUTLAST_RETENTION = op.Wait(2 * HOUR_S), op.Maintain(), op.Wait(600), op.Maintain()
 COPY = op.Definition("t1", "SELECT ts, device, value FROM readings")
 
 
@@ -51,15 +52,14 @@ def test_a_total_stays_paused_when_retention_is_turned_off_after_it_has_deleted_
             op.Deploy("first", (total,)),
             op.Settle(),
             op.SetRetention(8 * HOUR_S),
-            op.Wait(2 * HOUR_S),
-            op.Maintain(),
+            *OUTLAST_RETENTION,
             op.Settle(),
             op.SetRetention(None),
             send("readings", 0),
             op.Settle(),
         ]
     )
-    assert outcomes["paused"] == 6
+    assert outcomes["paused"] == 7
 
 
 def test_a_final_table_is_not_behind_after_its_carried_rows_are_erased() -> None:
@@ -76,6 +76,6 @@ def test_a_final_table_marks_its_results_when_retention_deletes_rows_that_its_as
     final = op.Definition("t1", sql, "final", lookback_us=HOUR_US, final_s=60, window_s=HOUR_S)
     later_door = op.Send("doors", "a", (op.Reading(-6 * HOUR_US, "door", 2.0),))
     start = [send("doors", -7.5), later_door, send("readings", -2), op.SetRetention(8 * HOUR_S)]
-    shorten = [send("readings", 0.5), op.SetRetention(5 * HOUR_S), op.Wait(2 * HOUR_S), op.Maintain()]
+    shorten = [send("readings", 0.5), op.SetRetention(5 * HOUR_S), *OUTLAST_RETENTION]
     outcomes = run_scenario([*start, op.Deploy("first", (final,)), op.Settle(), *shorten, op.Settle()])
     assert outcomes["equal outside an incomplete range"] == 1

@@ -106,8 +106,9 @@ class TestWaiting:
         register_job(world.lake, job)
         world.expire()
         assert world.expire(7.9)[0].startswith("warning: retention of readings waits")
-        assert world.count("readings") == 2
-        assert "stopped waiting" in world.expire(0.2)[0]
+        world.expire(0.2)
+        assert world.count("readings") == 2, "nothing ran at the deadline, so the job gets ten more minutes"
+        assert "stopped waiting" in world.expire(11 / DAY)[0]
         assert world.count("readings") == 1
         world.run(job)
         assert "may be incomplete" in world.list_remarks()
@@ -133,14 +134,15 @@ class TestWaiting:
         for day in (1, 101, 106):
             world.send_days(day)
             world.run(job)
-            notices = world.expire(5)
-        assert "stopped waiting" in notices[0]
+            world.expire(5)
+        assert "stopped waiting" in world.expire(1)[0]
 
     def test_shortened_retention_waits_again_and_removed_one_not_at_all(self, world: World) -> None:
         world.send_days(1, 80)
         register_job(world.lake, build_job(totals=DAILY))
         world.expire()
-        world.expire(9)
+        world.expire(8)
+        world.expire(1)
         world.ages = {"readings": 8 * DAY_S}
         assert "waits for" in world.expire()[0]
         assert world.count("readings") == 1

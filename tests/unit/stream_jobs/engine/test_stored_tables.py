@@ -180,10 +180,9 @@ def test_retention_that_overtakes_lag_also_marks_the_later_results_whose_neighbo
     world.refresh()
     world.write((FIRST + HOUR, 2))
     world.write((FIRST + 50 * HOUR, 4), (FIRST + 55 * HOUR, 8))
-    world.clock.advance(54 * 3600)
-    world.expire()
-    world.clock.advance(6 * 3600)
-    world.expire()
+    for hours in (53, 6, 1):
+        world.clock.advance(hours * 3600)
+        world.expire()
     assert world.totals() == [None, None, 4]
     assert " to 2026-01-03 02:00:00Z may be incomplete" in list_warnings(world.status().progress)[0]
 
@@ -194,10 +193,9 @@ def test_retention_that_overtakes_a_stopped_engine_marks_the_results_incomplete(
     world.write((FIRST, 1))
     assert world.totals() == [1]
     world.write((FIRST, 2))
-    world.clock.advance(9 * 3600)
-    world.expire()
-    world.clock.advance(2 * 3600)
-    world.expire()
+    for hours in (9, 2, 1):
+        world.clock.advance(hours * 3600)
+        world.expire()
     assert world.read(merged=True) == world.totals() == [1]
     assert "may be incomplete" in list_warnings(world.status().progress)[0]
 

@@ -352,8 +352,9 @@ def test_retention_waits_for_a_stopped_step_and_then_leaves_its_total_alone(worl
     catch_up(world.start(job))
     expire(world.lake, timedelta(days=30))
     assert world.column("SELECT count(*) FROM readings") == [4]
-    world.clock.advance(7.5 * 86_400)
-    expire(world.lake, timedelta(days=30))
+    for seconds in (7.5 * 86_400, 600):
+        world.clock.advance(seconds)
+        expire(world.lake, timedelta(days=30))
     assert world.column("SELECT day(ts) FROM readings ORDER BY ts") == [13, 9]  # The days 12 and 39.
     world.send(0.5 * DAY, 38 * DAY)
     catch_up(world.start(job))
