@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -200,7 +201,16 @@ def query_last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
 
 def _query_readings_ahead(snapshot: Snapshot, table: str, device: str) -> dict[str, dict[str, Any]]:
     """Return the row of `latest` for each reading that has a row from the future. Minutes have no arrival times."""
-    files = snapshot.relation(table, [("device", "=", device)]).files or []
+    relation = snapshot.relation(table, [("device", "=", device)])
+    files = relation.files or []
+    # Few devices have such a row, and this check is cached for each file.
+    summaries = snapshot.summaries(table)
+    relation = replace(
+        relation, name=f"{table}_ahead", files=[summaries.get(file, file) for file in files], evolved=True
+    )
+    live = [summaries.get(file, file) for file in snapshot.files(table)]
+    if not query_per_file(relation, live, "name", f"device = ? AND {IS_AHEAD_SQL}", [device], _LIMITS).num_rows:
+        return {}
     relations, candidates = build_candidates(snapshot, table, files, [device])
     sql = f"""SELECT name, first({{'value': value, 'ts': epoch({SEEN_AT_SQL})}} ORDER BY {WINNER_FIRST}) AS winner
         FROM ({candidates}) WHERE value IS NOT NULL AND unset_clock IS NULL

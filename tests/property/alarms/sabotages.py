@@ -47,7 +47,7 @@ SABOTAGES = {
     "steps-back-are-time": _replace(3, "timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size < _TOLERANCE"),
     # Timestamps from the future
     "future-rows-hide-a-rise": _replace(46, "config:build_change_query", " WHERE NOT {IS_AHEAD_SQL}", ""),
-    "future-rows-hold-a-table-alarm": _replace(46, "config:build_recent_rows_query", "{SEEN_AT_SQL} >", "ts >"),
+    "future-rows-hold-a-table-alarm": _replace(0, "config:build_recent_rows_query", "{SEEN_AT_SQL} >", "ts >"),
     "future-rows-stay-latest": Sabotage(46, (Edit("lake.query.latest_view:_combine", "{WINNER_FIRST}", "ts DESC"),)),
     # Restarts
     "steps-are-forgotten": _replace(3, "timeline:Timeline.take_changes", "if self.is_changed:", "if False:"),

@@ -104,6 +104,17 @@ def test_old_file_with_a_summary_is_not_read(here: lake.Lake, monkeypatch: pytes
     assert here.snapshot().devices() == ["running", "stopped"]
 
 
+def test_old_summary_without_a_row_that_is_ahead_is_used_and_taken_over(here: lake.Lake, tmp_path: Path) -> None:
+    here.commit(series("a", range(20)))
+    here.maintain()
+    (summary,) = tmp_path.glob("summaries/readings/*")
+    summary.rename(summary.with_name(summary.name.removeprefix("v2-")))
+    Path(here.snapshot().files("readings")[0]).write_bytes(b"")
+    assert here.query(VALUES).dicts() == [{"device": "a", "value": 19}]
+    assert here.maintain() == ["readings: took over the summary of a file of 20 rows"]
+    assert [*here.snapshot().summaries("readings").values()] == [str(summary)]
+
+
 def test_damaged_summary_is_named_and_can_be_deleted(here: lake.Lake, tmp_path: Path) -> None:
     here.commit(series("a", range(20)))
     here.maintain()
