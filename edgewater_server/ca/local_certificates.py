@@ -70,8 +70,9 @@ class CertificateFolders:
 
     def needs_certificate(self, name: str, hosts: Sequence[str], folder: Path) -> bool:
         """Return True unless `folder` has a certificate for `hosts` that has not been revoked."""
-        if self.hosts(folder) != hosts:
-            return True
+        return self.hosts(folder) != hosts or self._is_revoked(name, folder)
+
+    def _is_revoked(self, name: str, folder: Path) -> bool:
         pem = _read_text_or_empty(folder / CERTIFICATE)
         sql = "SELECT 1 FROM certificates WHERE name = ? AND pem = ? AND revoked_s NOT NULL"
         return bool(self._store.execute(sql, name, pem))
@@ -86,12 +87,16 @@ class CertificateFolders:
         rows = self._store.execute("SELECT 1 FROM folders WHERE path = ?", str(folder.absolute()))
         return bool(rows) and (folder / CERTIFICATE).exists()
 
-    def refresh(self, now_s: int) -> list[str]:
-        """Update all folders, and return an error message for each one that failed."""
+    def refresh(self, now_s: int, *, report_revoked: bool = False) -> list[str]:
+        """Update all folders whose certificate is not revoked, and return an error message for each one that failed."""
         problems = []
-        for path, reload, stale in self._store.execute("SELECT path, reload, stale FROM folders ORDER BY path"):
+        rows = self._store.execute("SELECT path, name, reload, stale FROM folders ORDER BY path")
+        for path, name, reload, stale in rows:
             try:
-                self._refresh(Path(path), reload, now_s, stale=bool(stale))
+                if not self._is_revoked(name, Path(path)):
+                    self._refresh(Path(path), reload, now_s, stale=bool(stale))
+                elif report_revoked:
+                    problems.append(f"the certificate in {path} was revoked; issue {name} again, or delete that folder")
             except (EdgewaterError, OSError, ValueError) as error:
                 problems.append(f"the certificate in {path} could not be refreshed: {error}")
         return problems

@@ -75,7 +75,8 @@ def _refresh_until_stopped(
     while not stopping.wait(_STATUS_INTERVAL_S):
         if time.monotonic() >= next_refresh_s:
             next_refresh_s = time.monotonic() + interval_s
-            previous_problems, problems = problems, folders.refresh(int(time.time()))
+            previous_problems = problems
+            problems = folders.refresh(int(time.time()), report_revoked=True)
             for problem in problems:
                 if problem not in previous_problems:
                     log.warning("%s", problem)

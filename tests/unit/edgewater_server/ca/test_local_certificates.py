@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.service_context import verify_server_identity
@@ -54,6 +55,16 @@ def test_issuing_again_replaces_the_key_only_if_it_was_revoked(place: TestedAuth
     assert issue() == key
     place.authority.revoke("service:mqtt", place.now_s)
     assert issue() != key
+
+
+def test_revoking_a_local_server_succeeds_and_reaches_local_clients(place: TestedAuthority, tmp_path: Path) -> None:
+    folders = CertificateFolders(place.authority)
+    for role in ("mqtt", "bridge"):
+        folders.issue(f"service:{role}", [], tmp_path / role, "", int(time.time()))
+    assert main(["ca", "revoke", "service:mqtt", "--dir", str(tmp_path / "ca")]) == 0
+    assert (tmp_path / "bridge" / "revoked.pem").read_text() == place.authority.revoked
+    (problem,) = folders.refresh(int(time.time()), report_revoked=True)
+    assert "was revoked; issue service:mqtt again" in problem
 
 
 def test_servers_of_a_stack_have_their_own_names_and_replace_revoked_certificates(tmp_path: Path) -> None:
