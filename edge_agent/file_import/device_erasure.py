@@ -1,5 +1,7 @@
 """Remove what the importer has of an erased device: copies of its rows, unsent rows, and cells that plans quote.
 
+`devices erase` runs this module as a program, with the store's folder and the device as arguments.
+
 Guarantees: every step can be repeated, so erasing again completes the work after a crash.
 
 Limits: the store is rewritten, which takes free disk space of up to twice its size.
@@ -9,6 +11,7 @@ from __future__ import annotations
 
 import shutil
 import sqlite3
+import sys
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -17,15 +20,15 @@ from msgspec.structs import replace
 
 from edgewater.errors import StopError
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.names import check_device
 
 from .import_store import ImportRecord, ImportStore
 from .row_changes import RowChanges
 
-__all__ = ["erase_imported_device"]
+__all__: list[str] = []
 
 
-def erase_imported_device(folder: Path, device: str) -> None:
-    """Erase `device`, a valid name, from the import store in `folder`. Raise StopError if that fails."""
+def _erase_device(folder: Path, device: str) -> None:
     with closing(ImportStore(folder)) as store:
         RowChanges(store).forget_deleted_rows()
         with store.transaction():
@@ -34,14 +37,11 @@ def erase_imported_device(folder: Path, device: str) -> None:
             for table in ("blocks", "waiting", "deletions", "sessions"):
                 store.execute(f"DELETE FROM {table} WHERE device = ?", (device,))  # noqa: S608 - fixed names
             _remove_quoted_cells(store, device)
-        try:
-            with suppress(FileNotFoundError):
-                shutil.rmtree(folder / "devices" / device)
-            # Free pages still have the rows that passed through the backlog, and backups copy those pages too.
-            store.execute("VACUUM")
-            store.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-        except (OSError, sqlite3.Error) as error:
-            raise StopError(f"{folder} may still have values of {device}: {error}; fix that and erase again") from None
+        with suppress(FileNotFoundError):
+            shutil.rmtree(folder / "devices" / device)
+        # Free pages still have the rows that passed through the backlog, and backups copy those pages too.
+        store.execute("VACUUM")
+        store.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def _remove_quoted_cells(store: ImportStore, device: str) -> None:
@@ -51,3 +51,10 @@ def _remove_quoted_cells(store: ImportStore, device: str) -> None:
         if record.device == device or record.plan.device_index is not None:
             record = replace(record, plan=replace(record.plan, notes=(), left_out=()))
             store.execute("UPDATE files SET file = ? WHERE id = ?", (msgspec.json.encode(record), file_id))
+
+
+if __name__ == "__main__":
+    try:
+        _erase_device(Path(sys.argv[1]), check_device(sys.argv[2]))
+    except (StopError, OSError, sqlite3.Error) as error:
+        sys.exit(str(error))

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import argparse
 import difflib
+import subprocess
+import sys
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.cli.confirmation import add_yes_option, confirm
-from edgewater.errors import RejectError, quote_value
+from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_device
 from edgewater.system.import_folders import DeletionNote, find_import_folders, noting_deletion
 from edgewater.text.plurals import count_of
@@ -79,7 +81,6 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
 
 
 def _erase(arguments: argparse.Namespace) -> int:
-    from edge_agent.file_import.device_erasure import erase_imported_device
     from edgewater.system.clock import SystemClock
     from stream_jobs.engine.erasure import count_device_rows, erase_device
 
@@ -95,10 +96,19 @@ def _erase(arguments: argparse.Namespace) -> int:
         with noting_deletion(arguments.dir, DeletionNote(device)):
             number = erase_device(lake, device, SystemClock())
         for folder in find_import_folders(arguments.dir):
-            erase_imported_device(folder, device)
+            _erase_from_imports(folder, device)
         print(f"Erased {device} in transaction {number}. Rows that it sends from now on are stored. What remains:")
         print("\n".join(f"  - {line}" for line in _list_remains(lake.snapshot(merged=False), device, arguments.dir)))
     return 0
+
+
+def _erase_from_imports(folder: Path, device: str) -> None:
+    # The store belongs to the agent's package, which the server's packages do not import.
+    command = [sys.executable, "-P", "-m", "edge_agent.file_import.device_erasure", str(folder), device]
+    result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if result.returncode:
+        reason = result.stderr.strip().rpartition("\n")[2] or f"the process ended with status {result.returncode}"
+        raise StopError(f"{device} is erased from the tables, but not yet from {folder}; erase it again: {reason}")
 
 
 def _list_remains(snapshot: Snapshot, device: str, directory: Path) -> list[str]:

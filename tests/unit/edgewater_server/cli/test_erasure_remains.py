@@ -125,6 +125,14 @@ def test_quiet_data_folder_has_no_value_an_hour_after_an_erasure(world: ImportWo
     assert DeltaTable(world.directory / "lake" / "tables" / "readings").to_pyarrow_table().num_rows == 4500
 
 
+def test_erase_fails_if_the_import_store_cannot_be_cleaned(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    open_commits(tmp_path / "lake", create=True).close()
+    (tmp_path / "import").mkdir()
+    (tmp_path / "import" / "imports.sqlite").write_text("damaged" * 100)
+    assert main(["devices", "erase", "anna", "--yes", "--dir", str(tmp_path)]) == 1
+    assert "erased from the tables, but not yet from" in capsys.readouterr().err
+
+
 def test_interrupted_import_does_not_bring_an_erased_device_back(world: ImportWorld) -> None:
     world.die_at = 1
     with pytest.raises(Died):
