@@ -10,7 +10,7 @@ import pyarrow as pa
 import lake
 from lake.tables.schema import READINGS
 
-__all__ = ["START_US", "landed_rows", "readings"]
+__all__ = ["START_US", "landed_rows", "readings", "receive_on_time"]
 
 START_US = 1_790_000_000_000_000
 
@@ -41,6 +41,11 @@ def readings(
             "unset_clock": pa.nulls(count, pa.string()),
         }
     ).select(READINGS.names)
+
+
+def receive_on_time(rows: pa.Table) -> pa.Table:
+    """Let each row arrive at its `ts`. Those of `readings()` all arrive at START_US, so most are from the future."""
+    return rows.set_column(rows.column_names.index("received_at"), "received_at", rows["ts"])
 
 
 def landed_rows(directory: str | Path) -> int:

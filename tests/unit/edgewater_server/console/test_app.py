@@ -26,7 +26,7 @@ from edgewater_server.console.overview import list_problems
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.status.problems import StackProblem
 from lake.tables.aggregate import partials_from
-from tests.kit.lake_rows import START_US, readings
+from tests.kit.lake_rows import START_US, readings, receive_on_time
 from tests.kit.landed_lake import landed_lake
 from tests.kit.wait import DEADLINE_S
 
@@ -47,7 +47,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("made") / "lake"
     with lake.open(directory, create=True) as here:
         for device in ("cellar", FORMULA):
-            rows = readings(500, device=device)
+            rows = receive_on_time(readings(500, device=device))
             here.commit({"readings": rows, "readings_1m": partials_from(rows)})
     return directory
 

@@ -27,14 +27,15 @@ from lake.devices.registry import update_registry
 from lake.snapshot import Snapshot
 from lake.tables.aggregate import partials_from
 from stream_jobs.engine.erasure import erase_device
-from tests.kit.lake_rows import START_US, readings
+from tests.kit.lake_rows import START_US, readings, receive_on_time
 from tests.kit.wait import DEADLINE_S
 
 START_S = START_US // 1_000_000
 NOW_S = START_S + 30 * 86_400
 NOW = datetime.fromtimestamp(NOW_S, UTC)
 ROWS = pa.concat_tables(
-    readings(200, device=f"d{number:02}", step_us=(number + 1) ** 3 * 1_000_000) for number in range(14)
+    receive_on_time(readings(200, device=f"d{number:02}", step_us=(number + 1) ** 3 * 1_000_000))
+    for number in range(14)
 ).unify_dictionaries()
 """Each device's last value is 198 for `a` and 199 for `b`."""
 CHART = {"kind": "chart", "readings": ["a", "b"]}
@@ -119,6 +120,13 @@ def test_values_have_their_unit_and_limits_and_those_outside_come_first(snapshot
     }  # fmt: skip
     assert [(item["unit"], item["state"]) for item in north["values"][1:]] == [("kPa", "ok")] * 2
     assert [(item["value"], item["state"]) for item in door["values"]] == [("open", "")]
+
+
+def test_value_from_the_future_hides_no_other_and_has_the_age_of_its_arrival(lake: Commits) -> None:
+    lake.write({"readings": readings(3, device="oven", step_us=86_400_000_000)})
+    data = query(lake.snapshot(), *({**VALUE, "device": "oven", "reading": name} for name in "ab"))
+    values = [(item["value"], item["at"]) for panel in data["panels"] for item in panel["values"]]
+    assert values == [(0, START_S), (1, START_S)]
 
 
 def test_panels_of_many_devices_say_how_many_they_leave_out(snapshot: Snapshot) -> None:
