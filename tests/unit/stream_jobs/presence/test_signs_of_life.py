@@ -16,6 +16,7 @@ from edgewater.protocol.health_reports import make_report
 from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.topics import batch_topic, hello_topic
 from edgewater.system.clock import ManualClock
+from edgewater_server.backup.create import _copy_own_files
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.warnings import collect_warnings
@@ -108,6 +109,17 @@ def test_sender_of_an_import_reports_no_shutdown_for_the_device(tmp_path, is_liv
     pool.open("pump").sender.health_reporter.send_final_report(broker, 0.0)  # type: ignore[arg-type]
     pool.close_all()
     assert len(broker) == reports
+
+
+def test_backup_keeps_more_devices_than_the_summary_has(tmp_path) -> None:
+    before = PresenceTracker(1000)
+    for number in range(600):
+        before.record_message(f"meter-{number}", 1)
+    PresenceFiles(str(tmp_path / "stack/run"), "bridge", before, 0).write_last(2)
+    _copy_own_files(tmp_path / "stack", tmp_path / "copy")
+    after = PresenceTracker(1000)
+    PresenceFiles(str(tmp_path / "copy/run"), "bridge", after, 3)
+    assert len(after) == 600
 
 
 def test_reboot_keeps_a_device_that_was_seen_once_and_one_that_has_shut_down(tmp_path) -> None:
