@@ -54,6 +54,13 @@ class UpgradedStack:
         self.mailboxes = mailboxes
         self.clock = ManualClock(int(STOPPED_AT.timestamp() * 1e6))
         self.online: set[str] = set()
+        self.has_stored_failures = any(
+            row.get("failed_at") for row in lake.snapshot().query("FROM edgewater_messages").dicts()
+        )
+
+    def is_about_outage(self, text: str) -> bool:
+        """A release that stores since when a receiver fails hands on that outage, which then raises its own alarm."""
+        return self.has_stored_failures and "Alarms do not reach" in text
 
     def run(self, *, held_back: int = 0) -> None:
         """Run a new service until it has sent all messages but `held_back` ones for each recipient."""
@@ -90,11 +97,12 @@ class UpgradedStack:
         """Return the messages that the pager has received, which must be the same at both of its addresses."""
         day, night = (Path("pager", f"{name}.jsonl").read_text("utf-8") for name in ("day", "night"))
         assert day == night
-        return [json.loads(line) for line in day.splitlines()]
+        return [json.loads(line) for line in day.splitlines() if not self.is_about_outage(line)]
 
     def assert_mailed(self, messages: list[dict[str, str]]) -> None:
         for recipient in RECIPIENTS:
-            assert sorted(self.mailboxes.lines[recipient]) == sorted(message["text"] for message in messages)
+            lines = [line for line in self.mailboxes.lines[recipient] if not self.is_about_outage(line)]
+            assert sorted(lines) == sorted(message["text"] for message in messages)
 
 
 @pytest.fixture(params=releases_with("alarms.tar.xz"), ids=lambda release: release.name)
@@ -143,6 +151,8 @@ def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once(stack: U
     rules = ("too hot", "door open", "silent", "service due", "pressure", "level low")
     assert sorted(list_events(messages[4:])) == sorted((rule, "ended") for rule in rules if rule != "door open")
     stack.assert_mailed(messages)
-    assert stack.query("SELECT alarm, rule, state, confirmed_by FROM edgewater_alarms ORDER BY alarm") == [
-        (number, rule, "ended", "anna" if number == 1 else None) for number, rule in enumerate(rules, start=1)
+    alarms = stack.query("SELECT alarm, state, text, rule, confirmed_by FROM edgewater_alarms ORDER BY alarm")
+    assert [alarm[:2] for alarm in alarms] == [(number + 1, "ended") for number in range(len(alarms))]
+    assert [alarm[3:] for alarm in alarms if not stack.is_about_outage(alarm[2])] == [
+        (rule, "anna" if rule == "too hot" else None) for rule in rules
     ]

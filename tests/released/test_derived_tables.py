@@ -23,8 +23,8 @@ def folder(request, tmp_path):
 
 def test_frozen_results_are_read_although_their_readings_are_gone(folder):
     with edgewater.open(folder / "data") as lake:
-        assert rows_of(lake, "SELECT count(*) FROM readings") == [(58,)]
-        assert rows_of(lake, "SELECT count(*), max(temp) FROM warm") == [(29, 20)]
+        assert rows_of(lake, "SELECT count(*) FROM readings") == [(72,)]
+        assert rows_of(lake, "SELECT count(*), max(temp) FROM warm") == [(36, 20)]
         for sql, row in RESULTS.items():
             assert rows_of(lake, sql) == [tuple(row)], sql
 

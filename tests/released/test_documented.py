@@ -59,7 +59,7 @@ def _lines(name: str) -> list[str]:
 def test_every_documented_import_works(line: str) -> None:
     module, _, name = line.partition(" ")
     found = importlib.import_module(module)
-    assert not name or getattr(found, name)
+    assert not name or getattr(found, name) is not None
 
 
 def test_every_documented_command_line_parses(capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,11 +15,11 @@ CHECKS = {
     "ce631682:README.md": [edgewater("functions", "check", "boiler.py")],
     "ce631682:docs/alarms.md": [edgewater("alarms", "check")],
     "ce631682:docs/control.md": [
-        edgewater("functions", "check", "boiler.py", "valve.py"),
+        *(edgewater("functions", "check", f"{name}.py") for name in ("boiler", "valve")),
         edgewater("alarms", "check"),
     ],
     "ce631682:docs/functions.md": [
-        edgewater("functions", "check", "doors.py", "thermostat.py", "calculator.py"),
+        *(edgewater("functions", "check", f"{name}.py") for name in ("doors", "thermostat", "calculator")),
         python_module("pytest", "test_boiler.py"),
     ],
     "ce631682:docs/jobs.md": [

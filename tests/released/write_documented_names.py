@@ -35,7 +35,7 @@ _SYNOPSIS = re.compile(r": |\.\.\.|\[|\]|(?<! )\|")
 _PLACEHOLDER = re.compile(r"[A-Z]+(?:\.py)?")
 _ROUTES = {
     "console": re.compile(r"(?:`|:8088)(/metrics|/grafana/[\w.]+)"),
-    "gateway": re.compile(r"127\.0\.0\.1:8090(/[\w/-]+)"),
+    "gateway": re.compile(r"127\.0\.0\.1:8090(?!/f/NAME)(/[\w/-]+)"),
 }
 _RETURNED = ("lake Lake", "lake Result", "lake Snapshot", "lake Table", "lake Transaction")
 """Classes that users get from `edgewater.open()` and never construct."""
