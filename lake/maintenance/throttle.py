@@ -13,6 +13,8 @@ from edgewater.system.clock import Clock
 __all__ = ["SLEEP_S_MAX", "MaintenanceThrottle"]
 
 SLEEP_S_MAX = 10.0
+_WORK_S_MAX = 60.0
+"""Longer work counts as this long. The process was probably suspended, or waited for a store that was down."""
 
 
 class MaintenanceThrottle:
@@ -43,7 +45,8 @@ class MaintenanceThrottle:
 
     def sleep(self) -> None:
         """Sleep in proportion to the work done since `start_work()` or the previous sleep."""
-        self._owed_s += (self._clock.monotonic_s() - self._started_s) * (1 / self._share - 1)
+        work_s = min(self._clock.monotonic_s() - self._started_s, _WORK_S_MAX)
+        self._owed_s += work_s * (1 / self._share - 1)
         sleep_s = min(self._owed_s, SLEEP_S_MAX)
         self._wait(sleep_s)
         self._owed_s -= sleep_s

@@ -628,6 +628,16 @@ def test_throttle_sleeps_in_proportion_to_work() -> None:
     assert rests == [pytest.approx(4.0), SLEEP_S_MAX, pytest.approx(20.0 - SLEEP_S_MAX)]
 
 
+def test_throttle_does_not_rest_for_days_after_a_day_of_suspension() -> None:
+    clock = ManualClock()
+    rests = []
+    throttle = MaintenanceThrottle(0.2, clock, rests.append)
+    clock.advance(86_400)
+    for _ in range(100):
+        throttle.sleep()
+    assert sum(rests) == pytest.approx(240)
+
+
 def test_throttle_also_sleeps_for_bytes() -> None:
     clock, rests = ManualClock(), []
     pace = MaintenanceThrottle(1.0, clock, rests.append, bytes_per_s=1000.0)
