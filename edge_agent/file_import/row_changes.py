@@ -232,6 +232,7 @@ class RowChanges:
                     continue
                 parts = cut_series(self._rows.read(block), period) if period else {}
                 self._rows.delete([block])
-                self._store.record_deleted_rows(block.label.import_id)
+                if period:  # A scheduled import must not bring back what was erased.
+                    self._store.record_deleted_rows(block.label.import_id)
                 for outside in (0, 2):
                     self._rows.add(block.label, parts.get(outside, []))

@@ -79,6 +79,14 @@ def test_uncommitted_live_readings_are_skipped(tmp_path: Path) -> None:
 
 def test_deleted_period_of_an_import_without_live_readings_stays_deleted(world: ImportWorld) -> None:
     run(world, write(world, "a.csv", {1: 1, 2: 2}))
+    with noting_deletion(world.directory, DeletionNote("pump", (START_US, START_US + 9 * MINUTE_US))):
+        pass
+    assert run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3})).readings == 1
+
+
+def test_erased_rows_of_an_import_with_live_readings_are_not_sent_again(world: ImportWorld) -> None:
+    send(world, {1: 1})
+    run(world, write(world, "a.csv", {1: 1, 2: 2}))
     with noting_deletion(world.directory, DeletionNote("pump")):
         pass
     assert run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3})).readings == 1
