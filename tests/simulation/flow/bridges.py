@@ -131,6 +131,11 @@ class Bridge(OfflineBridge):
         """Whether it is stopped, between two turns or within one."""
         return self.world.clock.monotonic_s() < self.paused_until_s or self._fiber.busy
 
+    @property
+    def is_ready(self) -> bool:
+        """Whether it accepts messages from the broker."""
+        return self.service is not None and not self.asleep and self.service._bridge_log.ready
+
     def turn(self) -> None:
         """One turn of its loop."""
         if self._fiber.busy:
@@ -156,7 +161,7 @@ class Bridge(OfflineBridge):
     def receive(self, topic: str, payload: bytes) -> bool:
         """The broker hands over a message; whether it was taken."""
         service = self.service
-        if service is None or self.asleep or not service._bridge_log.ready:
+        if service is None or not self.is_ready:
             return False
         _, device = split_device_topic(topic)
         if shard_of(device) not in service._assignment.shards:

@@ -58,6 +58,7 @@ class SlowLinkRun:
         for other in world.devices[1:]:
             other.kill(power=False)
         del world.devices[1:]
+        self._wait_for_bridges()
         device.link = self._link
         device.settings = SpoolSettings(compress=False)
         device.window_settings = SendWindowSettings()
@@ -169,6 +170,13 @@ class SlowLinkRun:
                 self._fail(f"{failure} after {limit_s:.0f} s")
             self._step()
 
+    def _wait_for_bridges(self) -> None:
+        """One bridge is enough for a world to settle. The other may still be recovering, and would miss hellos."""
+        bridges = self._world.bridges
+        self._bridges_busy_until_s = self._world.clock.monotonic_s() + _RECOVERY_S
+        self._wait(lambda: all(bridge.is_ready for bridge in bridges), _RECOVERY_S, "a bridge is not ready")
+        self._bridges_busy_until_s = 0.0
+
     def _pass_time(self, seconds: float) -> None:
         for _ in range(round(seconds / _STEP_S)):
             self._step()
@@ -188,6 +196,6 @@ class SlowLinkRun:
         self._problem = self._problem or device.sender.status.last_error or device.sender.delivery.stalled
         now_s = world.clock.monotonic_s()
         if world.up:
-            self._bridges_busy_until_s = now_s + 1
+            self._bridges_busy_until_s = max(self._bridges_busy_until_s, now_s + 1)
         if self._bridges_pause_until_s <= now_s < self._bridges_busy_until_s:
             world.run_bridges(settling=True)
