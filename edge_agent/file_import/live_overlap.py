@@ -188,7 +188,8 @@ class LiveComparison:
         if not times:
             return {}
         live = {key: Counter[RowKey]() for key in times}
-        live |= self._query_lake(lambda lake: lake.read_live(stream, times), {})
+        stored: dict[SeriesKey, Counter[RowKey]] = self._query_lake(lambda lake: lake.read_live(stream, times), {})
+        live |= stored
         # The cutoff is read last, so that it covers whatever retention had deleted before the query.
         cutoff_us = self._read_cutoff(stream)
         for label, named in window.items():
