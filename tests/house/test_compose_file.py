@@ -20,6 +20,7 @@ from tests.kit.wait import DEADLINE_S
 FOLDER = ROOT / "deploy" / "compose"
 DOCUMENT = yaml.safe_load((FOLDER / "compose.yaml").read_text())
 SERVICES = DOCUMENT["services"]
+MINIO = yaml.safe_load((FOLDER / "compose.minio.yaml").read_text())["services"]["s3"]
 VARIABLE = re.compile(r"\$\{\w+:-([^}]*)\}")
 
 
@@ -46,7 +47,7 @@ def test_devices_and_other_machines_have_no_route_to_kafka_and_the_store() -> No
 
 def test_each_volume_has_one_writer_and_only_those_of_the_ca_have_readers() -> None:
     writers, read = defaultdict(list), set()
-    for name, service in SERVICES.items():
+    for name, service in (SERVICES | {"minio": MINIO}).items():
         for source, _, *options in (volume.split(":") for volume in service.get("volumes", ())):
             if source.startswith("."):
                 assert options == ["ro,z"]
@@ -56,13 +57,15 @@ def test_each_volume_has_one_writer_and_only_those_of_the_ca_have_readers() -> N
             else:
                 writers[source].append(name)
     assert {volume: len(names) for volume, names in writers.items()} == dict.fromkeys(DOCUMENT["volumes"], 1)
-    assert {writers[volume][0] for volume in read} == {"ca"}
+    # Each of the two object stores checks that the other does not have the lake.
+    assert {writers[volume][0] for volume in read - {"s3", "seaweedfs"}} == {"ca"}
     assert "ca" not in read
 
 
 def test_public_images_are_pinned_and_every_service_has_a_health_check() -> None:
     images = {name: VARIABLE.fullmatch(service["image"])[1] for name, service in SERVICES.items()}
-    for image in images.values():
+    assert images.pop("s3") == "docker.io/chrislusf/seaweedfs:4.18", "the version that .ci/install pins"
+    for image in (*images.values(), VARIABLE.fullmatch(MINIO["image"])[1]):
         assert re.fullmatch(r"localhost/edgewater(-agent)?|\w+\.io/[\w/-]+:(\d+\.\d+\.\d+|RELEASE\.\S+)", image)
     assert images["kafka"].endswith(f":{KAFKA_VERSION}")
     assert [name for name, service in SERVICES.items() if "test" not in service["healthcheck"]] == []
@@ -83,7 +86,7 @@ def test_commands_variables_and_settings_are_valid(monkeypatch) -> None:
 
 
 def test_start_scripts_are_used_and_have_valid_syntax() -> None:
-    entry_points = (service.get("entrypoint", [""])[-1] for service in SERVICES.values())
+    entry_points = (service.get("entrypoint", [""])[-1] for service in (*SERVICES.values(), MINIO))
     scripts = {FOLDER / "start" / path.rpartition("/")[2] for path in entry_points if path.endswith(".sh")}
     assert scripts == set(FOLDER.glob("start/*.sh"))
     for script in scripts:

@@ -91,6 +91,7 @@ KAFKA_PYTHON_NAMES = {
 PYARROW_ADAPTER = "lake/lazy_imports/deferred_pandas.py"
 
 OTHER_SLF001_EXEMPTIONS = {
+    "edge_agent/functions/call_location.py",  # sys._current_frames
     "edgewater/cli/parser.py",  # argparse
     "edgewater/import_guard.py",  # sys._getframe
     "edgewater/protocol/dedup.py",  # another instance of its own class
