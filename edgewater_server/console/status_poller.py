@@ -27,6 +27,7 @@ __all__ = ["POLL_INTERVAL_S", "StatusPoller"]
 POLL_INTERVAL_S = 2.0
 RATE_WINDOW_POLLS = 5
 VIEWER_TIMEOUT_S = 10.0
+LAKE_STATS_AGE_MAX_S = 30.0
 
 
 class StatusPoller:
@@ -42,6 +43,7 @@ class StatusPoller:
         self._history: OverviewHistory | None = None
         self._lake: LakeStatsReader | None = None
         self._lake_stats: LakeStats = {}
+        self._lake_read_s = float("-inf")
         self._lake_lock = threading.Lock()
         self._last_viewed_s = float("-inf")
         self._document: StatusReport | None = None
@@ -56,12 +58,16 @@ class StatusPoller:
         """Read the lake's figures for the next `poll_services()`, which also reports it if there is no stack."""
         with self._lake_lock, suppress(StopError):
             self._lake_stats = self._read_lake_stats()
+            self._lake_read_s = time.monotonic()
+
+    def _get_recent_lake_stats(self) -> LakeStats:
+        return self._lake_stats if time.monotonic() < self._lake_read_s + LAKE_STATS_AGE_MAX_S else {}
 
     def poll_services(self) -> None:
         """Read the status files, and update the status document and the overview."""
         with self._lock:
             try:
-                sample = observe_stack(self.directory, lambda: self._lake_stats)
+                sample = observe_stack(self.directory, self._get_recent_lake_stats)
             except StopError as error:
                 self._document = None
                 self._overview = {

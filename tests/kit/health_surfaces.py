@@ -38,7 +38,9 @@ def read_overview(directory: Path) -> list[str]:
 
 def read_metrics(directory: Path) -> list[str]:
     findings = _scrape(directory, "/metrics")
-    if any('kind="device"' in line for line in findings):  # Devices are named only on request.
+    if any(
+        'kind="device"' in line or 'name="agent"' in line for line in findings
+    ):  # Devices are named only on request.
         findings += _scrape(directory, "/metrics?devices=all")
     return findings
 

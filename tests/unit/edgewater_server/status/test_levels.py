@@ -111,7 +111,7 @@ def test_maintenance_that_keeps_failing_is_a_warning_until_it_works(monkeypatch:
 
 
 def test_overview_follows_the_services_while_the_lake_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    read_lake = Mock(return_value={})
+    read_lake = Mock(return_value={"dead_letters": 3})
     monkeypatch.setattr(status_poller, "LakeStatsReader", lambda _: read_lake)
     status = StatusFile(tmp_path / "run", "worker")
     status.write()
@@ -124,7 +124,9 @@ def test_overview_follows_the_services_while_the_lake_hangs(tmp_path: Path, monk
     try:
         until(lambda: read_lake.call_count == 2, what="the read of the lake")
         status.write(waiting_for="the lake")
+        monkeypatch.setattr(status_poller, "LAKE_STATS_AGE_MAX_S", 0.0)
         poller.poll_services()
+        assert poller.get_overview()["lake"]["dead_letters"] is None
         assert poller.get_overview()["needs"]
         assert reader.is_alive()
     finally:

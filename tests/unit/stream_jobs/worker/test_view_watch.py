@@ -51,6 +51,14 @@ def test_only_the_view_whose_input_lacks_a_column_is_reported_until_it_has_it(la
     assert check(watch) == []
 
 
+def test_working_view_is_reported_when_a_new_column_makes_it_ambiguous(lake: Commits) -> None:
+    lake.write({"prices": pa.table({"net": [1.0]}), "taxes": pa.table({"rate": [1.2]})})
+    watch = watch_views(lake, gross="SELECT net * rate AS price FROM prices, taxes")
+    assert check(watch) == []
+    lake.write({"prices": pa.table({"rate": [1.0]})})
+    assert len(check(watch)) == 1
+
+
 def test_view_of_wide_waits_for_readings_and_a_missing_one_is_reported_once(lake: Commits) -> None:
     watch = watch_views(lake, air="SELECT ts, co2 FROM wide")
     assert check(watch) == []
