@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -21,7 +22,7 @@ START_TIMEOUT_S = 120
 
 def connect(url: str) -> S3Store:
     """Return the bucket at `url` once its server answers."""
-    # The timeout covers the download of a whole object, which waits for the upload.
+    # The timeout covers the download of a whole object.
     store = S3Store("edgewater", endpoint=url, client_options={"allow_http": True, "timeout": "1h"})
     deadline_s = time.monotonic() + START_TIMEOUT_S
     while True:
@@ -60,9 +61,11 @@ def copy_lake(source_url: str, target_url: str, target_folder: str) -> None:
         sys.exit("MinIO has no lake. Use the project name with which the stack ran.")
     for leftover in list_sizes(target).keys() - sizes.keys():
         target.delete(leftover)
-    for path, size in sizes.items():
-        # A stream becomes a multipart upload, which cannot be empty.
-        target.put(path, iter(source.get(path)) if size else b"")
+    for path in sizes:
+        with tempfile.TemporaryFile() as file:
+            file.writelines(source.get(path))
+            file.seek(0)
+            target.put(path, file)
         if compute_digest(target, path) != compute_digest(source, path):
             sys.exit(f"The copy of {path} differs from the original. Stop all services, and copy again.")
     if list_sizes(source) != list_sizes(target):
