@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RejectError
 from lake.derived.catalog import CatalogEntry, find_owners
 from lake.derived.progress import SLOTS, Progress
-from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region
+from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, clip_region
 
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
@@ -47,6 +47,28 @@ class Reader:
         # A final table reads a table without a time range as it is, and so does not need its past.
         scans = [scan for scan in plan.scans if scan.reach is not None or self.entry.kind != "final"]
         return any(table in scan.source.tables for scan in scans)
+
+    def has_stored_results(self, snapshot: Snapshot, table: str, cutoff: int) -> bool:
+        """Return True if deleting the rows of `table` before `cutoff` loses no result, frozen or not."""
+        progress = self.slots[0]
+        if self.entry.kind != "stored" or not progress.columns or progress.error:
+            return False
+        from lake.derived.horizons import find_horizon, find_refusal, read_retentions
+        from lake.derived.merging import Merger, plan_stored_table
+        from lake.derived.slicing import Slicer
+
+        try:
+            plan = plan_stored_table(snapshot, self.entry, progress)
+        except RejectError:
+            return False
+        # Only the engine can save the neighbors of later rows, and tell whether a derived input is complete.
+        needs_engine = any(scan.neighbors or scan.source.is_derived for scan in plan.scans)
+        is_paused = bool(find_refusal(plan, progress, read_retentions(snapshot.progress, plan.tables)))
+        if needs_engine or is_paused or progress.definition != plan.fingerprint:
+            return False
+        name = self.entry.name
+        changed = Merger(snapshot).find_changed(name, Slicer(snapshot, name, plan, progress), progress)
+        return not clip_region(changed, progress.horizon, find_horizon(plan, {table: cutoff}))
 
 
 def list_readers(snapshot: Snapshot) -> list[Reader]:

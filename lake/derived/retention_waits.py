@@ -51,7 +51,10 @@ def limit_cutoff(snapshot: Snapshot, table: str, age_s: int, now_us: int) -> Cut
         keep_from = reader.find_keep_from(table) if reader.needs_table(snapshot, table) else cutoff
         stored = store.read_waits(reader.entry.name).get(table)
         wait = None
-        if keep_from < cutoff - _USUAL_DELAY_US:
+        is_behind = keep_from < cutoff - _USUAL_DELAY_US
+        if is_behind and reader.has_stored_results(snapshot, table, cutoff):
+            keep_from = max(keep_from, cutoff - patience_us)
+        elif is_behind:
             fresh = Wait(cutoff, now_us + patience_us, measure_backlog_s(snapshot, reader, table))
             wait = _continue_wait(stored, fresh, now_us)
             if wait.is_over:

@@ -106,7 +106,7 @@ class RetentionEnforcer:
 
     def _request_permit(self, table: str) -> _Permit | None:
         """Return how far the readers of `table` allow its rows to be deleted, or None if that is not known yet."""
-        snapshot = self._lake.snapshot(held=False, merged=False)
+        snapshot = self._lake.snapshot(merged=False)
         store = snapshot.progress
         if store.get_transaction(CATALOG_POSITION) > snapshot.transaction:
             self._lake.publish()  # The process that has changed the catalog may have died.

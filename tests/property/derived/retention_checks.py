@@ -30,6 +30,7 @@ class RetentionChecks:
         """Run maintenance, and check that it overtakes only the tables that have stood still for long enough."""
         world = self._world
         before = world.lake.snapshot().progress
+        unstored = {name: self._find_first_unstored(name) for name in self._oracle.tables if world.retention_s}
         world.maintain()
         after = world.lake.snapshot().progress
         for stream, age_s in world.retention_s.items():
@@ -40,11 +41,24 @@ class RetentionChecks:
             self.highest_cutoff = max(self.highest_cutoff, cutoff)
             for name, table in self._oracle.tables.items():
                 is_reader = table.definition.kind != "view" and stream in self._oracle.list_reads(name)
-                if is_reader and cutoff > _find_needed_from(table, stream):
+                if is_reader and cutoff > max(
+                    unstored[name] + table.definition.lookback_us, _find_needed_from(table, stream)
+                ):
                     waited_s = (world.clock.time_us() - table.awaited_since) / 1e6
                     assert waited_s >= age_s / 4, f"retention: it has waited only {waited_s} s for {name}"
                     self._expect_remark(name, "stopped waiting")
                     self._outcomes["overtaken"] += 1
+
+    def _find_first_unstored(self, name: str) -> int:
+        """Return the time of the first result that queries get, and so the oracle has, but that is not stored."""
+        snapshots = [self._world.lake.snapshot(merged=merged) for merged in (True, False)]
+        if self._oracle.tables[name].definition.kind != "stored" or name not in snapshots[1].tables:
+            return NEVER
+        current, stored = (
+            {(get_time(row), repr(sorted(item for item in row.items() if item[1] is not None))) for row in rows}
+            for rows in (snapshot.query(f"FROM {name}").dicts() for snapshot in snapshots)
+        )
+        return min((time for time, _ in current ^ stored), default=-NEVER)
 
     def check_start(self, name: str, before: Snapshot) -> None:
         """A table that has started in the snapshot `before` must say so if it leaves out rows."""

@@ -271,9 +271,6 @@ def test_stored_query_over_the_view_follows_late_rows_and_survives_retention(
     assert (read_total(merged=True), refresh()) == (46, 46)
     clock.advance(7200)
     here.maintain(SAME_AGES)
-    assert list_minutes(here), "retention waits for the job"
-    refresh()
-    here.maintain(SAME_AGES)
     assert list_minutes(here) == []
     switch(here, "table")
     assert refresh() == 46

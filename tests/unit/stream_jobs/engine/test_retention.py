@@ -129,6 +129,19 @@ class TestWaiting:
         world.expire()
         assert (world.count("totals"), world.count("readings")) == (5, 0)
 
+    @pytest.mark.parametrize("change", ["new row", "late row", "edit"])
+    def test_stopped_table_holds_only_rows_whose_results_are_not_stored(self, world: World, change: str) -> None:
+        world.send_days(1)
+        register_job(world.lake, build_job(totals=DAILY))
+        refresh(world.lake)
+        world.send_days(1.5 if change == "late row" else 99)
+        job = build_job(totals=DAILY.replace("sum(", "max(") if change == "edit" else DAILY)
+        register_job(world.lake, job)
+        world.expire()
+        assert world.count("readings") == (1 if change == "new row" else 2)
+        world.run(job)
+        assert (world.column("SELECT sum(total) FROM totals"), world.list_remarks()) == ([2], "")
+
     def test_failing_query_does_not_hold_retention_for_ever(self, world: World) -> None:
         job = build_job(totals=DAILY.replace("sum(value)", "sum(name::INT)"))
         for day in (1, 101, 106):
