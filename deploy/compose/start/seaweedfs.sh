@@ -19,7 +19,8 @@ fi
 
 # SeaweedFS acknowledges S3 writes without syncing them. With these attributes, the file system syncs each write.
 mkdir -p "$data/store"
-if ! chattr +SD "$data/store"; then
+# The result is read back, because not every chattr reports a failure in its exit status.
+if ! chattr +SD "$data/store" || ! lsattr -d "$data/store" | grep -q '^[^ ]*S'; then
     echo "warning: this file system has no synchronous folders, so a power cut can damage the lake." >&2
 fi
 
