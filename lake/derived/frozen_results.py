@@ -35,7 +35,7 @@ def has_results(
     where = region_condition(region, time, device, is_date=types[time.lower()] == "date")
     sql = f"FROM frozen_rows WHERE ({where}) AND {quote_identifier(column or time)} IS NOT NULL LIMIT 1"
     rows = replace(snapshot.relation(table), name="frozen_rows")
-    return snapshot.query_with([rows], sql, [], QueryLimits()).arrow().num_rows > 0
+    return bool(snapshot.query_with([rows], sql, [], QueryLimits()).arrow().num_rows)
 
 
 def explain_hidden_columns(
