@@ -4,7 +4,6 @@
 services:
   s3:
     image: ${MINIO_IMAGE:-quay.io/minio/minio:RELEASE.2025-09-07T16-13-09Z}
-    user: "0:0"
     entrypoint: [sh, /start/minio.sh]
     volumes:
       - s3:/data

@@ -115,7 +115,7 @@ services:
   s3:
     <<: *confined
     image: ${SEAWEEDFS_IMAGE:-docker.io/chrislusf/seaweedfs:4.18}
-    user: "1000:1000"  # the owner of /data in that image
+    working_dir: /seaweedfs
     entrypoint: [sh, /start/seaweedfs.sh]
     networks: [services]
     environment:
@@ -123,12 +123,12 @@ services:
       AWS_SECRET_ACCESS_KEY: *s3-secret
     volumes:
       - ./start:/start:ro,z
-      - seaweedfs:/data
+      - seaweedfs:/seaweedfs  # At the image's /data, its owner would depend on who mounts it first.
       - s3:/minio:ro  # It refuses to start empty beside a lake of MinIO.
     healthcheck:
       <<: *checks
       # The bucket exists, and port 9000 listens.
-      test: 'test -e /data/ready && grep -qs ":2328 0*:0000 0A" /proc/net/tcp /proc/net/tcp6'
+      test: 'test -e /seaweedfs/ready && grep -qs ":2328 0*:0000 0A" /proc/net/tcp /proc/net/tcp6'
 
   # Edgewater's services
 

@@ -22,17 +22,17 @@ services:
   target:
     <<: *service
     image: ${SEAWEEDFS_IMAGE:-docker.io/chrislusf/seaweedfs:4.18}
-    user: "1000:1000"
+    working_dir: /seaweedfs
     entrypoint: [sh, /start/seaweedfs.sh]
     environment:
       <<: *keys
       COPYING: "true"
-    volumes: ["./start:/start:ro,z", "seaweedfs:/data"]
+    volumes: ["./start:/start:ro,z", "seaweedfs:/seaweedfs"]
 
   copy:
     <<: *service
     image: ${EDGEWATER_IMAGE:-localhost/edgewater}
-    user: "1000:1000"
+    user: "0:0"  # the owner of the volume
     working_dir: /
     entrypoint: [python, /start/copy_lake.py, "http://source:9000", "http://target:9000", /seaweedfs]
     volumes: ["./start:/start:ro,z", "seaweedfs:/seaweedfs"]

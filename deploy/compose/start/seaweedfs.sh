@@ -1,7 +1,7 @@
 # Run SeaweedFS with the bucket `edgewater`. Only its S3 service listens beyond loopback.
 # Further arguments go to `weed server`.
 set -eu
-data=${DATA_DIR:-/data}
+data=${DATA_DIR:-/seaweedfs}
 minio=${MINIO_DIR:-/minio}
 master_port=${MASTER_PORT:-9333}
 master_grpc_port=${MASTER_GRPC_PORT:-19333}
