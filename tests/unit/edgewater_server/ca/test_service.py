@@ -20,7 +20,8 @@ def test_service_refreshes_folders_until_stopped_and_reports_problems(
     looks: list[int] = []
     ended = threading.Event()
 
-    def refresh(now_s: int) -> list[str]:
+    def refresh(now_s: int, *, report_revoked: bool) -> list[str]:
+        assert report_revoked
         looks.append(now_s)
         if len(looks) == 3:
             ended.set()
