@@ -25,7 +25,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import median, row
-from edgewater.file_formats import Plan, arrow_cells, plan_file, read_batches
+from edgewater.file_formats import Plan, plan_file, read_batches
+from edgewater.file_formats.reading import arrow_cells
 
 START = datetime(2024, 3, 13)  # noqa: DTZ001 - the file says no zone
 VALUES = ("temperature", "humidity", "power")

@@ -1,4 +1,4 @@
-"""Count letter sequences per language, for edgewater/file_formats/code_page_detection.py.
+"""Count letter sequences per language, for edgewater/file_formats/reading/code_page_detection.py.
 
     python -m tools.letter_frequencies FOLDER
 
@@ -15,7 +15,7 @@ import sys
 from collections import Counter, defaultdict
 from pathlib import Path
 
-from edgewater.file_formats import code_page_detection
+from edgewater.file_formats.reading import code_page_detection
 
 _CHARACTERS = 800
 """The number of characters to keep for a script that has thousands."""

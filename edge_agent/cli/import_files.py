@@ -21,8 +21,8 @@ from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of, format_days
 
 if TYPE_CHECKING:
-    from edge_agent.file_import.import_run import ImportCounts
-    from edge_agent.file_import.import_store import ImportRecord
+    from edge_agent.file_import.imports.import_run import ImportCounts
+    from edge_agent.file_import.imports.import_store import ImportRecord
     from edgewater.file_formats import FileOptions, Plan, Question
 
 __all__ = ["add_import_command", "format_retention_warnings"]
@@ -136,7 +136,7 @@ class _FormatAnswers:
 
         Raise StopError if the user must be asked but there is no terminal.
         """
-        from edgewater.file_formats.ambiguity import apply_answer
+        from edgewater.file_formats.planning.ambiguity import apply_answer
 
         question_key = tuple(answer.option for answer in question.answers)
         # If an earlier answer is already part of the options, it does not settle the question for this file.
@@ -232,7 +232,7 @@ class _PreviewCommand(_FileCommand):
 def _format_preview_rows(plan: Plan, path: Path, device: str) -> list[str]:
     """Format the first rows of the file with one column per reading, as in the `wide` view."""
     from edgewater.file_formats import read_batches
-    from edgewater.file_formats.plan_description import format_timestamp
+    from edgewater.file_formats.planning.plan_description import format_timestamp
     from edgewater.text.tables import align_columns
 
     rows: list[tuple[str, int, dict[str, str]]] = []
@@ -323,9 +323,9 @@ class _ImportCommand(_FileCommand):
         return status
 
     def process_file(self, path: Path, index: int) -> None:
-        from edge_agent.file_import.import_history import ImportRequest
+        from edge_agent.file_import.imports.import_history import ImportRequest
         from edgewater.file_formats import Question
-        from edgewater.file_formats.plan_description import describe_assumptions
+        from edgewater.file_formats.planning.plan_description import describe_assumptions
 
         options, device = self.answers.options(), self.arguments.device
         while True:

@@ -25,7 +25,7 @@ from edgewater.system.clock import SystemClock
 from edgewater.system.status_file import read_status
 
 if TYPE_CHECKING:
-    from edge_agent.file_import.import_run import Importer
+    from edge_agent.file_import.imports.import_run import Importer
     from edgewater.protocol.imported_rows import ImportedRows
 
 __all__ = ["DIRECTORY_DEFAULT", "ImportTarget", "find_import_target", "open_importer"]
@@ -87,7 +87,7 @@ def find_import_target(arguments: argparse.Namespace) -> ImportTarget:
 
 def open_importer(target: ImportTarget, arguments: argparse.Namespace) -> Importer:
     """Raise SettingsError if a setting is invalid, and StopError if another import is running."""
-    from edge_agent.file_import.import_run import Importer
+    from edge_agent.file_import.imports.import_run import Importer
 
     flags = {"mqtt": target.mqtt} if target.mqtt else {}
     settings = load_settings(AgentSettings, "agent", file=arguments.config, flags=flags)

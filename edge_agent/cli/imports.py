@@ -18,8 +18,8 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns
 
 if TYPE_CHECKING:
-    from edge_agent.file_import.import_run import UndoCounts
-    from edge_agent.file_import.import_store import ImportEntry
+    from edge_agent.file_import.imports.import_run import UndoCounts
+    from edge_agent.file_import.imports.import_store import ImportEntry
 
 __all__ = ["add_commands"]
 
@@ -63,8 +63,8 @@ def _has_store(target: ImportTarget) -> bool:
 
 
 def _list_imports(arguments: argparse.Namespace) -> int:
-    from edge_agent.file_import.import_store import ImportStore
-    from edge_agent.file_import.row_changes import RowChanges
+    from edge_agent.file_import.imports.import_store import ImportStore
+    from edge_agent.file_import.imports.row_changes import RowChanges
 
     target, entries = find_import_target(arguments), []
     if _has_store(target):

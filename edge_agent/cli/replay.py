@@ -24,7 +24,7 @@ from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 
 if TYPE_CHECKING:
-    from edge_agent.file_import.replay_run import Replay, ReplayOptions
+    from edge_agent.file_import.replay.replay_run import Replay, ReplayOptions
 
 __all__ = ["add_replay_command"]
 
@@ -119,7 +119,7 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     flags = {"mqtt": arguments.mqtt, "mqtt_version": arguments.mqtt_version}
     settings = load_settings(AgentSettings, "agent", file=arguments.config, flags=flags)
     validate_agent_settings(settings)
-    from edge_agent.file_import.replay_run import Replay, ReplayOptions
+    from edge_agent.file_import.replay.replay_run import Replay, ReplayOptions
 
     columns = tuple(name.strip() for name in arguments.columns.split(",") if name.strip())
     options = ReplayOptions(

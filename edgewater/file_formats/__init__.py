@@ -7,14 +7,14 @@
         for batch in read_batches(result, path):  # readings by device, and the position to resume from
             ...
 
-`planner.py` lists the stages of detection.
+`planning` decides how to read a file, `reading` reads it, and `plan.py` holds the types that both use.
 """
 
-from .ambiguity import Answer, Question
 from .plan import ColumnPlan, DeviceReadings, FileBatch, FileOptions, FilePosition, Plan, RejectedRow
-from .plan_description import describe_plan, plan_to_arguments
-from .planner import plan_file
-from .reader import read_batches
+from .planning.ambiguity import Answer, Question
+from .planning.plan_description import describe_plan, plan_to_arguments
+from .planning.planner import plan_file
+from .reading.reader import read_batches
 
 __all__ = [
     "Answer",

@@ -272,7 +272,7 @@ def _is_threshold(name: str) -> bool:
 
 def _normalize_cell(cell: str, name: str, delimiter: str, *, has_commas: bool) -> str:
     """Undo the formula escape, and convert a threshold's decimal comma. `has_commas`: any threshold has one."""
-    from edgewater.file_formats.number_formats import AMBIGUOUS_NUMBER, cell_shape, is_number, normalize_number
+    from edgewater.file_formats.reading.number_formats import AMBIGUOUS_NUMBER, cell_shape, is_number, normalize_number
 
     if cell[:1] == "'" and cell[1:].startswith(_FORMULA_PREFIXES):
         cell = cell[1:]

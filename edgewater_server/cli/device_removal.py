@@ -104,7 +104,7 @@ def _erase(arguments: argparse.Namespace) -> int:
 
 def _erase_from_imports(folder: Path, device: str) -> None:
     # The store belongs to the agent's package, which the server's packages do not import.
-    command = [sys.executable, "-P", "-m", "edge_agent.file_import.device_erasure", str(folder), device]
+    command = [sys.executable, "-P", "-m", "edge_agent.file_import.imports.device_erasure", str(folder), device]
     result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if result.returncode:
         reason = result.stderr.strip().rpartition("\n")[2] or f"the process ended with status {result.returncode}"

@@ -20,9 +20,9 @@ import msgspec
 
 from edgewater.errors import EdgewaterError
 from edgewater.file_formats import FileBatch, FileOptions, FilePosition, Plan, Question, plan_file
-from edgewater.file_formats.ambiguity import Answer, apply_answer
-from edgewater.file_formats.blocks import Block, blocks
-from edgewater.file_formats.reader import read_batches, reading_name
+from edgewater.file_formats.planning.ambiguity import Answer, apply_answer
+from edgewater.file_formats.reading.blocks import Block, blocks
+from edgewater.file_formats.reading.reader import read_batches, reading_name
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import sanitize_device_name
 

@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileOptions
-from edgewater.file_formats.compression import detect_file_type
+from edgewater.file_formats.reading.compression import detect_file_type
 from edgewater.limits import MIB
 from edgewater.text.plurals import count_of
 from lake.file_tables.column_types import convert_columns

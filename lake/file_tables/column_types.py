@@ -15,8 +15,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import quote_value
-from edgewater.file_formats.arrow_cells import ArrowCells
-from edgewater.file_formats.number_formats import (
+from edgewater.file_formats.reading.arrow_cells import ArrowCells
+from edgewater.file_formats.reading.number_formats import (
     MISSING_MARKERS,
     analyze_separators,
     cell_shape,

@@ -16,12 +16,12 @@ from typing import NamedTuple
 
 from edgewater.errors import LimitError, RejectError, SettingsError, quote_value
 from edgewater.file_formats import FileOptions
-from edgewater.file_formats.cell_kinds import classify_cell, is_comment
-from edgewater.file_formats.compression import FileType, detect_file_type, open_text, report_damage
-from edgewater.file_formats.csv_dialect import HEAD_ROWS
-from edgewater.file_formats.csv_rows import LINE_CHARACTERS_MAX, Dialect, csv_chunks, text_chunks
-from edgewater.file_formats.encodings import detect_encoding
-from edgewater.file_formats.spreadsheet_rows import excel_sheets
+from edgewater.file_formats.planning.csv_dialect import HEAD_ROWS
+from edgewater.file_formats.reading.cell_kinds import classify_cell, is_comment
+from edgewater.file_formats.reading.compression import FileType, detect_file_type, open_text, report_damage
+from edgewater.file_formats.reading.csv_rows import LINE_CHARACTERS_MAX, Dialect, csv_chunks, text_chunks
+from edgewater.file_formats.reading.encodings import detect_encoding
+from edgewater.file_formats.reading.spreadsheet_rows import excel_sheets
 
 __all__ = ["FileTable", "Row", "open_table"]
 

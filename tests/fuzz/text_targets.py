@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from edge_agent.file_import.batches import to_storable_text
-from edge_agent.file_import.replay_file import ReplayFile
+from edge_agent.file_import.replay.replay_file import ReplayFile
 from edgewater.cli.settings import import_settings_class
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileOptions

@@ -13,9 +13,9 @@ from typing import Any
 
 import lake
 from edge_agent.cli.import_files import default_device_name
-from edge_agent.file_import.import_history import ImportRequest
-from edge_agent.file_import.import_run import ImportCounts, Importer, UndoCounts
-from edge_agent.file_import.import_store import ImportEntry, ImportStore
+from edge_agent.file_import.imports.import_history import ImportRequest
+from edge_agent.file_import.imports.import_run import ImportCounts, Importer, UndoCounts
+from edge_agent.file_import.imports.import_store import ImportEntry, ImportStore
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import read_ledger

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from edge_agent.file_import.import_run import ImportCounts
+from edge_agent.file_import.imports.import_run import ImportCounts
 from edgewater.file_formats import Question
 
 from .import_world import ImportWorld

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from edge_agent.file_import.replay_file import ReplayFile
+from edge_agent.file_import.replay.replay_file import ReplayFile
 from edgewater.file_formats import FileOptions, Plan
 
 __all__ = ["opened", "reasons", "values", "written"]

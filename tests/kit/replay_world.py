@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from edge_agent.file_import.device_senders import DeviceSenderPool
-from edge_agent.file_import.replay_run import Replay, ReplayOptions, ReplayResult
+from edge_agent.file_import.replay.replay_run import Replay, ReplayOptions, ReplayResult
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import Spool, SpoolPosition, read_ledger

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from edgewater.file_formats import FileOptions, Question, plan_file, read_batches
-from edgewater.file_formats.ambiguity import apply_answer
+from edgewater.file_formats.planning.ambiguity import apply_answer
 from tests.kit.file_shapes import SHAPES, Series
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

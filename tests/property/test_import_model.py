@@ -17,8 +17,15 @@ from typing import TypeVar
 
 import pytest
 
-from edge_agent.file_import import file_staging, import_backlog, import_history, import_run, lake_deletions, row_store
-from edge_agent.file_import.live_overlap import LiveComparison, LiveOverlap
+from edge_agent.file_import.imports import (
+    file_staging,
+    import_backlog,
+    import_history,
+    import_run,
+    lake_deletions,
+    row_store,
+)
+from edge_agent.file_import.imports.live_overlap import LiveComparison, LiveOverlap
 from edgewater.file_formats import Question, read_batches
 from tests.kit.import_world import ImportWorld, MemoryImportWorld, Row
 from tests.kit.replay_world import Died

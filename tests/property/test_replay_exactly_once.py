@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edge_agent.file_import import dispatcher, replay_backlog, replay_run
+from edge_agent.file_import import dispatcher
+from edge_agent.file_import.replay import replay_backlog, replay_run
 from tests.kit.replay_world import Died, Reading, Site
 
 ROWS = st.lists(

@@ -14,20 +14,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edgewater.errors import StopError
-from edgewater.file_formats import (
-    FileOptions,
-    Plan,
-    arrow_cells,
-    column_profile,
-    csv_rows,
-    plan_file,
-    planner,
-    read_batches,
-)
-from edgewater.file_formats.arrow_cells import ArrowCells, split_with_arrow
-from edgewater.file_formats.blocks import blocks
-from edgewater.file_formats.compression import FileType
-from edgewater.file_formats.table_detection import detect_table
+from edgewater.file_formats import FileOptions, Plan, plan_file, read_batches
+from edgewater.file_formats.planning import column_profile, planner
+from edgewater.file_formats.planning.table_detection import detect_table
+from edgewater.file_formats.reading import arrow_cells, csv_rows
+from edgewater.file_formats.reading.arrow_cells import ArrowCells, split_with_arrow
+from edgewater.file_formats.reading.blocks import blocks
+from edgewater.file_formats.reading.compression import FileType
 from tests.property.test_table_files_columns import FORMS, ODD_CELLS, ODD_LINES, START, told
 
 TIMES = (*FORMS, "%Y-%m-%d %H:%M", "%Y-%m-%d;%H:%M", "seconds", "nanoseconds")

@@ -11,12 +11,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from edgewater.errors import StopError
-from edgewater.file_formats import FileOptions, Plan, Question, column_profile, csv_rows, plan_file, planner, reader
-from edgewater.file_formats.blocks import blocks
-from edgewater.file_formats.csv_fast_path import columns_of
+from edgewater.file_formats import FileOptions, Plan, Question, plan_file
 from edgewater.file_formats.plan import FilePosition, TableFormat, TimePlan
-from edgewater.file_formats.reader import read_batches
-from edgewater.file_formats.timestamp_parser import TimestampParser
+from edgewater.file_formats.planning import column_profile, planner
+from edgewater.file_formats.reading import csv_rows, reader
+from edgewater.file_formats.reading.blocks import blocks
+from edgewater.file_formats.reading.csv_fast_path import columns_of
+from edgewater.file_formats.reading.reader import read_batches
+from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 
 START = datetime(2024, 10, 26, 20, 15)  # noqa: DTZ001 - the files say no zone
 FORMS = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S.%fZ", "%d.%m.%Y;%H:%M:%S", "%m/%d/%Y %H:%M", "%Y-%m-%dT%H:%M:%S+02:00")

@@ -14,7 +14,7 @@ import pytest
 from edge_agent.cli.import_files import _format_renamed_devices, _prompt_for_answer
 from edgewater.cli.main import main
 from edgewater.errors import StopError
-from edgewater.file_formats.ambiguity import Answer, Question
+from edgewater.file_formats.planning.ambiguity import Answer, Question
 from tests.kit.certificates import Authority
 from tests.kit.ports import free_port
 from tests.kit.processes import edgewater

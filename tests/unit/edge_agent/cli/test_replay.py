@@ -11,7 +11,7 @@ import pytest
 
 from edge_agent.cli.replay import state_directory
 from edge_agent.file_import.progress_bar import UNREADABLE_ROWS_PRINTED, ProgressBar
-from edge_agent.file_import.replay_speed import ReplayThrottle
+from edge_agent.file_import.replay.replay_speed import ReplayThrottle
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
 from tests.kit.replay_world import Site

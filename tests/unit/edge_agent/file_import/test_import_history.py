@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.file_import import import_run
-from edge_agent.file_import.file_staging import stage_file
+from edge_agent.file_import.imports import import_run
+from edge_agent.file_import.imports.file_staging import stage_file
 from tests.kit.import_world import ImportWorld, MemoryImportWorld
 from tests.kit.level_files import ask, levels, run
 

@@ -16,11 +16,11 @@ import pyarrow.parquet
 import pytest
 
 from edge_agent.cli.import_files import format_retention_warnings
-from edge_agent.file_import import import_backlog
-from edge_agent.file_import.fingerprint import compute_fingerprints
-from edge_agent.file_import.import_history import ImportRequest, find_or_plan_import
-from edge_agent.file_import.import_run import ImportCounts, Importer
-from edge_agent.file_import.import_store import ImportRecord, ImportStore
+from edge_agent.file_import.imports import import_backlog
+from edge_agent.file_import.imports.fingerprint import compute_fingerprints
+from edge_agent.file_import.imports.import_history import ImportRequest, find_or_plan_import
+from edge_agent.file_import.imports.import_run import ImportCounts, Importer
+from edge_agent.file_import.imports.import_store import ImportRecord, ImportStore
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.inspection import find_spool_folders, read_spool
 from edge_agent.spool.spool import Spool, read_ledger

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.file_import.import_store import ImportStore
+from edge_agent.file_import.imports.import_store import ImportStore
 
 
 def _interrupted(store: ImportStore) -> None:

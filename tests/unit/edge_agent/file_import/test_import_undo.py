@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import lake
-from edge_agent.file_import import lake_deletions
-from edge_agent.file_import.import_store import ImportStore
+from edge_agent.file_import.imports import lake_deletions
+from edge_agent.file_import.imports.import_store import ImportStore
 from edgewater.errors import StopError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.names import new_epoch

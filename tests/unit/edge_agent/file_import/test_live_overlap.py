@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import lake
-from edge_agent.file_import import row_store
+from edge_agent.file_import.imports import row_store
 from edgewater.errors import RetryError
 from edgewater.system.import_folders import DeletionNote, noting_deletion
 from lake.devices.period_deletion import DevicePeriod, delete_period

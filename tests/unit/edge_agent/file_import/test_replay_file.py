@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.file_import.replay_file import ReplayFile
+from edge_agent.file_import.replay.replay_file import ReplayFile
 from edgewater.errors import EdgewaterError, StopError
-from edgewater.file_formats import FileOptions, csv_rows
+from edgewater.file_formats import FileOptions
+from edgewater.file_formats.reading import csv_rows
 from tests.kit.replay_files import opened, reasons, values, written
 
 

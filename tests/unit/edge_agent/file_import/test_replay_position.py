@@ -7,7 +7,7 @@ import itertools
 import msgspec
 import pytest
 
-from edge_agent.file_import.replay_position import (
+from edge_agent.file_import.replay.replay_position import (
     EARLIER_ENDS_MAX,
     FILES_MAX,
     PREFIX,

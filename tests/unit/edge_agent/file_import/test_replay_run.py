@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.file_import import dispatcher, replay_backlog, replay_run
+from edge_agent.file_import import dispatcher
 from edge_agent.file_import.device_senders import DeviceSender
+from edge_agent.file_import.replay import replay_backlog, replay_run
 from edge_agent.spool_file import FILE_NAME
 from edgewater import limits
 from edgewater.errors import StopError

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from edgewater.file_formats import FileOptions, Plan, Question, plan_file, read_batches
-from edgewater.file_formats.ambiguity import apply_answer
-from edgewater.file_formats.plan_description import describe_assumptions
+from edgewater.file_formats.planning.ambiguity import apply_answer
+from edgewater.file_formats.planning.plan_description import describe_assumptions
 
 
 def write(tmp_path, *cells, footer=""):

@@ -7,12 +7,13 @@ import msgspec
 import pytest
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.file_formats import FileOptions, Plan, Question, answer_trials, column_profile, plan_file, read_batches
-from edgewater.file_formats.ambiguity import Answer, apply_answer
-from edgewater.file_formats.blocks import blocks
-from edgewater.file_formats.checks import census, row_sample
-from edgewater.file_formats.columns import AmbiguousFileError
-from edgewater.file_formats.plan_description import describe_assumptions, format_timestamp
+from edgewater.file_formats import FileOptions, Plan, Question, plan_file, read_batches
+from edgewater.file_formats.planning import answer_trials, column_profile
+from edgewater.file_formats.planning.ambiguity import Answer, apply_answer
+from edgewater.file_formats.planning.checks import census, row_sample
+from edgewater.file_formats.planning.columns import AmbiguousFileError
+from edgewater.file_formats.planning.plan_description import describe_assumptions, format_timestamp
+from edgewater.file_formats.reading.blocks import blocks
 
 
 def times(count, minutes=15, start="2024-03-13", pattern="%Y-%m-%d %H:%M:%S"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from edgewater.file_formats.date_formats import SECOND_US, parse_time_of_day
+from edgewater.text.date_formats import SECOND_US, parse_time_of_day
 
 
 @pytest.mark.parametrize(

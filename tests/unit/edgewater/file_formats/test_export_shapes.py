@@ -3,8 +3,8 @@
 import pytest
 
 from edgewater.file_formats import FileOptions, Plan, Question, plan_file, read_batches
-from edgewater.file_formats.ambiguity import apply_answer
-from edgewater.file_formats.plan_description import describe_plan, format_timestamp
+from edgewater.file_formats.planning.ambiguity import apply_answer
+from edgewater.file_formats.planning.plan_description import describe_plan, format_timestamp
 
 
 def series(*cells, header="time,x", above=""):

@@ -4,8 +4,8 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions, Plan, Question, plan_file
-from edgewater.file_formats.ambiguity import apply_answer
-from edgewater.file_formats.plan_description import format_timestamp
+from edgewater.file_formats.planning.ambiguity import apply_answer
+from edgewater.file_formats.planning.plan_description import format_timestamp
 
 
 def rows(pattern):

@@ -11,19 +11,10 @@ import pytest
 
 from edgewater import limits
 from edgewater.errors import StopError
-from edgewater.file_formats import (
-    FileOptions,
-    FilePosition,
-    Plan,
-    Question,
-    column_profile,
-    parquet_rows,
-    plan_file,
-    plan_to_arguments,
-    read_batches,
-    spreadsheet_rows,
-)
-from edgewater.file_formats.plan_description import format_timestamp
+from edgewater.file_formats import FileOptions, FilePosition, Plan, Question, plan_file, plan_to_arguments, read_batches
+from edgewater.file_formats.planning import column_profile
+from edgewater.file_formats.planning.plan_description import format_timestamp
+from edgewater.file_formats.reading import parquet_rows, spreadsheet_rows
 
 
 def read(path, **options):

@@ -7,7 +7,8 @@ import pytest
 
 from edgewater import limits
 from edgewater.errors import SettingsError, StopError
-from edgewater.file_formats import FileOptions, Plan, Question, json_rows, plan_file, read_batches
+from edgewater.file_formats import FileOptions, Plan, Question, plan_file, read_batches
+from edgewater.file_formats.reading import json_rows
 from tests.kit.file_shapes import SHAPES, Series
 from tests.kit.workbooks import write_workbook
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.file_formats.timestamp_parser import parse_timezone
+from edgewater.file_formats.reading.timestamp_parser import parse_timezone
 from tests.kit.replay_files import opened, reasons
 
 NOON = 1_706_702_400_000_000

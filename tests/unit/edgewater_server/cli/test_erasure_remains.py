@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 
-from edge_agent.file_import.series import decode_series
+from edge_agent.file_import.imports.series import decode_series
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
 from edgewater_server.backup.create import back_up

@@ -1,0 +1,171 @@
+"""Read a file's rows into the import store as new blocks.
+
+The last line of a text file may be half written. If it lacks a newline, the rows of the last batch are also stored as
+the file's tail. When the file has grown, reading resumes before that batch. Rows that equal those of the tail are
+dropped, and the rows of the tail that do not come again are withdrawn.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+
+from edge_agent.file_import.batches import to_storable_text
+from edgewater.file_formats import FileBatch, Plan, read_batches
+from edgewater.protocol.imported_rows import RowKey, format_import_mark
+from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, READINGS, READINGS_TEXT
+
+from .import_store import ImportRecord, ImportStore
+from .live_overlap import LiveOverlap
+from .row_changes import RowChanges
+from .row_store import Label, RowStore
+from .series import Series, count_keys, count_rows, find_time_range, group_by_name, group_keys
+
+__all__ = ["ImportCounts", "stage_file"]
+
+
+@dataclass(slots=True)
+class ImportCounts:
+    """Counts for one file. All but `rows` and `rejected` count readings.
+
+    Attributes:
+        identical: those that were skipped, because earlier imports have them.
+        live: the result of the comparison with live readings.
+        replaced: those of earlier imports that are deleted.
+        withdrawn: those of the file's own former last line that are deleted.
+        expired: those that are older than their table's retention.
+    """
+
+    import_id: int = 0
+    rows: int = 0
+    readings: int = 0
+    rejected: int = 0
+    identical: int = 0
+    live: LiveOverlap = field(default_factory=LiveOverlap)
+    replaced: int = 0
+    withdrawn: int = 0
+    expired: Counter[str] = field(default_factory=Counter)
+    devices: set[str] = field(default_factory=set)
+
+    @property
+    def skipped(self) -> int:
+        return self.identical + self.live.skipped
+
+
+def stage_file(
+    store: ImportStore,
+    file: ImportRecord,
+    path: Path,
+    expires_us: Mapping[str, int],
+    on_batch: Callable[[FileBatch, ImportCounts], None],
+) -> tuple[ImportRecord, ImportCounts]:
+    """Store the rows after the file's position, and return its finished record. Call it in a transaction."""
+    rows, import_id = RowStore(store), file.import_id
+    tag = store.read_import(import_id).tag
+    tail: dict[tuple[str, str], Counter[RowKey]] = {}
+    for block in rows.find("tail", import_id=import_id):
+        tail.setdefault((block.label.device, block.label.stream), Counter()).update(count_keys(rows.read(block)))
+        rows.delete([block])
+    counts = ImportCounts(import_id, rows=-file.tail_rows)
+    start = position = file.tail_position or file.position
+    blocks: list[tuple[Label, list[Series]]] = []
+    last_rows = 0
+    for batch in read_batches(_limit_to_planned_bytes(file), path, position):
+        start, position, last_rows = position, batch.position, batch.rows
+        counts.rows += batch.rows
+        blocks = [
+            (Label("new", import_id, import_id, device, stream), series)
+            for device, stream, series in _convert_batch(store, batch, file.device, tag)
+        ]
+        for label, series in blocks:
+            seen = tail.get((label.device, label.stream)) if start.row <= file.position.row else None
+            unseen = group_keys(_drop_seen(series, seen)) if seen else series
+            rows.add(label, unseen)
+            _count_block(label, unseen, counts, expires_us)
+        on_batch(batch, counts)
+    changes = RowChanges(store)
+    for (device, stream), keys in tail.items():
+        if withdrawn := +keys:
+            counts.withdrawn += changes.withdraw(import_id, device, stream, withdrawn)
+    has_tail = _may_end_within_line(file, path)
+    for label, series in blocks if has_tail else ():
+        rows.add(label._replace(role="tail"), series)
+    finished = msgspec.structs.replace(
+        file,
+        position=position,
+        rows=file.rows + counts.rows,
+        tail_position=start if has_tail else None,
+        tail_rows=last_rows if has_tail else 0,
+        finished=True,
+    )
+    counts.rows = max(0, counts.rows)
+    return finished, counts
+
+
+def _limit_to_planned_bytes(file: ImportRecord) -> Plan:
+    """Leave the rows that a logger appends meanwhile to the next import, which will check them."""
+    table = file.plan.table
+    if table.format not in ("csv", "json") or table.packed:
+        return file.plan
+    return msgspec.structs.replace(file.plan, table=msgspec.structs.replace(table, extent=file.extent))
+
+
+def _convert_batch(
+    store: ImportStore, batch: FileBatch, default_device: str, tag: str
+) -> Iterator[tuple[str, str, list[Series]]]:
+    """Yield the series of each device and stream."""
+    for stream, parts in ((READINGS, batch.numbers), (READINGS_TEXT, batch.texts)):
+        for part in parts:
+            yield (
+                default_device if part.device is None else store.resolve_device(part.device),
+                stream,
+                group_by_name(part),
+            )
+    if batch.rejected:
+        mark = format_import_mark(tag)
+        length = DEAD_LETTER_CHARACTERS_MAX - len(mark)
+        keys = (
+            (to_storable_text(row.reason)[:length] + mark, row.row, to_storable_text(row.text))
+            for row in batch.rejected
+        )
+        yield default_device, DEAD_LETTERS, group_keys(keys)
+
+
+def _drop_seen(block: list[Series], seen: Counter[RowKey]) -> Iterator[RowKey]:
+    """Yield the rows that are not in `seen`, and remove the others from it."""
+    for series in block:
+        for key in series.iterate_keys():
+            if seen[key] > 0:
+                seen[key] -= 1
+            else:
+                yield key
+
+
+def _count_block(label: Label, block: list[Series], counts: ImportCounts, expires_us: Mapping[str, int]) -> None:
+    if label.stream == DEAD_LETTERS:
+        counts.rejected += count_rows(block)
+    elif block:
+        counts.devices.add(label.device)
+        counts.readings += count_rows(block)
+        before_us = expires_us.get(label.stream)
+        if before_us is not None and find_time_range(block)[0] < before_us:
+            counts.expired[label.stream] += sum(ts_us < before_us for series in block for ts_us in series.times)
+
+
+def _may_end_within_line(file: ImportRecord, path: Path) -> bool:
+    """Return False if the file is known to have ended with a newline while it was read, or has no lines."""
+    table = file.plan.table
+    if table.format not in ("csv", "json"):
+        return False
+    if table.packed:
+        return True
+    try:
+        with path.open("rb") as content:
+            return content.seek(-1, os.SEEK_END) + 1 != file.extent or content.read(1) != b"\n"
+    except OSError:
+        return True  # A logger has rotated it meanwhile.

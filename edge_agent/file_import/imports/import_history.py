@@ -1,0 +1,244 @@
+"""Decide whether a file was imported before and where to resume, based on its content and its format options.
+
+A file that has grown is planned and checked again as a whole. Only the user's options are remembered, never a guess.
+The import resumes if the new plan gives the same readings for the earlier rows, and is corrected otherwise.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from edgewater.file_formats import FileOptions, FilePosition, Plan, Question, plan_file
+from edgewater.file_formats.planning.plan_comparison import describe_plan_change, give_same_readings, without_statistics
+
+from .fingerprint import compute_fingerprints
+from .import_store import ImportRecord, ImportStore
+
+__all__ = ["ImportRequest", "PlannedImport", "find_or_plan_import"]
+
+
+class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A file to import. `named` is true if the user named the device. Otherwise `device` comes from the file name."""
+
+    path: Path
+    device: str
+    named: bool = False
+    options: FileOptions = FileOptions()
+    again: bool = False
+
+
+class PlannedImport(NamedTuple):
+    """The record of a file, which is finished if there is nothing to read, and the earlier imports of its content.
+
+    Attributes:
+        corrects: The imports that have read the same cells with other options.
+        completes: The import that has read it with the same options and lost rows since. The new one takes its place.
+        other_tables: The imports of the file's other tables or sheets.
+        revision: The guess that has changed, if appended rows are the reason for `corrects`.
+    """
+
+    record: ImportRecord
+    corrects: tuple[int, ...] = ()
+    completes: tuple[int, ...] = ()
+    other_tables: tuple[int, ...] = ()
+    revision: str = ""
+
+
+def find_or_plan_import(
+    store: ImportStore, request: ImportRequest, has_lost_live_rows: Callable[[int], bool] = lambda _: False
+) -> PlannedImport | Question:
+    """Return an earlier import of the file to resume, or a new one.
+
+    Return a Question instead if the format is ambiguous. Raise StopError if the file cannot be read.
+    """
+    history = _FileHistory(store, request, has_lost_live_rows)
+    planned = history.find_or_plan()
+    if isinstance(planned, Question):
+        return planned
+    others = {file.import_id for file in history.versions.values() if _is_other_table(planned.record.plan, file)}
+    return planned._replace(other_tables=tuple(others))
+
+
+class _FileHistory:
+    """The earlier imports of a file or of its beginning. `versions` has their records by id, the longest first."""
+
+    def __init__(self, store: ImportStore, request: ImportRequest, has_lost_live_rows: Callable[[int], bool]) -> None:
+        self._store = store
+        self._request = request
+        self._has_lost_live_rows = has_lost_live_rows
+        self._path = str(request.path.absolute())
+        self._plan_with = functools.cache(functools.partial(plan_file, request.path))
+        fingerprints = compute_fingerprints(request.path, store.extents())
+        self._whole_file = fingerprints[-1]
+        self.versions: dict[int, ImportRecord] = {}
+        import_ids = set()
+        for fingerprint in reversed(fingerprints):
+            for file_id, file in store.files_with_extent(fingerprint.extent):
+                if file.digest != fingerprint.digest or file.import_id in import_ids:
+                    continue
+                if _is_same_device(request, file) or _is_same_file(self._path, file.path):
+                    self.versions[file_id] = file
+                    import_ids.add(file.import_id)
+
+    def find_or_plan(self) -> PlannedImport | Question:
+        options = self._request.options
+        for file_id, previous in self.versions.items():
+            if not _is_same_device(self._request, previous) or (previous.finished and self._request.again):
+                continue
+            if previous.extent == self._whole_file.extent:
+                outcome = self._continue_unchanged(file_id, previous)
+            else:
+                outcome = self._continue_grown(file_id, previous)
+                # An answer to a question about appended rows may correct the import, which keeps its other options.
+                options = _inherit_options(options, previous)
+            if outcome is not None:
+                return outcome
+        return self._plan_new_import(options)
+
+    def _continue_unchanged(self, file_id: int, previous: ImportRecord) -> PlannedImport | Question | None:
+        """Return None if the request reads the file in another way than `previous`."""
+        if _inherit_options(self._request.options, previous) != previous.options:
+            plan = self._plan_with(self._request.options)
+            if isinstance(plan, Question):
+                return plan
+            if without_statistics(plan) != without_statistics(previous.plan):
+                return None
+        return self._resume(file_id, previous)
+
+    def _continue_grown(self, file_id: int, previous: ImportRecord) -> PlannedImport | Question | None:
+        """Return None if the request's options, and not the appended rows, change the readings of `previous`."""
+        options = _inherit_options(self._request.options, previous)
+        plan = self._plan_with(options)
+        if isinstance(plan, Question):
+            return plan
+        if options.total_row == "skip" and not plan.table.total_line:
+            # The former last row is still a total, although only the first and the last row are examined.
+            table = msgspec.structs.replace(plan.table, total_line=previous.plan.table.total_line)
+            plan = msgspec.structs.replace(plan, table=table)
+        revised = msgspec.structs.replace(previous, options=options, plan=plan)
+        if self._keeps_readings(previous, plan):
+            return self._resume(file_id, revised)
+        if options != previous.options:
+            return None
+        # An older release may have imported the rows before those of `previous`.
+        beginnings = [older for older in self.versions.values() if older.position == previous.start]
+        corrects = [
+            previous.import_id,
+            *(older.import_id for older in beginnings if not self._keeps_readings(older, plan)),
+        ]
+        restarted = self._restart(file_id, revised)
+        return restarted._replace(corrects=tuple(corrects), revision=describe_plan_change(previous.plan, plan))
+
+    def _keeps_readings(self, previous: ImportRecord, plan: Plan) -> bool:
+        last_line = previous.position.line
+        if previous.tail_position is not None:
+            last_line -= 1  # A half-written line is read again, and replaced if it differs.
+        return give_same_readings(self._request.path, previous.plan, plan, last_line)
+
+    def _plan_new_import(self, options: FileOptions) -> PlannedImport | Question:
+        request = self._request
+        plan = self._plan_with(options)
+        if isinstance(plan, Question):
+            return plan
+        record = ImportRecord(
+            path=self._path,
+            device=request.device if request.named else self._store.resolve_device(request.device),
+            options=options,
+            plan=plan,
+            extent=self._whole_file.extent,
+            digest=self._whole_file.digest,
+        )
+        corrects = (
+            previous.import_id
+            for previous in self.versions.values()
+            if _is_correction(plan, previous, is_same_device=_is_same_device(request, previous))
+        )
+        return PlannedImport(record, tuple(corrects))
+
+    def _resume(self, file_id: int, previous: ImportRecord) -> PlannedImport:
+        entry = self._store.read_import(previous.import_id)
+        is_longest = entry.file_id == file_id
+        has_gaps = is_longest and (entry.has_gaps or self._has_lost_live_rows(entry.id))
+        if previous.finished and previous.extent == self._whole_file.extent and not has_gaps:
+            return PlannedImport(previous)
+        grown = self._extend(previous)
+        if not entry.tag:
+            # The rows of an older release cannot be compared or undone, so the further rows get their own import.
+            return PlannedImport(msgspec.structs.replace(grown, import_id=0, start=grown.position))
+        if is_longest and not has_gaps:
+            return PlannedImport(grown)
+        # The import has lost rows, or has gone on with other rows than this file. Only a comparison tells what is new.
+        return self._restart(file_id, previous)
+
+    def _restart(self, file_id: int, previous: ImportRecord) -> PlannedImport:
+        position = previous.start or FilePosition()
+        restarted = msgspec.structs.replace(
+            self._extend(previous),
+            import_id=0,
+            position=position,
+            rows=0,
+            tail_position=None,
+            tail_rows=0,
+            overlaps_live=False,
+        )
+        is_longest = self._store.read_import(previous.import_id).file_id == file_id
+        return PlannedImport(restarted, completes=(previous.import_id,) if is_longest else ())
+
+    def _extend(self, previous: ImportRecord) -> ImportRecord:
+        extent, digest = self._whole_file
+        return msgspec.structs.replace(previous, path=self._path, extent=extent, digest=digest, finished=False)
+
+
+def _is_other_table(plan: Plan, previous: ImportRecord) -> bool:
+    """Return True if `plan` reads none of the lines that `previous` has read."""
+    table = plan.table
+    earlier = previous.plan.table
+    if table.format not in ("csv", "excel"):
+        return False
+    if table.format == "excel" and table.member != earlier.member:
+        return True
+    return table.first_line > previous.position.line or 0 < table.last_line < earlier.first_line
+
+
+def _is_correction(plan: Plan, previous: ImportRecord, *, is_same_device: bool) -> bool:
+    """Return True if `plan` reads cells that `previous` has read in another way, and not merely other cells."""
+    earlier = {column.index: column for column in previous.plan.columns}
+    common = [column for column in plan.columns if column.index in earlier]
+    if _is_other_table(plan, previous) or not common:
+        return False
+    layouts = [msgspec.structs.replace(without_statistics(version), columns=()) for version in (plan, previous.plan)]
+    return not is_same_device or layouts[0] != layouts[1] or any(column != earlier[column.index] for column in common)
+
+
+def _is_same_device(request: ImportRequest, previous: ImportRecord) -> bool:
+    """Return True if the request is for the same device as the earlier import.
+
+    Unless the user names the device, a file at another path belongs to another device. The exception is a renamed file,
+    recognized by its old path being gone.
+    """
+    if request.named:
+        return request.device == previous.device
+    return previous.path == str(request.path.absolute()) or not Path(previous.path).exists()
+
+
+def _is_same_file(path: str, previous: str) -> bool:
+    """Return True if the paths are equal or the file has moved to another folder, as the console's uploads do."""
+    return path == previous or (Path(path).name == Path(previous).name and not Path(previous).exists())
+
+
+def _inherit_options(options: FileOptions, previous: ImportRecord) -> FileOptions:
+    """Give omitted options their earlier values, unless `options` contradict those or select another table."""
+    table = previous.plan.table
+    is_later_table = options.header_line.isdecimal() and float(options.header_line) > table.first_line
+    if is_later_table or (table.format == "excel" and options.sheet not in ("", table.member)):
+        return options
+    given = {name: value for name, value in msgspec.structs.asdict(options).items() if value and name != "accept"}
+    if any(getattr(previous.options, name) not in ("", (), value) for name, value in given.items()):
+        return options
+    accept = previous.options.accept + tuple(check for check in options.accept if check not in previous.options.accept)
+    return msgspec.structs.replace(previous.options, **given, accept=accept)

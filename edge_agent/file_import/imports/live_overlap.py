@@ -1,0 +1,208 @@
+"""Skip the rows of a file that the lake has as live readings, which are those that no import sent.
+
+Each live reading matches one row of a file. Skipped rows are stored with the role "live", which no deletion refers to.
+They stand in for the live readings where the lake cannot tell: before its retention's cutoff, or if it is out of reach.
+
+Limits: one window of rows is in memory at a time (see `row_store.py`). Readings that no worker has read are not seen.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from edgewater.errors import EdgewaterError
+from edgewater.file_formats.planning.plan_description import format_timestamp
+from edgewater.protocol.imported_rows import LiveReadings, RowKey, SeriesKey
+from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from edgewater.text.plurals import count_of
+
+from .import_store import ImportStore
+from .row_store import Block, Label, RowStore, Window, select_overlapping
+from .series import Series, count_keys, find_time_range, group_keys
+
+__all__ = ["LiveComparison", "LiveOverlap"]
+
+_END_OF_TIME_US = 1 << 63
+_DEVICES_SHOWN = 3
+_NO_LAKE = "the lake cannot be opened here (install edgewater[lake], and set EDGEWATER_WORKER__LAKE)"
+
+T = TypeVar("T")
+Period = tuple[int, int]
+
+
+@dataclass(slots=True)
+class LiveOverlap:
+    """The result of comparing one file with the live readings.
+
+    Attributes:
+        skipped: The number of the file's readings that equal live ones.
+        others: The number of live readings that the file lacks, within the period of a series that it adds to.
+        periods: The first and last time of those series, by device.
+        unchecked: The reason why some rows could not be compared.
+    """
+
+    skipped: int = 0
+    others: int = 0
+    periods: dict[str, Period] = field(default_factory=dict)
+    unchecked: str = ""
+
+    def format_warnings(self, import_id: int) -> list[str]:
+        lines = [f"note: not compared with live readings: {self.unchecked}"] if self.unchecked else []
+        if self.others:
+            lines.append(
+                f"warning: this period already has {count_of(self.others, 'live reading')} with the same names and "
+                "other values or times, so sums may count it twice. To keep only the live ones, run `edgewater "
+                f"imports undo {import_id}`. To keep only the file's, delete all of the period and import it again:"
+            )
+        for device, (first_us, last_us) in sorted(self.periods.items())[:_DEVICES_SHOWN]:
+            start, end = (format_timestamp(us).replace(" ", "T") for us in (first_us, last_us + 1))
+            lines.append(f"  edgewater devices delete-readings {device} --from {start}Z --to {end}Z")
+        if len(self.periods) > _DEVICES_SHOWN:
+            lines.append(f"  and likewise for {count_of(len(self.periods) - _DEVICES_SHOWN, 'other device')}")
+        return lines
+
+
+@dataclass(slots=True)
+class _SeriesTally:
+    """The period of a series' queued rows, the live readings in it that no row has matched, and the rows to send."""
+
+    period: Period
+    unmatched: int
+    sent: int = 0
+
+
+class LiveComparison:
+    """Compares the rows of a store with a lake. `get_lake` returns None if there is no lake here."""
+
+    def __init__(self, store: ImportStore, get_lake: Callable[[], LiveReadings | None]) -> None:
+        self._rows = RowStore(store)
+        self._get_lake = get_lake
+        self._lake_problem = ""
+
+    def _query_lake(self, query: Callable[[LiveReadings], T], default: T) -> T:
+        """Return `default` from the first failure on, because a lake that is down must not hold back new rows."""
+        if not self._lake_problem:
+            try:
+                if (lake := self._get_lake()) is not None:
+                    return query(lake)
+                self._lake_problem = _NO_LAKE
+            except (EdgewaterError, OSError) as error:
+                self._lake_problem = str(error)
+        return default
+
+    def has_lost_rows(self, import_id: int) -> bool:
+        """Return True if an import has skipped rows whose live readings were deleted since, other than by retention."""
+        for stream in (READINGS, READINGS_TEXT):
+            for window in self._rows.read_windows(self._rows.find("live", import_id=import_id, stream=stream)):
+                live = self._read_live(stream, window)
+                for label, named in window.items():
+                    if any(count_keys([series]) - live[label.device, name] for name, series in named.items()):
+                        return True
+        return False
+
+    def skip_live_rows(self, import_id: int) -> LiveOverlap:
+        """Give the role "live" to the import's queued rows that equal live readings. Call it in a transaction."""
+        overlap = LiveOverlap()
+        for stream in (READINGS, READINGS_TEXT):
+            if queued := self._rows.find("queued", import_id=import_id, stream=stream):
+                self._compare_stream(stream, queued, overlap)
+        overlap.unchecked = self._lake_problem or overlap.unchecked
+        return overlap
+
+    def _compare_stream(self, stream: str, queued: Sequence[Block], overlap: LiveOverlap) -> None:
+        import_id = queued[0].label.import_id
+        periods = self._find_periods(queued)
+        counts: dict[SeriesKey, int] = self._query_lake(lambda lake: lake.count_live(stream, periods), {})
+        cutoff_us = self._read_cutoff(stream)
+        if any(block.first < cutoff_us for block in queued):
+            overlap.unchecked = f"some rows are from a time whose readings have expired in the table {stream}"
+        earlier = [
+            block
+            for block in select_overlapping(self._rows.find("live", stream=stream), queued)
+            if block.label.import_id == import_id or block.first < cutoff_us
+        ]
+        # Most imports meet no live readings, and their blocks stay as they are.
+        devices = {device for device, _ in counts} | {block.label.device for block in earlier}
+        compared = _select_devices(queued, devices)
+        earlier = _select_devices(earlier, {block.label.device for block in compared})
+        tallies = {key: _SeriesTally(period, counts.get(key, 0)) for key, period in periods.items()}
+        for window in self._rows.read_windows([*compared, *earlier], delete=compared):
+            live = self._read_live(stream, window)
+            # The rows that the file had before it grew ("live") match before its new ones ("queued").
+            for label in sorted(label for label in window if label.import_id == import_id):
+                overlap.skipped += self._match_block(label, window[label].values(), live, tallies)
+        for (device, _), tally in tallies.items():
+            if tally.sent and tally.unmatched > 0:
+                overlap.others += tally.unmatched
+                _extend_period(overlap.periods, device, tally.period)
+
+    def _match_block(
+        self,
+        label: Label,
+        block: Iterable[Series],
+        live: Mapping[SeriesKey, Counter[RowKey]],
+        tallies: Mapping[SeriesKey, _SeriesTally],
+    ) -> int:
+        """Remove a block's rows from `live`. Store queued rows with their new roles, and return how many matched."""
+        equal: list[RowKey] = []
+        fresh: list[RowKey] = []
+        for series in block:
+            if (tally := tallies.get((label.device, series.name))) is None:
+                continue
+            available = live[label.device, series.name]
+            first_us, last_us = tally.period
+            for key in series.iterate_keys():
+                if available.get(key):
+                    available[key] -= 1
+                    equal.append(key)
+                    tally.unmatched -= first_us <= key[1] <= last_us
+                else:
+                    fresh.append(key)
+                    tally.sent += 1
+        if label.role != "queued":
+            return 0
+        self._rows.add(label, group_keys(fresh))
+        self._rows.add(label._replace(role="live"), group_keys(equal))
+        return len(equal)
+
+    def _find_periods(self, blocks: Iterable[Block]) -> dict[SeriesKey, Period]:
+        periods: dict[SeriesKey, Period] = {}
+        for block in blocks:
+            for series in self._rows.read(block):
+                _extend_period(periods, (block.label.device, series.name), find_time_range([series]))
+        return periods
+
+    def _read_cutoff(self, stream: str) -> int:
+        """Return the time from which the lake knows all live readings."""
+        return self._query_lake(lambda lake: lake.read_cutoff(stream), _END_OF_TIME_US)
+
+    def _read_live(self, stream: str, window: Window) -> dict[SeriesKey, Counter[RowKey]]:
+        """Return the live readings at the times of each series in a window."""
+        times: dict[SeriesKey, list[int]] = {}
+        for label, named in window.items():
+            for name, series in named.items():
+                times.setdefault((label.device, name), []).extend(series.times)
+        if not times:
+            return {}
+        live = {key: Counter[RowKey]() for key in times}
+        stored: dict[SeriesKey, Counter[RowKey]] = self._query_lake(lambda lake: lake.read_live(stream, times), {})
+        live |= stored
+        # The cutoff is read last, so that it covers whatever retention had deleted before the query.
+        cutoff_us = self._read_cutoff(stream)
+        for label, named in window.items():
+            if label.role == "live":
+                for name, series in named.items():
+                    live[label.device, name] |= Counter(key for key in series.iterate_keys() if key[1] < cutoff_us)
+        return live
+
+
+def _select_devices(blocks: Iterable[Block], devices: Container[str]) -> list[Block]:
+    return [block for block in blocks if block.label.device in devices]
+
+
+def _extend_period(periods: dict[T, Period], key: T, period: Period) -> None:
+    ends = (*periods.get(key, ()), *period)
+    periods[key] = min(ends), max(ends)

@@ -1,0 +1,1 @@
+"""Run `edgewater agent replay`, which keeps each file's position in the spools of its devices."""

@@ -1,0 +1,348 @@
+"""Detect the delimiter, the header and the first data row of a table in a text file or sheet.
+
+Detection uses only the first rows. Later rows that do not match are rejected individually.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from edgewater.file_formats.reading.cell_kinds import (
+    classify_cell,
+    count_filled,
+    is_comment,
+    is_time_heading,
+    is_time_name,
+)
+from edgewater.file_formats.reading.csv_rows import Dialect, csv_chunks, find_column_gaps
+from edgewater.text.plurals import count_of
+
+from .table_header import is_filler_row, read_header
+from .table_spans import find_table_spans
+
+__all__ = ["HEAD_ROWS", "TableLayout", "detect_dialect", "detect_layout"]
+
+HEAD_ROWS = 400
+_SPACED = ("wide", "spaces", "aligned")
+_DELIMITERS = (";", "\t", "|", ",", *_SPACED)
+"""The first wins a tie. `2022-01-02;2,46` has a decimal comma, although `2022-01-02;2` could be a date and an hour."""
+_HEADER_LINES_MAX = 30
+_LONE_MARKERS = frozenset("#%!;*")
+"""The characters that begin a header line of space-separated names without being a name."""
+
+
+class TableLayout(NamedTuple):
+    """A candidate table: the rows from index `first` on have `width` cells for the columns `names`."""
+
+    names: tuple[str, ...]
+    units: tuple[str, ...]
+    first: int
+    width: int
+    pairs: bool = False
+    """Whether an unquoted decimal comma splits each value into two cells."""
+    comments: bool = False
+    date_pattern: str = ""
+    score: tuple[float, ...] = ()
+    trouble: str = ""
+    """An explanation if the header does not match the rows."""
+    header: int = -1
+    """The index of the last line of the header if there is `trouble`."""
+    has_fractions: bool = False
+    """Whether the surplus cells of the rows could be the digits after decimal commas."""
+    has_times: bool = False
+    """Whether a column has times, or is named as if it had."""
+
+
+def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> tuple[Dialect, TableLayout] | None:
+    """Return the dialect that gives the best-scoring table, with that table's layout, or None if none gives a table.
+
+    `header` is "first" if the first line has the names, "none" if no line has, and "" if that is to be detected.
+    """
+    skipped = 0
+    while skipped < len(lines) and not lines[skipped].strip():
+        skipped += 1
+    sep_line = re.fullmatch(r'"?sep=(.)"?\s*', lines[skipped]) if skipped < len(lines) else None
+    if sep_line is not None:
+        lines = [*[""] * (skipped + 1), *lines[skipped + 1 :]]
+    candidates = (delimiter,) if delimiter else (sep_line[1],) if sep_line else _DELIMITERS
+    best: tuple[Dialect, TableLayout] | None = None
+    for candidate in candidates:
+        if candidate in _SPACED:
+            spaced = None if best is not None and best[1].score[0] else _detect_spaced(lines, candidate, header)
+            if spaced is not None and (best is None or spaced[1].score > best[1].score):
+                best = spaced
+            continue
+        for quote in ('"', "'") if any("'" in line for line in lines[:20]) else ('"',):
+            dialect = Dialect(candidate, quote)
+            bad: list[int] = []
+            rows = _split_lines(lines, dialect, bad)
+            layout = detect_layout(rows, header)
+            if layout is not None:
+                # Count a malformed line directly below the header as data, so that it is reported.
+                above = max((index for index, row in enumerate(rows[: layout.first]) if row), default=-1)
+                layout = layout._replace(first=min([layout.first, *(index for index in bad if index > above)]))
+            if layout is not None and (best is None or layout.score > best[1].score):
+                best = dialect, layout
+    if "spaces" in candidates and (best is None or best[1].score < (False, 0.5)):
+        return _detect_spaced(lines, "spaces", header, fitting_min=0.8) or best
+    return best
+
+
+def _detect_spaced(
+    lines: Sequence[str], delimiter: str, header: str, fitting_min: float = 1.0
+) -> tuple[Dialect, TableLayout] | None:
+    """Return the dialect and layout of a space-separated table, or None if too few rows have its number of cells."""
+    dialect = Dialect(delimiter)
+    if delimiter == "aligned":
+        filled = [line.rstrip("\r\n") for line in lines if line.strip() and not is_comment([line])]
+        dialect = dialect._replace(cuts=find_column_gaps(filled[-max(2, len(filled) - 1) :]))
+        if not dialect.cuts or "\t" in "".join(filled):
+            return None
+    rows = _split_lines(lines, dialect)
+    layout = detect_layout(rows, header)
+    if layout is not None and layout.trouble and _is_short_title(layout.names):
+        layout = layout._replace(names=("",) * layout.width, units=(), trouble="", score=(*layout.score[:-1], True))
+    if layout is None or layout.trouble or len(layout.names) != layout.width:
+        return None
+    sizes = [len(row) for row in _first_table(rows[layout.first :], header) if row and not is_comment(row)]
+    return (dialect, layout) if sizes.count(layout.width) >= fitting_min * len(sizes) else None
+
+
+def _is_short_title(names: Sequence[str]) -> bool:
+    """Return True if the line above the rows has far too few words to name them, and none for the time."""
+    return 2 * count_filled(names) <= len(names) and not any(map(is_time_heading, names))
+
+
+def _split_lines(lines: Sequence[str], dialect: Dialect, bad: list[int] | None = None) -> list[list[str]]:
+    """Return one row for each line, so that indexes are line numbers. Continuation lines give empty rows."""
+    rows: list[list[str]] = [[] for _ in lines]
+    for chunk in csv_chunks(iter(lines), dialect, 0, len(lines) + 1):
+        for row, line in zip(chunk.rows, chunk.lines, strict=True):
+            rows[line] = row
+        if bad is not None:
+            bad += [line for line, _, _ in chunk.bad]
+    return rows
+
+
+def detect_layout(rows: Sequence[Sequence[str]], header: str = "") -> TableLayout | None:
+    """Return the best layout for these rows, or None if they contain no table. `header` is as for `detect_dialect`."""
+    rows = _first_table(rows, header)
+    filled = [index for index, row in enumerate(rows) if count_filled(row)]
+    comments = [index for index in filled if is_comment(rows[index])]
+    if 2 * len(comments) > len(filled) + 1 and len(filled) - len(comments) < 2:
+        comments = []
+    content_rows = sorted({*filled} - {*comments})
+    lengths = Counter(len(rows[index]) for index in content_rows)
+    best: TableLayout | None = None
+    for width in sorted(lengths, key=lambda width: -lengths[width] * (width - 1))[:4]:
+        layout = _layout_for_width(rows, content_rows, comments, width, header) if width > 1 else None
+        if layout is not None and (best is None or layout.score > best.score):
+            best = layout
+    return best
+
+
+def _first_table(rows: Sequence[Sequence[str]], header: str) -> Sequence[Sequence[str]]:
+    """Return the rows without later tables, if the user has chosen the first."""
+    spans = list(itertools.islice(find_table_spans(enumerate(rows)), 2)) if header == "first" else []
+    return rows[: spans[0].last_line + 1] if len(spans) > 1 else rows
+
+
+def _layout_for_width(
+    rows: Sequence[Sequence[str]], content_rows: list[int], comments: list[int], width: int, header: str
+) -> TableLayout | None:
+    body = [index for index in content_rows if len(rows[index]) == width and (index or header != "first")]
+    kinds: list[str] = []
+    # Try several samples, because in a short file the header or a footer can outweigh the data rows.
+    for part in (body[len(body) // 2 :], body[-len(body) // 4 :], body[-1:], body[-2:-1]):
+        kinds = [_column_kind([rows[index][column] for index in part]) for column in range(width)]
+        if "time" in kinds:
+            break
+    else:
+        kinds = [_column_kind([rows[index][column] for index in body[len(body) // 2 :]]) for column in range(width)]
+    data_rows = [index for index in body if _is_data_row(rows[index], kinds)]
+    if not data_rows:
+        return None
+    first = data_rows[0] if header else _skip_preamble(rows, body, data_rows, kinds)
+    fitting = sum(index >= first for index in body) / sum(index >= first for index in content_rows)
+    typed_share = sum(kind != "word" for kind in kinds) / width
+    score = ("time" in kinds, round(fitting, 1), round(fitting * typed_share, 1))
+    before = [index for index in content_rows if index < first]
+    if header == "none":
+        layout = TableLayout((), (), first, width)
+    elif header == "first":
+        named = [_strip_marker(rows[0], width), *rows[1:]]
+        layout = _detect_header(named, sorted({0, *before}), first, kinds, name_row=0)._replace(trouble="")
+    else:
+        layout = _detect_header(rows, before, first, kinds)
+        if not layout.names or layout.trouble or not any(map(is_time_heading, layout.names)):
+            below = before[-1] if layout.names else -1
+            layout = _commented_header(rows, [at for at in comments if below < at < first], first, kinds) or layout
+    names = layout.names or ("",) * width
+    has_times = "time" in kinds or any(map(is_time_heading, names))
+    return layout._replace(
+        names=names, comments=bool(comments), score=(*score, not layout.trouble), has_times=has_times
+    )
+
+
+def _time_columns(kinds: Sequence[str]) -> list[int]:
+    return [column for column, kind in enumerate(kinds) if kind == "time"]
+
+
+def _is_data_row(row: Sequence[str], kinds: Sequence[str]) -> bool:
+    expected = "time" if "time" in kinds else "number"
+    found = [classify_cell(cell) for cell, kind in zip(row, kinds, strict=True) if kind == expected]
+    return expected in found and 2 * found.count("word") <= len(found)
+
+
+def _skip_preamble(rows: Sequence[Sequence[str]], body: list[int], data_rows: list[int], kinds: Sequence[str]) -> int:
+    """Return the first data row, not counting lines above the header that merely have a date or a number."""
+
+    def fits(index: int) -> bool:
+        found = [(kind, classify_cell(cell)) for cell, kind in zip(rows[index], kinds, strict=True)]
+        return ("number", "number") in found and not {("number", "word"), ("time", "word")} & {*found}
+
+    def names_of(index: int) -> list[str]:
+        cells = [cell.strip() for cell in rows[index]]
+        is_header = count_filled(cells) > 1 and all(classify_cell(cell) in {"word", "missing"} for cell in cells)
+        headings = [cells[column] for column in _time_columns(kinds)] or cells
+        return cells if is_header and any(map(is_time_heading, headings)) else []
+
+    first, fitting = data_rows[0], 0
+    seen: list[list[str]] = []
+    for index in body:
+        if names := names_of(index):
+            if index > first and names not in seen:
+                first, fitting = next((later for later in data_rows if later > index), first), 0
+            seen.append(names)
+        elif index >= first:
+            fitting += fits(index)
+            if fitting > 1 or index > first + _HEADER_LINES_MAX:
+                break
+    return first
+
+
+def _commented_header(
+    rows: Sequence[Sequence[str]], comments: list[int], first: int, kinds: Sequence[str]
+) -> TableLayout | None:
+    """Return the layout whose header is the last run of comments that have as many cells as the rows."""
+    run: list[int] = []
+    for index in comments:
+        cells = _strip_marker(rows[index], len(kinds))
+        if len(cells) == len(kinds) and "number" not in map(classify_cell, cells) and not is_filler_row(cells):
+            run = [*run, index] if run[-1:] == [index - 1] else [index]
+    if not run:
+        return None
+    header = read_header([_strip_marker(rows[index], len(kinds)) for index in run], _time_columns(kinds))
+    return _match_header_to_rows(header.names, header.units, rows, first, kinds)
+
+
+def _strip_marker(row: Sequence[str], width: int) -> Sequence[str]:
+    """Return a line of the header without the characters that mark it as a comment."""
+    if len(row) == width + 1 and row[0].strip() in _LONE_MARKERS | {"//"}:
+        return row[1:]
+    return [row[0].lstrip("#/ \t"), *row[1:]] if is_comment(row) else row
+
+
+def _column_kind(cells: Sequence[str]) -> str:
+    counts = Counter(map(classify_cell, cells))
+    filled = sum(counts.values()) - counts["missing"]
+    if not filled:
+        return "missing"
+    return next((kind for kind in ("time", "number") if counts[kind] >= 0.8 * filled), "word")
+
+
+def _detect_header(
+    rows: Sequence[Sequence[str]], before: list[int], first: int, kinds: Sequence[str], name_row: int | None = None
+) -> TableLayout:
+    """Return the layout with the header that is in the lines `before`, or without names if none is."""
+    lines = {index: _strip_marker(rows[index], len(kinds)) for index in before if not is_filler_row(rows[index])}
+    if not lines:
+        return TableLayout((), (), first, len(kinds))
+    is_campbell_toa = len(lines) > 1 and rows[before[0]][0].startswith(("TOA5", "TOACI"))
+    if is_campbell_toa:
+        block, name_row = before[1:], 0
+    elif name_row is not None:
+        block = [index for index, cells in lines.items() if len(cells) == len(rows[0])] or [*lines]
+    else:
+        block = _header_lines(lines, kinds)
+    if not block:
+        return TableLayout((), (), first, len(kinds))
+    header = read_header([lines.get(index, rows[index]) for index in block], _time_columns(kinds), name_row)
+    # Rows with a missing or damaged timestamp are still data rows.
+    for index in reversed([] if is_campbell_toa else block[header.size :]):
+        if classify_cell(rows[index][-1]) == "word":
+            break
+        first = index
+    layout = _match_header_to_rows(header.names, header.units, rows, first, kinds)
+    return layout._replace(date_pattern=header.date_pattern, header=block[header.size - 1])
+
+
+def _header_lines(lines: dict[int, Sequence[str]], kinds: Sequence[str]) -> list[int]:
+    """Return the lines that may belong to the header: a run of one width, below any blank line or title."""
+    indexes = list(lines)[-_HEADER_LINES_MAX:]
+    columns = _time_columns(kinds) or range(len(kinds))
+    timed = [
+        index
+        for index in indexes
+        if len(lines[index]) == len(kinds) and any(is_time_heading(lines[index][column]) for column in columns)
+    ]
+    # A shorter line of units or a subtitle may stand between the names and the rows.
+    is_subtitle = len(lines[indexes[-1]]) < len(kinds) and not any(map(is_time_heading, lines[indexes[-1]][:1]))
+    end = timed[-1] if timed and (is_subtitle or len(lines[indexes[-1]]) == 1) else indexes[-1]
+    size = len(lines[end])
+    block: list[int] = []
+    for index in reversed([index for index in indexes if index <= end]):
+        cells = lines[index]
+        is_title = size > 2 and not any(cells[1:]) and not (index in timed and not block)
+        is_apart = any(line in timed for line in block) and index + 1 < block[0]
+        if len(cells) != size or is_apart or (is_title and block):
+            break
+        if not is_title:
+            block.insert(0, index)
+    return block
+
+
+def _match_header_to_rows(
+    names: list[str], units: list[str], rows: Sequence[Sequence[str]], first: int, kinds: Sequence[str]
+) -> TableLayout:
+    """Return the layout for a header that may have more or fewer cells than the rows."""
+    width = len(kinds)
+
+    def layout(names: list[str], *, pairs: bool = False, trouble: str = "") -> TableLayout:
+        filled = (units + [""] * len(names))[: len(names)]
+        return TableLayout(tuple(names), tuple(filled), first, width, pairs, trouble=trouble)
+
+    while len(names) > width and not names[-1].strip():
+        names.pop()
+    if len(names) >= width:
+        return layout(names)
+    if all(kind == "missing" for kind in kinds[len(names) :]):
+        return layout(names + [""] * (width - len(names)))
+    time_index = next((position for position, kind in enumerate(kinds) if kind == "time"), 0)
+    values = len(names) - 1
+    pairs = width == 1 + 2 * values and time_index == 0 and _are_fraction_digits(rows[first][2::2])
+    has_index_column = width == len(names) + 1
+    under_time = has_index_column and time_index > 0 and is_time_name(names[time_index - 1])
+    if pairs and not under_time and (is_time_name(names[0]) or not has_index_column):
+        return layout(names, pairs=True)
+    if (
+        has_index_column
+        and not pairs
+        and (under_time or not any(map(is_time_name, names)) or kinds[time_index + 1 : time_index + 2] == ["time"])
+    ):
+        units = units and ["", *units]
+        return layout(["", *names])
+    trouble = f"its rows have {count_of(width, 'cell')}, its header names {len(names)}: {', '.join(names)[:200]}"
+    digits = sum(a.strip().lstrip("-").isdigit() and b.isdigit() for a, b in itertools.pairwise(rows[first]))
+    has_fractions = (
+        digits >= width - len(names) and width < 2 * len(names) and "number" not in map(classify_cell, names)
+    )
+    return layout(names + [""] * (width - len(names)), trouble=trouble)._replace(has_fractions=has_fractions)
+
+
+def _are_fraction_digits(cells: Sequence[str]) -> bool:
+    return bool(cells) and all(cell.strip().isdigit() for cell in cells)
