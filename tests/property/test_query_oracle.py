@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from lake.maintenance import summary_writer
-from lake.query import wide_range
+from lake.query import latest_view, wide_range
 from tests.kit.moto_server import Moto
 from tests.kit.oracle import checks
 from tests.kit.oracle.answers import Answer, to_answer
@@ -78,6 +78,14 @@ def _prepare_checks(
 def test_random_queries_match_plain_duckdb(tmp_path: Path, seed: int, state: str) -> None:
     wrong = _find_wrong_answers(str(tmp_path), state, str(seed), is_quick=True)
     assert not wrong, "\n".join(wrong)
+
+
+def test_oracle_notices_if_latest_orders_rows_from_the_future_by_their_timestamps(tmp_path, monkeypatch):
+    monkeypatch.setattr(latest_view, "IS_AHEAD_SQL", "(ts IS NULL)")
+    monkeypatch.setattr(latest_view, "SEEN_AT_SQL", "ts")
+    monkeypatch.setattr(latest_view, "WINNER_FIRST", "ts DESC")
+    wrong = _find_wrong_answers(str(tmp_path), "rows_from_the_future", "0", is_quick=True)
+    assert any("FROM latest" in message for message in wrong), wrong
 
 
 @pytest.mark.long
