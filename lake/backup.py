@@ -180,7 +180,8 @@ class PinnedLake:
         return self._storage.size(path) != expected.size
 
     def _copy(self, path: str, target: Path) -> None:
-        filesystem, location = self._storage.filesystem(), self._storage.location(path)
+        filesystem = self._storage.filesystem()
+        location = self._storage.location(path)
         (target / path).parent.mkdir(parents=True, exist_ok=True)
         try:
             if filesystem is None:

@@ -34,7 +34,9 @@ def find_lake_of(directory: Path) -> str | None:
         status = read_status(directory / "run", "up") or {}
     except OSError:
         return own  # A user who may read the lake need not be allowed to read the status files.
-    reported, pid, at = status.get("lake"), status.get("pid"), status.get("at")
+    reported = status.get("lake")
+    pid = status.get("pid")
+    at = status.get("at")
     if not isinstance(reported, str):
         return own
     # A copy of a stack's directory still names the original's lake, and a command must not change that one.

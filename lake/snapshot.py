@@ -200,9 +200,10 @@ class Snapshot:
 
         For a mergeable table, this is the number of partial rows.
         """
-        files, held = self._file_list(table), self.uncommitted_rows(self.get_source(table))
+        files = self._file_list(table)
+        uncommitted = self.uncommitted_rows(self.get_source(table))
         in_files = int(pc.sum(files["num_records"], min_count=0).as_py()) if files.num_rows else 0
-        return in_files + (held.num_rows if held is not None else 0)
+        return in_files + (uncommitted.num_rows if uncommitted is not None else 0)
 
     @property
     def has_uncommitted_rows(self) -> bool:
@@ -317,7 +318,8 @@ class Snapshot:
         from lake.query.syntax_tree import name_macro_inputs
 
         # The relations are those for UTC, which have the same columns and are never computed in advance.
-        relations, limits = resolve_names(self, sql), self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        relations = resolve_names(self, sql)
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
         with stream_query(relations, name_macro_inputs(sql), parameters, limits, keep=True, schema_only=True) as result:
             return pa.Table.from_batches(result, result.schema).schema
 
@@ -410,8 +412,8 @@ class Snapshot:
         """Return the sorted distinct values of a text column."""
         from lake.query.distinct_values import distinct_values
 
-        held = self.uncommitted_rows(table)
-        held_values = None if held is None else held[column]
+        uncommitted = self.uncommitted_rows(table)
+        held_values = None if uncommitted is None else uncommitted[column]
         summaries = self.summaries(table) if column in ("device", "name") else {}
         files = [summaries.get(file, file) for file in self.files(table)]
         return distinct_values(files, self._storage.filesystem(), held_values, column)
@@ -466,11 +468,11 @@ class Snapshot:
         locations = self._locations(table, files)
         if self.get_source(table) != table:
             return replace(self._make_relation(table, locations), file_column=file_column)
-        held = self.uncommitted_rows(table)
-        if held is not None:
-            held = held.select([column.name for column in version.schema])
+        uncommitted = self.uncommitted_rows(table)
+        if uncommitted is not None:
+            uncommitted = uncommitted.select([column.name for column in version.schema])
         return Relation(
-            table, version.schema, locations, version.evolved, self._storage.filesystem(), file_column, held
+            table, version.schema, locations, version.evolved, self._storage.filesystem(), file_column, uncommitted
         )
 
     def relation_of_newest_files(self, table: str, column: str, files_max: int) -> tuple[Relation, datetime | None]:
@@ -479,26 +481,28 @@ class Snapshot:
         No value in the omitted files is later than the cutoff, which is None if no file is omitted. Files without
         bounds are always included.
         """
-        files, high = self._file_list(table), f"max.{column}"
+        files = self._file_list(table)
+        high = f"max.{column}"
         if files.num_rows <= files_max or high not in files.column_names:
             return self.relation(table), None
-        ordered, count = sort_newest_first(files, column), files_max + files[high].null_count
-        next_highest = ordered[high][count].as_py() if count < files.num_rows else None
-        before = (
-            None if next_highest is None else next_highest if next_highest.tzinfo else next_highest.replace(tzinfo=UTC)
-        )
-        return self._make_relation(table, self._locations(table, ordered.slice(0, count))), before
+        ordered = sort_newest_first(files, column)
+        count = files_max + files[high].null_count
+        cutoff = ordered[high][count].as_py() if count < files.num_rows else None
+        if cutoff is not None and cutoff.tzinfo is None:
+            cutoff = cutoff.replace(tzinfo=UTC)
+        return self._make_relation(table, self._locations(table, ordered.slice(0, count))), cutoff
 
     def _make_relation(self, table: str, files: list[str] | None) -> Relation:
         from lake.query.engine import Relation
 
-        columns, version = self.columns(table), self._tables.get(table)
+        columns = self.columns(table)
+        version = self._tables.get(table)
         if files is not None and self.get_source(table) != table:
             readings = self._make_relation(READINGS, files)
             return replace(readings, name=table, columns=get_builtin_columns(table), reading_columns=readings.columns)
         evolved = version is not None and (version.evolved or columns != version.schema)
-        held = None if files is None else self.uncommitted_rows(table)
-        return Relation(table, columns, files, evolved, self._storage.filesystem(), rows=held)
+        uncommitted = None if files is None else self.uncommitted_rows(table)
+        return Relation(table, columns, files, evolved, self._storage.filesystem(), rows=uncommitted)
 
     def _get_all_locations(self, table: str) -> list[str]:
         cache = self._get_version_cache(table)
@@ -532,7 +536,8 @@ class Snapshot:
                 return TableVersionCache(-1, [], pa.table({"path": pa.array([], pa.string())}))
             cache = self._shared_cache.get(table)
             if cache is None or cache.version != current.version:
-                old, cache = cache, TableVersionCache(current.version)
+                old = cache
+                cache = TableVersionCache(current.version)
                 if old is None or old.version < current.version:
                     self._shared_cache[table] = cache
             self._version_caches[table] = cache

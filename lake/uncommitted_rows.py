@@ -115,7 +115,8 @@ class UncommittedRowStore:
         for _ in range(_READ_ATTEMPTS):
             by_holder = {}
             file_names = self._storage.list(paths.HELD) if listed is None else listed
-            matches, listed = [match for name in file_names if (match := _FILE_NAME.fullmatch(name))], None
+            matches = [match for name in file_names if (match := _FILE_NAME.fullmatch(name))]
+            listed = None
             for match in sorted(matches, key=lambda match: -int(match[2])):
                 if match[1] not in by_holder and (held := self._load_batch(match[0])) is not None:
                     by_holder[match[1]] = held
@@ -182,7 +183,8 @@ def _decode_batch(name: str, content: bytes) -> UncommittedBatch | None:
         return None
     if zlib.crc32(payload) != head.rows_crc32:
         return None
-    tables, offset = {}, 0
+    tables = {}
+    offset = 0
     for table, size in head.sizes.items():
         tables[table] = pa.ipc.open_stream(pa.py_buffer(payload[offset : offset + size])).read_all()
         offset += size

@@ -53,7 +53,8 @@ def _take_remote_snapshot(arguments: argparse.Namespace) -> Snapshot:
     from lake.remote.api import RemoteLake
 
     defer_pandas_import()
-    user, password = arguments.user or os.environ.get(USER_VARIABLE), None
+    user = arguments.user or os.environ.get(USER_VARIABLE)
+    password = None
     if user and not os.environ.get(PASSWORD_VARIABLE) and sys.stdin.isatty():
         from getpass import getpass
 

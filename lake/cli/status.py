@@ -50,7 +50,8 @@ def _run_status(arguments: argparse.Namespace) -> None:
     from lake.devices.completeness import read_lake_status
 
     status = read_lake_status(open_selected_commits(arguments))
-    devices, gaps = status.devices, status.gaps
+    devices = status.devices
+    gaps = status.gaps
     if arguments.device is not None:
         devices = [_find_device(status, arguments.device)]
         gaps = [gap for gap in gaps if gap["device"] == arguments.device]

@@ -64,7 +64,8 @@ def list_dead_letters(
     snapshot: Snapshot, letter_filter: DeadLetterFilter, limit: int
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the newest `limit` matches, newest first and without payloads, and the total number of matches."""
-    conditions, parameters = ["true"], []
+    conditions = ["true"]
+    parameters = []
     for condition, value in (
         ("device = ?", letter_filter.device),
         ("job = ?", letter_filter.job),
@@ -86,7 +87,12 @@ def list_dead_letters(
 def get_dead_letter(snapshot: Snapshot, identifier: str) -> dict[str, Any]:
     """Return one dead letter with its payload. Raise RejectError if the id does not exist."""
     origin, _, nth = identifier.partition("#")
-    number = int(nth) if nth.isdecimal() else 0 if nth else 1
+    if not nth:
+        number = 1
+    elif nth.isdecimal():
+        number = int(nth)
+    else:
+        number = 0  # No dead letter has this number.
     rows = snapshot.query(
         f"SELECT {_COLUMNS}, payload FROM ({_WITH_IDS}) WHERE place = ? AND nth = ?",  # noqa: S608 - constants
         [origin, number],

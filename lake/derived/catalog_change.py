@@ -80,7 +80,8 @@ def change_catalog(lake: Commits, plan: Callable[[CatalogChange], None]) -> Cata
 
 
 def _commit_change(lake: Commits, change: CatalogChange) -> None:
-    snapshot, edits = change.snapshot, dict(change.edits)
+    snapshot = change.snapshot
+    edits = dict(change.edits)
     entries = sorted(change.entries, key=lambda entry: (entry.name, entry.job))
     before = list_entries(snapshot)
     if entries == before and not edits and not change.states:

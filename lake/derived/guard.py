@@ -44,7 +44,8 @@ class AppendGuard:
         # A job can claim only a name that has no table, so the others need not be looked up for every batch.
         if table not in self._tables or self._clock.monotonic_s() >= self._due_s:
             snapshot = self._lake.snapshot(held=False)
-            self._owners, self._tables = find_owners(snapshot.catalog), snapshot.tables
+            self._owners = find_owners(snapshot.catalog)
+            self._tables = snapshot.tables
             self._due_s = self._clock.monotonic_s() + _CATALOG_INTERVAL_S
         if (owner := self._owners.get(table)) is not None:
             raise RejectError(f"{_describe(owner)}, which alone writes it; rename the stream or that table")
@@ -61,14 +62,18 @@ def check_user_append(snapshot: Snapshot, table: str) -> None:
 
 def check_user_deletion(snapshot: Snapshot, predicate: RowPredicate) -> None:
     """Raise RejectError if `predicate` matches a row that the engine would compute again."""
-    table, owner = predicate.table, _find_owner(snapshot, predicate.table)
+    table = predicate.table
+    owner = _find_owner(snapshot, table)
     time: str | None
     if table == STORED_HOURS:
-        description, time, horizon = f"table {table} is Edgewater's own", "hour", find_expired_hours_end(snapshot)
+        description = f"table {table} is Edgewater's own"
+        time = "hour"
+        horizon = find_expired_hours_end(snapshot)
     elif owner is None or owner.kind == "final":
         return
     else:
-        description, (time, horizon) = _describe(owner), _find_horizon(snapshot, owner)
+        description = _describe(owner)
+        time, horizon = _find_horizon(snapshot, owner)
     is_frozen = span_condition(Span(BEFORE_ALL, horizon), time, None) if time and horizon > BEFORE_ALL else "false"
     sql = f"FROM {quote_identifier(table)} WHERE (\n{predicate.sql}\n) AND ({is_frozen}) IS NOT TRUE LIMIT 1"
     if snapshot.query(sql, predicate.parameters).arrow().num_rows:

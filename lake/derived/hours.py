@@ -42,7 +42,8 @@ def select_hours(snapshot: Snapshot) -> str:
     """Return the SELECT of the view: the stored hours, and those that have changed since they were stored."""
     if STORED_HOURS not in snapshot.tables:
         return select_with_mean(HOURS_SQL)
-    plan, progress = plan_hours(snapshot), snapshot.progress.read_progress(STORED_HOURS) or Progress()
+    plan = plan_hours(snapshot)
+    progress = snapshot.progress.read_progress(STORED_HOURS) or Progress()
     slicer = Slicer(snapshot, STORED_HOURS, plan, progress)
     changed = EVERYTHING
     if progress.definition == plan.fingerprint:

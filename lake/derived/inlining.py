@@ -73,7 +73,8 @@ class _Inliner:
             item = _with_subquery_input(item)
         kept = []
         for entry in (item.get("cte_map") or {}).get("map", ()):
-            name, definition = entry["key"].lower(), entry["value"]
+            name = entry["key"].lower()
+            definition = entry["value"]
             if definition["query_node"]["type"] == "RECURSIVE_CTE_NODE":
                 scope = {**scope, name: None}
                 kept.append(self._expand(entry, scope, parents))
@@ -85,13 +86,15 @@ class _Inliner:
         }
 
     def _expand_table(self, table: Node, scope: _Scope, parents: tuple[str, ...]) -> Node:
-        name, alias = table["table_name"].lower(), table["alias"] or table["table_name"]
+        name = table["table_name"].lower()
+        alias = table["alias"] or table["table_name"]
         names: list[str] = []
         if name in scope and len(table["qualified_name"]["path"]) == 1:
             definition = scope[name]
             if definition is None:
                 return dict(table)
-            node, names = _copy(definition[0]), definition[1]
+            node = _copy(definition[0])
+            names = definition[1]
             self._count(len(list_scans(node)))
         elif name in self._views:
             node = self.expand_text(name, self._views[name], parents)

@@ -43,7 +43,8 @@ def apply_filter(scope: Scope, condition: Node | None) -> None:
 
 def plan_join(join: Node, left: Scope, right: Scope) -> Scope:
     """Return the columns of a join."""
-    width, kind = len(left.columns), join["join_type"]
+    width = len(left.columns)
+    kind = join["join_type"]
     shared = _list_shared_columns(join, left, right)
     right_columns = [
         replace(column, is_hidden=column.is_hidden or column.name.lower() in shared) for column in right.columns
@@ -134,7 +135,8 @@ def _carry_bounds(scope: Scope, comparisons: list[_Comparison], may_gain: Callab
     for comparison in comparisons:
         low, high = comparison.smaller.trace, comparison.greater.trace
         for smaller, greater in [(low, high), (high, low)] if comparison.is_equality else [(low, high)]:
-            pair, bound = (smaller.column, greater.column), smaller.total.high - greater.total.low
+            pair = (smaller.column, greater.column)
+            bound = smaller.total.high - greater.total.low
             excess[pair] = min(bound, excess.get(pair, bound))
             windows[pair] = max(smaller.total.window, greater.total.window)
             if comparison.is_equality and not smaller.shifts and not greater.shifts:
@@ -159,11 +161,13 @@ def _plan_asof_join(join: Node, scope: Scope, width: int, comparisons: list[_Com
     if len(inequalities) != 1:
         return
     (left_time, right_time), inequality = inequalities[0]
-    device, device_scans = None, frozenset[int]()
+    device = None
+    device_scans = frozenset[int]()
     for index, (left, right) in enumerate(keys):
         if not left.trace.shifts and (scans := scope.get_lineage(right.trace).device_scans):
             scope.add_lineage(left.trace.column, Lineage(scans))
-            device, device_scans = index, scans
+            device = index
+            device_scans = scans
     looks_back = inequality.greater is left_time
     neighbors = Neighbors(
         rows=select_neighbors(join["right"], None, [right.node for _, right in keys], right_time.node, device),

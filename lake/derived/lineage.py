@@ -116,7 +116,8 @@ class Scope:
 
     def trace(self, node: Node) -> Trace | None:
         """Follow an expression down to a column, or return None if it is anything else."""
-        levels, shifts = [self.resolve(node)], []
+        levels = [self.resolve(node)]
+        shifts = []
         while (inner := unwrap_time(levels[-1])) is not None:
             levels.append(inner[0])
             shifts.append(inner[1])

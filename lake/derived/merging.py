@@ -64,7 +64,9 @@ class MergedTable:
 
         With `materialize`, the recomputed rows are a table, so that they do not depend on the reader's time zone.
         """
-        name, job, select = self.entry.name, self.entry.job_name, self.select
+        name = self.entry.name
+        job = self.entry.job_name
+        select = self.select
         inputs = [*self.carried, *([] if stored is None else [replace(stored, name=_name_stored_rows(name))])]
         if materialize and self.recomputed:
             rows = Relation(
@@ -115,7 +117,8 @@ class Merger:
         """Return the view for `table`, or None if readers get the table as it is."""
         if table in self._entries and table not in self._merged:
             self._merged[table] = None  # While the view is built, and if that fails.
-            entry, progress = self._entries[table], self._snapshot.progress.read_progress(table)
+            entry = self._entries[table]
+            progress = self._snapshot.progress.read_progress(table)
             try:
                 self._merged[table] = self._merge(entry, progress)
             except RejectError as error:

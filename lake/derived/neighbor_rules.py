@@ -50,9 +50,11 @@ def apply_partitionings(scope: Scope, trace: Trace | None, partitionings: Sequen
         step: Shift | Neighbors
         if buckets:
             width = buckets[0].high - buckets[0].low
-            level, step = -1, Shift(-width, width, buckets[0].window)
+            level = -1
+            step = Shift(-width, width, buckets[0].window)
         elif order is not None and partitioning.frame is not None and order.levels[0] in trace.levels:
-            level, step = trace.levels.index(order.levels[0]), partitioning.frame
+            level = trace.levels.index(order.levels[0])
+            step = partitioning.frame
         else:
             return Lineage()
         if step not in inserted[level]:
@@ -141,10 +143,17 @@ def _count_neighbors(window: Node) -> tuple[int, int] | None:
 def plan_session(call: Node, source: Node, rows: Scope) -> Scope:
     """Return the columns of `session()` over the subquery `source`, whose columns are `rows`."""
     gap, key, split = ((find_macro_argument(call, name) or {}).get("expression") for name in ("gap", "key", "split"))
-    keys = [] if key is None else get_arguments(key) if key.get("function_name") == "row" else [key]
+    if key is None:
+        keys = []
+    elif key.get("function_name") == "row":
+        keys = get_arguments(key)
+    else:
+        keys = [key]
     traces = [rows.trace(node) for node in keys]
     result = rows.forget(trace.column for trace in traces if trace is not None and not trace.shifts)
-    time, longest_gap, part = rows.find(["ts"]), read_interval(gap), read_interval(split)
+    time = rows.find(["ts"])
+    longest_gap = read_interval(gap)
+    part = read_interval(split)
     lineage = Lineage()
     if time is not None and part is not None:
         lineage = rows.columns[time].lineage.extend((Shift(-part.longest, part.longest, part.longest),))
@@ -164,7 +173,8 @@ def plan_series(call: Node, rows: Scope) -> Scope:
     every, max_gap, zone = (
         (find_macro_argument(call, name) or {}).get("expression") for name in ("every", "max_gap", "timezone")
     )
-    time, device = rows.find(["ts"]), rows.find(["device"])
+    time = rows.find(["ts"])
+    device = rows.find(["device"])
     zones = [] if zone is None else [zone]
     # Only a literal zone gets the margin for clock changes.
     window = shift_of_bucket(read_interval(every), zones) if all("literal" in item for item in zones) else None

@@ -180,7 +180,8 @@ class _Planner:
         elif kind == "SUBQUERY":
             scope = self.plan_query(table["subquery"]["node"])
         elif kind == "TABLE_FUNCTION" and table["function"]["function_name"] in WINDOW_MACROS:
-            scope, alias = self._plan_macro(table), alias or table["function"]["function_name"]
+            scope = self._plan_macro(table)
+            alias = alias or table["function"]["function_name"]
         elif kind == "PIVOT" and table["aggregates"]:
             source = self._plan_table(table["source"])
             groups = [index for name in table["groups"] if (index := source.find([name])) is not None]
@@ -206,7 +207,8 @@ class _Planner:
             return Scope(is_open=True)
         if call["function"]["function_name"] == "session":
             return plan_session(call, parse_template("FROM (SELECT 1)")["from_table"] | {"subquery": subquery}, rows)
-        time, length = rows.find(["ts"]), read_interval((find_macro_argument(call, "length") or {}).get("expression"))
+        time = rows.find(["ts"])
+        length = read_interval((find_macro_argument(call, "length") or {}).get("expression"))
         lineage = Lineage()
         if time is not None and length is not None and length.shortest > 0:
             lineage = rows.columns[time].lineage.extend((Shift(0, length.longest - 1, length.longest),))

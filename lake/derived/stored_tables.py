@@ -154,7 +154,9 @@ class _Refresh:
         """Commit what has changed, and return True if there was anything."""
         if self.progress == (self._stored or Progress()) and not self._replacement:
             return False
-        table, store, progress = self._entry.name, self._snapshot.progress, self.progress
+        table = self._entry.name
+        store = self._snapshot.progress
+        progress = self.progress
         if not (progress.invalid or progress.error):
             progress = replace(progress, refreshed_us=self._context.clock.time_us())
         links = [store.update_progress(table, progress)]
@@ -224,7 +226,9 @@ class _Refresh:
 
     def _collect_changes(self, plan: Plan) -> Region:
         """Add the results that have changed to `invalid`, and return those that depend on uncommitted rows."""
-        snapshot, progress, slicer = self._snapshot, self.progress, self._slice(plan)
+        snapshot = self._snapshot
+        progress = self.progress
+        slicer = self._slice(plan)
         changes = {table: snapshot.journal.find_changes(table, progress.processed) for table in plan.tables}
         committed = slicer.find_affected(changes.__getitem__)
         provisional = slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table))
@@ -281,7 +285,10 @@ class _Refresh:
 
     def _recompute(self, plan: Plan, cuts: list[int]) -> None:
         """Recompute the newest part of `invalid`, and all of `failed`."""
-        context, table, progress, slicer = self._context, self._entry.name, self.progress, self._slice(plan)
+        context = self._context
+        table = self._entry.name
+        progress = self.progress
+        slicer = self._slice(plan)
         columns = slicer.find_columns()
         names = tuple(column.name for column in columns)
         # Registration cannot foresee every change of the columns, such as one of an input that did not exist yet.

@@ -104,7 +104,8 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
         return (node["child"], Shift(0, 0)) if kind in _TIMESTAMP_TYPES and not node["type_expr"]["children"] else None
     if node["class"] != "FUNCTION" or len(node["arguments"]) < 2:
         return None
-    name, (first, second, *rest) = node["function_name"], get_arguments(node)
+    name = node["function_name"]
+    first, second, *rest = get_arguments(node)
     if name == "time_bucket":
         shift = shift_of_bucket(read_interval(first), rest)
         return None if shift is None else (second, shift)

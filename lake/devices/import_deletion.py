@@ -174,7 +174,8 @@ class LakeImportedRows(LakeLiveReadings):
 
 
 def _build_retention_error(expired: Sequence[RowRange]) -> StopError:
-    first_us, last_us = min(item.first for item in expired), max(item.last for item in expired)
+    first_us = min(item.first for item in expired)
+    last_us = max(item.last for item in expired)
     start, end = (
         to_datetime(hour * HOUR_US).isoformat().replace("+00:00", "Z")
         for hour in (first_us // HOUR_US, last_us // HOUR_US + 1)
@@ -205,7 +206,8 @@ def _build_bounds(ranges: Sequence[RowRange]) -> tuple[str, list[object]]:
     where, parameters = _build_device_bounds(ranges)
     if ranges[0].table == DEAD_LETTERS:
         return f"{where} AND job IS NULL", parameters
-    first_us, last_us = min(item.first for item in ranges), max(item.last for item in ranges)
+    first_us = min(item.first for item in ranges)
+    last_us = max(item.last for item in ranges)
     times = f"ts BETWEEN make_timestamptz({first_us}) AND make_timestamptz({last_us})"
     return f"{where} AND {times} AND function = '{IMPORTED}'", parameters
 

@@ -139,7 +139,8 @@ def _select_newest_files(files: pa.Table, column: str, rows: int) -> tuple[pa.Ta
     if high not in files.column_names or (pc.sum(files["num_records"]).as_py() or 0) <= rows:
         return files, None
     ordered = sort_newest_first(files, column)
-    count, row_budget = 0, rows
+    count = 0
+    row_budget = rows
     for records in ordered["num_records"].to_pylist():
         row_budget -= records or 0
         if row_budget < 0 and count:

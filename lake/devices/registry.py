@@ -71,7 +71,12 @@ class RegistryEntry:
 
 def read_registry(snapshot: Snapshot, devices: str | list[str] | None = None) -> dict[str, RegistryEntry]:
     """Return the registry's entries by device. If `devices` is given, return only theirs and that of `ALL_DEVICES`."""
-    names = [] if devices is None else [ALL_DEVICES, *([devices] if isinstance(devices, str) else devices)]
+    if devices is None:
+        names = []
+    elif isinstance(devices, str):
+        names = [ALL_DEVICES, devices]
+    else:
+        names = [ALL_DEVICES, *devices]
     where = f"WHERE device IN ({', '.join('?' * len(names))})" if names else ""
     by_device = defaultdict[str, RegistryEntry](RegistryEntry)
     for table in (DEVICES, LIMITS):

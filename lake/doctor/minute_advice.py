@@ -35,7 +35,9 @@ def advise_on_minutes(snapshot: Snapshot, now_us: int) -> str:
             f"{MINUTES} is a view, but an older release has written {count_of(files, 'file')} to it; upgrade every "
             f"worker, and remove them with {_COMMAND}"
         )
-    saved, minutes, readings = count_bytes(stored, MINUTES), stored.rows(MINUTES), stored.rows(READINGS)
+    saved = count_bytes(stored, MINUTES)
+    minutes = stored.rows(MINUTES)
+    readings = stored.rows(READINGS)
     if saved < SAVED_BYTES_MIN or not minutes <= readings <= minutes * READINGS_PER_ROW_MAX:
         return ""
     if find_obstacle(snapshot, now_us) or _may_have_lone_minutes(snapshot, now_us):

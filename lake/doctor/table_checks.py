@@ -153,7 +153,8 @@ def _check_file_list(name: str, version: int, delta: set[str], log: set[str]) ->
 
 def _check_file_sizes(storage: Storage, name: str, sizes: dict[str, int]) -> Iterator[Finding]:
     """Check that the files exist and have the expected sizes."""
-    missing, wrong_size = [], []
+    missing = []
+    wrong_size = []
     for path, size in sorted(sizes.items()):
         actual_size = storage.size(f"{paths.table_folder(name)}/{path}")
         if actual_size is None:
@@ -171,7 +172,8 @@ def _check_file_contents(storage: Storage, snapshot: Snapshot, name: str) -> Ite
     files = snapshot.file_list(name)
     damaged = []
     for index in range(len(files)):
-        path, rows = str(files["path"][index].as_py()), files["num_records"][index].as_py()
+        path = str(files["path"][index].as_py())
+        rows = files["num_records"][index].as_py()
         if storage.size(f"{paths.table_folder(name)}/{path}") is None:
             continue  # The size check reports this file.
         relation = snapshot.stored_relation(name, files.slice(index, 1))

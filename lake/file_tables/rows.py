@@ -56,7 +56,8 @@ def open_table(path: Path, options: FileOptions, characters_max: int, key: str =
     if content.kind == "parquet":
         raise RejectError(f"{path} is Parquet; save it as CSV")
     if content.kind == "excel":
-        delimiter, read = "", _choose_sheet(path, options.sheet, key, notes)
+        delimiter = ""
+        read = _choose_sheet(path, options.sheet, key, notes)
     else:
         delimiter, read = _open_text(path, content, options, key, notes)
     rows = _check_rows(path, read, characters_max)

@@ -162,7 +162,8 @@ def _fetch_file(storage: Storage, source: MergeInput, file: FileStats, folder: P
 def _read_sorted(
     storage: Storage, source: MergeInput, folder: Path, throttle: Callable[[], None]
 ) -> Generator[pa.RecordBatch, None, None]:
-    schema, keys = arrow_schema(source.columns), get_sort_columns(source.columns)
+    schema = arrow_schema(source.columns)
+    keys = get_sort_columns(source.columns)
     files = ((_fetch_file(storage, source, file, folder), file.rows) for file in source.files)
     # Without this, `write_parts()` would blame the lake's disk.
     with _translate_errors(source):
@@ -214,14 +215,16 @@ def _split_into_row_groups(
 
 def _join_batches(batches: Iterable[pa.RecordBatch], rows: int, size: int) -> Iterator[pa.Table]:
     """Yield tables that reach `rows` rows or `size` bytes, except for the last."""
-    held: list[pa.RecordBatch] = []
-    held_rows = held_bytes = 0
+    buffered: list[pa.RecordBatch] = []
+    buffered_rows = buffered_bytes = 0
     for batch in batches:
-        held.append(batch)
-        held_rows += batch.num_rows
-        held_bytes += count_bytes(batch)
-        if held_rows >= rows or held_bytes >= size:
-            yield pa.Table.from_batches(held)
-            held, held_rows, held_bytes = [], 0, 0
-    if held_rows:
-        yield pa.Table.from_batches(held)
+        buffered.append(batch)
+        buffered_rows += batch.num_rows
+        buffered_bytes += count_bytes(batch)
+        if buffered_rows >= rows or buffered_bytes >= size:
+            yield pa.Table.from_batches(buffered)
+            buffered = []
+            buffered_rows = 0
+            buffered_bytes = 0
+    if buffered_rows:
+        yield pa.Table.from_batches(buffered)

@@ -72,13 +72,15 @@ class HourlyRollup:
         if self._has_failed:
             age_us = (self.find_age(table) or 0) * 1_000_000
             return min(cutoff_us, self._context.clock.time_us() - age_us - age_us // 4)
-        self._check_s, self._refreshed_s = float("-inf"), None
+        self._check_s = float("-inf")
+        self._refreshed_s = None
         return None
 
     def notice_expiry(self, table: str) -> None:
         """Freeze the hours at once if retention has deleted their input, so that no refresh can compute them again."""
         if self._outlives(table) and not self._has_failed:
-            self._check_s, self._refreshed_s = float("-inf"), None
+            self._check_s = float("-inf")
+            self._refreshed_s = None
 
     def step(self) -> str | None:
         """Refresh a part of the table if that is due, and describe it. Raise RejectError or RetryError on failure."""
@@ -105,14 +107,17 @@ class HourlyRollup:
             raise
         self._has_failed = False
         if progress.invalid:
-            self._check_s, self._refreshed_s = now_s, None
+            self._check_s = now_s
+            self._refreshed_s = None
             return f"{HOURS}: stored the hours from {format_time(progress.invalid[-1].end)} on; earlier ones follow"
-        self._refreshed_s, self._source = now_s, snapshot.get_source(MINUTES)
+        self._refreshed_s = now_s
+        self._source = snapshot.get_source(MINUTES)
         return None if progress == snapshot.progress.read_progress(STORED_HOURS) else f"{HOURS}: refreshed"
 
     def _outlives(self, table: str) -> bool:
         """Return True if hours are computed from the files of `table`, and are kept longer than its rows."""
-        age_s, hours_age_s = self.find_age(table), self.find_age(STORED_HOURS)
+        age_s = self.find_age(table)
+        hours_age_s = self.find_age(STORED_HOURS)
         if age_s is None or hours_age_s is None or hours_age_s <= age_s:
             return False
         return table == self._find_source()

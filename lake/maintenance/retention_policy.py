@@ -71,7 +71,8 @@ def parse_retention(text: str) -> dict[str, int]:
 
 def minutes_outlive_readings(ages_s: Mapping[str, int | None]) -> bool:
     """Return True if these maximum ages keep the rows of `readings_1m` longer than those of `readings`."""
-    readings_s, minutes_s = ages_s.get(READINGS), ages_s.get(MINUTES)
+    readings_s = ages_s.get(READINGS)
+    minutes_s = ages_s.get(MINUTES)
     return readings_s is not None and (minutes_s is None or minutes_s > readings_s)
 
 
@@ -96,7 +97,9 @@ def find_time_column(columns: Iterable[Column]) -> str | None:
         for column in columns
         if column.type == "timestamp" and (column.fold == "key" if mergeable else not column.fold)
     ]
-    return "ts" if "ts" in names else names[0] if names else None
+    if "ts" in names:
+        return "ts"
+    return names[0] if names else None
 
 
 def has_unset_clock_column(columns: Iterable[Column]) -> bool:
@@ -112,7 +115,8 @@ def find_expired_files(files: Iterable[FileStats], cutoff_us: int) -> ExpiredFil
 
     A file with an unknown bound may have some, and must be read.
     """
-    whole, border = [], []
+    whole = []
+    border = []
     for file in files:
         if file.high_us is not None and file.high_us < cutoff_us and not file.nulls:
             whole.append(file)

@@ -72,7 +72,8 @@ class RetentionEnforcer:
     def step(self, throttle: Callable[[], None]) -> str | None:
         """Delete some expired rows. Return a description, or None if there is nothing to delete now."""
         context = self._context
-        now_s, now_us = context.clock.monotonic_s(), context.clock.time_us()
+        now_s = context.clock.monotonic_s()
+        now_us = context.clock.time_us()
         self._record_ages()
         if not context.policy.may_expire():
             return None

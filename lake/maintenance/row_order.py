@@ -34,7 +34,8 @@ def is_sorted(rows: pa.Table, keys: Sequence[str]) -> bool:
     in_order = None
     for key in reversed(keys):
         column = _to_comparable_column(rows[key])
-        before, after = column[:-1], column[1:]
+        before = column[:-1]
+        after = column[1:]
         if in_order is None:
             in_order = pc.less_equal(before, after)
         else:

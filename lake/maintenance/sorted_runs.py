@@ -78,7 +78,8 @@ class RunMerger:
         return self._open_files.enter_context(closing(read_batches(path, self._schema)))
 
     def _make_runs(self, files: Iterable[tuple[str, int]]) -> list[_Run]:
-        runs, unsorted = [], []
+        runs = []
+        unsorted = []
         for path, rows in files:
             run = self._open_as_run(path, rows)
             if run is None:
@@ -144,7 +145,8 @@ class RunMerger:
 
         texts = [field.name for field in self._schema if field.type in (pa.string(), pa.binary())]
         integers = [f.name for f in self._schema if pa.types.is_integer(f.type) or pa.types.is_temporal(f.type)]
-        paths, rows = [], 0
+        paths = []
+        rows = 0
         for part in parts:
             paths.append(next(self._temporary_paths))
             rows += part.num_rows

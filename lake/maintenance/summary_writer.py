@@ -59,8 +59,9 @@ class SummaryWriter:
 
     def _choose_file(self, table: CachedTable) -> FileStats | None:
         large = {file.path: file for file in table.files if file.rows >= ROWS_MIN}
-        known, now_s = self._due_s.get(table.name, {}), self._context.clock.monotonic_s()
-        due_s = self._due_s[table.name] = {name: known.get(name, now_s) for name in large}
+        previous_due_s = self._due_s.get(table.name, {})
+        now_s = self._context.clock.monotonic_s()
+        due_s = self._due_s[table.name] = {name: previous_due_s.get(name, now_s) for name in large}
         if min(due_s.values(), default=math.inf) > now_s:
             return None
         summaries = {*self._context.storage.list(paths.summary_folder(table.name))}

@@ -102,7 +102,8 @@ class _Catalog:
         return bool(self._streams or _list_stream_tables(self._snapshot))
 
     def has(self, reference: Reference) -> bool:
-        name, names = reference.name, self._get_names(reference.kind)
+        name = reference.name
+        names = self._get_names(reference.kind)
         if reference.kind is Kind.WIDE_COLUMN:
             return name.lower() in names
         if reference.kind is Kind.STREAM:
@@ -117,8 +118,14 @@ class _Catalog:
         return bool(warning.nearest) or self.has_rows
 
     def explain(self, reference: Reference) -> UnmatchedName:
-        kind, names = reference.kind, self._get_names(reference.kind)
-        noun = "reading" if kind in READING_KINDS else "stream" if kind in _STREAM_KINDS else "table"
+        kind = reference.kind
+        names = self._get_names(reference.kind)
+        if kind in READING_KINDS:
+            noun = "reading"
+        elif kind in _STREAM_KINDS:
+            noun = "stream"
+        else:
+            noun = "table"
         reason = self._explain_unsuitable(reference)
         nearest, examples = ("", "") if reason else _suggest(reference.name, names)
         return UnmatchedName(
@@ -140,7 +147,8 @@ class _Catalog:
 
     def _explain_unsuitable(self, reference: Reference) -> str:
         """Return why a name that exists does not suit its setting, or "" if it does not exist at all."""
-        kind, name = reference.kind, reference.name
+        kind = reference.kind
+        name = reference.name
         if kind is Kind.EXPIRING_TABLE and name in self._snapshot.tables:
             return "has no time column, so none of its rows expire"
         if kind is Kind.EXPIRING_TABLE and name in self._get_names(Kind.TABLE):

@@ -42,7 +42,8 @@ class ReadingNames:
     def search(self, snapshot: Snapshot) -> None:
         """Add the names in the uncommitted rows and in the next files that have not been read."""
         files = snapshot.files(self._table)
-        newest, self.is_partial = files[:FILES_MAX], len(files) > FILES_MAX
+        newest = files[:FILES_MAX]
+        self.is_partial = len(files) > FILES_MAX
         self._searched.intersection_update(newest)
         unread = [file for file in newest if file not in self._searched]
         batch = unread[:FILES_PER_SEARCH]
@@ -53,10 +54,12 @@ class ReadingNames:
         except (EdgewaterError, OSError, pa.ArrowException) as error:
             if not self.error:
                 _log.warning("cannot check the names of readings in table %s: %s", self._table, error)
-            self.error, self.has_unread_files = repr(error), False
+            self.error = repr(error)
+            self.has_unread_files = False
             return
         self._searched.update(batch)
-        self.error, self.has_unread_files = "", len(unread) > len(batch)
+        self.error = ""
+        self.has_unread_files = len(unread) > len(batch)
         self._remember(names)
 
     def _remember(self, names: Collection[str]) -> None:

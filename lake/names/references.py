@@ -102,7 +102,8 @@ def is_missing_name_error(snapshot: Snapshot, sql: str, error: Exception) -> boo
         references = [reference for text in texts for reference in list_query_references("the query", text)]
     except RejectError:
         return False  # The query has another fault, which the caller reports.
-    tables, message = list_queryable_tables(snapshot), str(error).lower()
+    tables = list_queryable_tables(snapshot)
+    message = str(error).lower()
     return any(
         (kind is Kind.TABLE and name not in tables and name in message)
         or (kind is Kind.WIDE_COLUMN and f"there is no column {name.lower()}" in message)
@@ -112,7 +113,9 @@ def is_missing_name_error(snapshot: Snapshot, sql: str, error: Exception) -> boo
 
 def _own_nodes(tree: object) -> Iterator[_Node]:
     """Yield the nodes of a tree except in nested SELECTs, which have other tables, and after NOT."""
-    children = tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ()
+    if not isinstance(tree, dict | list):
+        return
+    children = tree.values() if isinstance(tree, dict) else tree
     for child in children:
         if isinstance(child, dict):
             if child.get("type") in ("SELECT_NODE", "OPERATOR_NOT"):

@@ -88,7 +88,8 @@ class NameWatch:
         for warning in warnings or ():
             if (warning.setting, warning.name) not in logged:
                 _log.warning("%s", warning)
-        self._warnings, self._error = warnings, ""
+        self._warnings = warnings
+        self._error = ""
 
     def _run(self) -> None:
         while not self._stopping.is_set():

@@ -44,9 +44,11 @@ _COLUMN_WIDTH_MAX = 60
 _DAY = timedelta(days=1)
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _UNIX_EPOCH_DAY = 25_569
-_FIRST_DAY, _END_DAY = 61, 2_958_466
+_FIRST_DAY = 61
+_END_DAY = 2_958_466
 """Excel's numbers of 1900-03-01 and 10000-01-01. Earlier numbers are ambiguous, because it has a 1900-02-29."""
-_DATE, _TIME = "yyyy-mm-dd", "hh:mm:ss.000"
+_DATE = "yyyy-mm-dd"
+_TIME = "hh:mm:ss.000"
 _INSTEAD = "write CSV or Parquet instead"
 
 
@@ -68,7 +70,8 @@ def write_excel(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: IO
     if len(schema) > COLUMNS_MAX:
         raise RejectError(f"the result has {len(schema):,} columns, and Excel holds {COLUMNS_MAX:,}; {_INSTEAD}")
     with tempfile.TemporaryDirectory(prefix="edgewater-excel-") as directory:
-        rows_path, book_path = Path(directory, "rows.arrow"), Path(directory, "result.xlsx")
+        rows_path = Path(directory, "rows.arrow")
+        book_path = Path(directory, "result.xlsx")
         try:
             # Writing cells is slow. Reading all rows first refuses too many at once, and lets the query end in time.
             _store_rows(schema, batches, rows_path)
@@ -103,7 +106,8 @@ def _write_sheet(book: Any, names: list[str], batches: Iterable[pa.RecordBatch])
     sheet.freeze_panes(1, 0)
     get_format = cache(lambda code: book.add_format({"num_format": code}))
     # With the format "@", text also stays text when someone edits the cell.
-    text_format, header_format = get_format("@"), book.add_format({"num_format": "@", "bold": True})
+    text_format = get_format("@")
+    header_format = book.add_format({"num_format": "@", "bold": True})
     for column, name in enumerate(names):
         sheet.write_string(0, column, _check_length(name, name), header_format)
     widths = [len(name) for name in names]
@@ -158,7 +162,8 @@ def _convert_column(column: pa.Array, name: str) -> list[_Cell]:
     elif pa.types.is_integer(kind) or pa.types.is_decimal(kind):
         convert = _convert_exact_number
     elif pa.types.is_time(kind):
-        column, convert = column.cast(pa.time64("us"), safe=False).view(pa.int64()), _convert_time
+        column = column.cast(pa.time64("us"), safe=False).view(pa.int64())
+        convert = _convert_time
     elif pa.types.is_interval(kind):
         convert = _convert_interval
     else:
@@ -200,9 +205,12 @@ def _convert_dates(column: pa.Array, name: str) -> list[_Cell]:
     kind = column.type
     convert: Any
     if pa.types.is_date32(kind):
-        numbers, infinity, convert = column.view(pa.int32()), 2**31 - 1, _convert_date
+        numbers = column.view(pa.int32())
+        infinity = 2**31 - 1
+        convert = _convert_date
     else:
-        numbers, infinity = column.view(pa.int64()), 2**63 - 1
+        numbers = column.view(pa.int64())
+        infinity = 2**63 - 1
         per_second = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}[kind.unit]
         convert = partial(_convert_timestamp, per_second=per_second, zone=ZoneInfo(kind.tz) if kind.tz else None)
     get_texts = cache(lambda: _convert_like_csv(column, name))

@@ -33,7 +33,8 @@ def prepare_query(
     snapshot: Snapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
 ) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
     """Return the arguments with which the engine runs a user's query."""
-    relations, sql = resolve_names(snapshot, sql, limits.timezone), name_macro_inputs(sql)
+    relations = resolve_names(snapshot, sql, limits.timezone)
+    sql = name_macro_inputs(sql)
     reads_view = any(item.name == WIDE and item.select and not item.job for item in relations)
     if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):
         from lake.query.wide_range import restrict_wide

@@ -156,7 +156,9 @@ def format_interval(months: int, days: int, nanoseconds: int) -> str:
     seconds = days * 86_400 + nanoseconds / 1e9
     if months * seconds < 0:
         return f"{format_interval(months, 0, 0)} {format_interval(0, days, nanoseconds)}"
-    sign, months, seconds = "-" if months < 0 or seconds < 0 else "", abs(months), abs(seconds)
+    sign = "-" if months < 0 or seconds < 0 else ""
+    months = abs(months)
+    seconds = abs(seconds)
     if not months and seconds < 60:
         return f"{sign}{seconds:.3g} s"
     rounded_s = round(seconds)
@@ -247,7 +249,8 @@ def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
 
 def _format_local_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
     """Format times with their zone's offset. Those outside the years 1 to 9999 have none, and stay in UTC."""
-    unit, zone = "ns" if column.type.unit == "ns" else "us", ZoneInfo(column.type.tz)
+    unit = "ns" if column.type.unit == "ns" else "us"
+    zone = ZoneInfo(column.type.tz)
     numbers = column.cast(pa.timestamp(unit)).cast(pa.int64()).to_pylist()
     texts = pa.chunked_array([[_format_local_time(number, unit, zone) for number in numbers]], pa.string())
     if texts.null_count == column.null_count:
@@ -291,7 +294,9 @@ def _escape_formulas(table: pa.Table) -> pa.Table:
 
 def _to_json_value(value: Any) -> Any:
     if isinstance(value, float) and not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
+        if math.isnan(value):
+            return "NaN"
+        return "Infinity" if value > 0 else "-Infinity"
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, list | tuple):

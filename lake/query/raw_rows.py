@@ -35,6 +35,8 @@ def rechunk_batches(
         buffered_bytes += batch.nbytes
         if buffered_rows >= rows or (size is not None and buffered_bytes >= size):
             yield pa.Table.from_batches(buffer, schema)
-            buffer, buffered_rows, buffered_bytes = [], 0, 0
+            buffer = []
+            buffered_rows = 0
+            buffered_bytes = 0
     if buffered_rows:
         yield pa.Table.from_batches(buffer, schema)

@@ -145,7 +145,8 @@ def _list_table_names(item: Any, ctes: frozenset[str]) -> Iterator[str]:
     if not isinstance(item, dict):
         return
     for entry in (item.get("cte_map") or {}).get("map", ()):
-        name, definition = entry["key"].lower(), entry["value"]
+        name = entry["key"].lower()
+        definition = entry["value"]
         is_recursive = definition["query_node"]["type"] == "RECURSIVE_CTE_NODE"
         yield from _list_table_names(definition, ctes | {name} if is_recursive else ctes)
         ctes |= {name}

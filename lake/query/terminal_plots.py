@@ -52,7 +52,12 @@ def render_column_chart(
     glyphs = _ASCII if ascii_only else _EIGHTHS
     lines = []
     for line in range(height, 0, -1):
-        label = top if line == height else bottom if line == 1 else ""
+        if line == height:
+            label = top
+        elif line == 1:
+            label = bottom
+        else:
+            label = ""
         cells = "".join(glyphs[min(8, max(0, level - (line - 1) * 8))] for level in levels)
         lines.append(f"{label:>{margin}} |{cells}".rstrip())
     return lines

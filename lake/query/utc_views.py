@@ -76,7 +76,8 @@ def _view_depends_on_zone(definitions: tuple[_Definition, ...], view: str, timez
     relations = [Relation(name, columns, [], select=select, job=job) for name, columns, select, job in definitions]
 
     def bind(zone: str) -> Node:
-        sql, select = "SELECT json_serialize_plan(?, optimize := false)", f"FROM {quote_identifier(view)}"
+        sql = "SELECT json_serialize_plan(?, optimize := false)"
+        select = f"FROM {quote_identifier(view)}"
         result = run_query(relations, sql, [select], QueryLimits(timezone=zone))
         plan: Node = json.loads(result.arrow()[0][0].as_py())
         return plan
@@ -95,7 +96,8 @@ def _depends_on_zone(node: Node) -> bool:
         return True  # A table function, whose arguments have been evaluated already.
     if node.get("expression_class") != "BOUND_FUNCTION" or node["type"].startswith("COMPARE_"):
         return False
-    name, arguments = node["qname"]["path"][-1], node["children"]
+    name = node["qname"]["path"][-1]
+    arguments = node["children"]
     if name in _SAME_IN_EVERY_ZONE or not any(map(_has_zone, [node, *arguments])):
         return bool(name == "current_setting")
     if name == "__cast":

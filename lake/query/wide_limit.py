@@ -85,7 +85,8 @@ def _describe(
     select, reads_only_wide = _find_select(root)
     modifiers = {modifier["type"]: modifier for modifier in select["modifiers"]}
     _require([m["type"] for m in select["modifiers"]] in (["LIMIT_MODIFIER"], ["ORDER_MODIFIER", "LIMIT_MODIFIER"]))
-    limit, orders = modifiers["LIMIT_MODIFIER"], modifiers.get("ORDER_MODIFIER", {}).get("orders", [])
+    limit = modifiers["LIMIT_MODIFIER"]
+    orders = modifiers.get("ORDER_MODIFIER", {}).get("orders", [])
     _require(limit["limit_type"] == "ROW_COUNT" and limit["limit"])
     rows = sum(_read_count(limit[part], values) for part in ("limit", "offset") if limit[part])
     expressions = [*select["select_list"], *(order["expression"] for order in orders)]

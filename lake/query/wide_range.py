@@ -103,7 +103,8 @@ class _Table:
 
     @classmethod
     def load(cls, snapshot: Snapshot, relation: Relation) -> _Table:
-        files, summaries = relation.files or [], snapshot.summaries(relation.name)
+        files = relation.files or []
+        summaries = snapshot.summaries(relation.name)
         ranges = read_time_ranges([summaries.get(file, file) for file in files], relation.filesystem)
         return cls(relation, dict(zip(files, ranges, strict=True)))
 

@@ -55,15 +55,18 @@ def wide_columns(numbers: Sequence[str], texts: Sequence[str]) -> list[WideColum
     both = {*numbers} & {*texts}
     readings = [WideColumn(name, name, False) for name in numbers]
     readings += [WideColumn(f"{name}_text" if name in both else name, name, True) for name in texts]
-    taken, found = {"device", "ts"}, []
+    taken = {"device", "ts"}
+    columns = []
     all_names = {column.name.lower() for column in readings}
     for column in sorted(readings):
-        name, number = column.name.replace("\0", ""), 2
+        name = column.name.replace("\0", "")
+        number = 2
         while name.lower() in taken or (number > 2 and name.lower() in all_names):
-            name, number = f"{column.name}_{number}", number + 1
+            name = f"{column.name}_{number}"
+            number += 1
         taken.add(name.lower())
-        found.append(column._replace(name=name))
-    return found
+        columns.append(column._replace(name=name))
+    return columns
 
 
 def apply_pins(columns: Sequence[WideColumn], pins: Sequence[WideColumn], text: str) -> list[WideColumn]:
@@ -105,7 +108,8 @@ def is_named(column: WideColumn, text: str) -> bool:
 
 def count_column(columns: Sequence[WideColumn]) -> WideColumn:
     """Return the column that counts a row's values without a column. Its name differs from those of `columns`."""
-    name, taken = "values_not_shown", {column.name.lower() for column in columns}
+    name = "values_not_shown"
+    taken = {column.name.lower() for column in columns}
     while name in taken:
         name += "_"
     return WideColumn(name, "", False)

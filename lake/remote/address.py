@@ -54,7 +54,8 @@ def parse_address(
             "a console's URL is https://HOST[:PORT][/PATH] and nothing else; give the user and the password "
             f"separately, as in {USER_VARIABLE} and {PASSWORD_VARIABLE}"
         )
-    host, is_secure = match["host"].strip("[]").lower(), match["scheme"].lower() == "https"
+    host = match["host"].strip("[]").lower()
+    is_secure = match["scheme"].lower() == "https"
     if not is_secure and not is_loopback(host):
         raise StopError(f"{url} would send the password and the rows to another machine unencrypted; use https://")
     return ConsoleAddress(

@@ -110,7 +110,8 @@ class RemoteSnapshot:
         timezone: str | None = None,
     ) -> pa.Table:
         """Read rows of `table` into a `pyarrow.Table`. See `Table.scan()`."""
-        names, timezone = None if columns is None else list(columns), _choose_timezone(timezone, self.timezone)
+        names = None if columns is None else list(columns)
+        timezone = _choose_timezone(timezone, self.timezone)
         command = Scan(self._id, table, names, device, _format_time(start), _format_time(end), timezone)
         return _fetch(self._address, command)
 

@@ -130,7 +130,9 @@ class _Exchange:
 
 
 def _connect(address: ConsoleAddress) -> http.client.HTTPConnection:
-    url, host, port = address.url, address.host, address.port
+    url = address.url
+    host = address.host
+    port = address.port
     connection = (
         http.client.HTTPConnection(host, port, timeout=CONNECT_TIMEOUT_S)
         if address.tls is None
@@ -171,7 +173,9 @@ def _explain_connect_error(url: str, error: OSError) -> EdgewaterError:
 
 def _explain_response(address: ConsoleAddress, response: http.client.HTTPResponse) -> EdgewaterError:
     """Return the error for a response that is not an Arrow stream. It may come from a proxy or another server."""
-    url, status, body = address.url, response.status, response.read(_ERROR_BYTES_MAX)
+    url = address.url
+    status = response.status
+    body = response.read(_ERROR_BYTES_MAX)
     if (error := decode_error(body)) is not None:
         return error
     if 300 <= status < 400:

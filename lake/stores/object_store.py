@@ -324,14 +324,16 @@ class ObjectStorage:
         attempts = 0
         while True:
             attempts += 1
-            last_error, unreachable = "two writers collided", None
+            last_error = "two writers collided"
+            unreachable = None
             try:
                 result = operation()
                 if result is not None:
                     return result
             except _ERRORS as error:
                 self._raise_if_permanent(error)
-                last_error, unreachable = summarize_store_error(error), explain_unreachable(self._address, error)
+                last_error = summarize_store_error(error)
+                unreachable = explain_unreachable(self._address, error)
             process_health.note_outage()
             delay_s = backoff.next_s()
             if time.monotonic() + delay_s > deadline_s:

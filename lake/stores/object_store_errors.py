@@ -65,7 +65,8 @@ def summarize_store_error(error: object) -> str:
     """Return an error as one line, without debug output and with only the code and message of the store's XML."""
 
     def shorten(match: re.Match[str]) -> str:
-        code, message = _CODE.search(match[0]), _MESSAGE.search(match[0])
+        code = _CODE.search(match[0])
+        message = _MESSAGE.search(match[0])
         return ": ".join(part[1] for part in (code, message) if part) or "an error without a code"
 
     text = " ".join(_DOCUMENT.sub(shorten, _DEBUG.sub("", str(error))).split())

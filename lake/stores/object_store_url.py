@@ -86,7 +86,8 @@ class StoreAddress:
         def variable(*names: str) -> str | None:
             return next((environment[name] for name in names if environment.get(name)), None)
 
-        key, secret = variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")
+        key = variable("AWS_ACCESS_KEY_ID")
+        secret = variable("AWS_SECRET_ACCESS_KEY")
         if (key is None) != (secret is None):
             present, absent = ("ID", "SECRET") if secret is None else ("SECRET", "ID")
             names = {"ID": "AWS_ACCESS_KEY_ID", "SECRET": "AWS_SECRET_ACCESS_KEY"}

@@ -85,9 +85,11 @@ class PollSchedule:
     @contextmanager
     def check(self) -> Iterator[None]:
         """Return a context in which the caller looks at the folder. An exception leaves the check due."""
-        signal, started_us = self._read_signal(), self._clock.time_us()
+        signal = self._read_signal()
+        started_us = self._clock.time_us()
         yield
-        self._seen_signal, self._checked_us = signal, started_us
+        self._seen_signal = signal
+        self._checked_us = started_us
 
     def speed_up(self) -> None:
         """Poll more often, because a change was found that nobody had signalled."""

@@ -138,7 +138,8 @@ def _build_merge_expression(column: Column) -> str:
             "which this Edgewater does not know; "
             "upgrade it, or read the table's _partials"
         )
-    rule, name = match[1], quote_identifier(column.name)
+    rule = match[1]
+    name = quote_identifier(column.name)
     arguments = [quote_identifier(argument) for argument in (match[2] or "").split(", ") if argument]
     if rule == "key":
         return name

@@ -57,7 +57,9 @@ def bounded_in_file_list(columns: Iterable[str], files: pa.Table) -> tuple[str, 
     """Return the `columns` that a table with `files` (as from `delta.read_file_list()`) can list."""
 
     def is_bounded(name: str) -> bool:
-        low, high, nulls = f"min.{name}", f"max.{name}", f"null_count.{name}"
+        low = f"min.{name}"
+        high = f"max.{name}"
+        nulls = f"null_count.{name}"
         if not {low, high, nulls} <= set(files.column_names):
             return False
         has_bounds = pc.and_(pc.is_valid(files[low]), pc.is_valid(files[high]))

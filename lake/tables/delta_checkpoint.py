@@ -40,7 +40,8 @@ def make_checkpoint(storage: Storage, folder: str, version: int, write: Callable
         for file_name in needed:
             (temporary_log / file_name).symlink_to(storage.location(f"{log}/{file_name}"))
         write(temporary)
-        checkpoint, hint = (temporary_log / name).read_bytes(), (temporary_log / _HINT).read_bytes()
+        checkpoint = (temporary_log / name).read_bytes()
+        hint = (temporary_log / _HINT).read_bytes()
     storage.create(f"{log}/{name}", checkpoint, "lake.delta_checkpoint")
     # While the hint is missing, readers find the newest checkpoint by listing.
     storage.delete(f"{log}/{_HINT}")

@@ -174,7 +174,9 @@ def _choose_encodings(rows: pa.Table, *, is_whole: bool) -> dict[str, Any]:
     delta = {name: "DELTA_BINARY_PACKED" for name, kind in types.items() if _suits_delta_encoding(kind)}
     dictionaries = [name for name in types if name not in delta and _suits_dictionary(rows.column(name))]
     compact = {name for name in dictionaries if not is_whole and pa.types.is_floating(types[name])}
-    levels = {name: _COMPACT_LEVEL if name in compact else _FAST_LEVEL for name in types} if compact else _FAST_LEVEL
+    levels: int | dict[str, int] = _FAST_LEVEL
+    if compact:
+        levels = {name: _COMPACT_LEVEL if name in compact else _FAST_LEVEL for name in types}
     return {"use_dictionary": dictionaries, "column_encoding": delta, "compression_level": levels}
 
 
@@ -246,7 +248,8 @@ class _FloatBounds:
         self.is_ordered = bool(pc.all(pc.is_finite(column), min_count=0).as_py())
         extremes = pc.min_max(column).as_py()
         if extremes["min"] is not None:
-            self._low, self._high = min(self._low, extremes["min"]), max(self._high, extremes["max"])
+            self._low = min(self._low, extremes["min"])
+            self._high = max(self._high, extremes["max"])
 
     def bounds(self) -> tuple[float, float] | tuple[None, None]:
         """Return the minimum and maximum, or (None, None) if the column has no usable bounds."""

@@ -330,7 +330,8 @@ def conform_rows(rows: pa.Table, columns: tuple[Column, ...], table: str) -> pa.
             raise RejectError(
                 f"table {table} has no column {quote_value(field.name)}; its columns are {', '.join(by_name)}"
             )
-    fields, arrays = [], []
+    fields = []
+    arrays = []
     for column in columns:
         index = rows.schema.get_field_index(column.name)
         array = (

@@ -105,7 +105,9 @@ class BackgroundPublisher:
                 number = self._applier.apply()
                 now_s = self._clock.monotonic_s()
                 if number != published:
-                    delay_s, published, last_progress_s = self._intervals.shortest_s, number, now_s
+                    delay_s = self._intervals.shortest_s
+                    published = number
+                    last_progress_s = now_s
                 is_tenure_over = not self.keeps_lease and now_s - started_s > TENURE_S
                 if (is_tenure_over or now_s - last_progress_s > IDLE_S) and self._applier.release_if_idle():
                     started_s = now_s  # Another thread may acquire the lease again before this one has ended.

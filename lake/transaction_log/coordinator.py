@@ -226,7 +226,8 @@ class Coordinator:
         that plan turns out to be outdated.
         """
         with self._log_lock:
-            planned, is_recent = self._log.poll().published_through, self._log.is_recent()
+            planned = self._log.poll().published_through
+            is_recent = self._log.is_recent()
             self._log.confirm()
             return (is_recent or planned == self._log.state.published_through) and self._acquire_lease_if_free()
 
@@ -293,7 +294,8 @@ class Coordinator:
         def body(log_state: LogState) -> RecordBody | None:
             if if_idle and log_state.pending:
                 return None
-            return lease if (log_state.lease.number if log_state.lease else 0) == replaces else None
+            current_lease = log_state.lease.number if log_state.lease else 0
+            return lease if current_lease == replaces else None
 
         added = self._log.add(body, "lake.lease")
         return added[0] if added is not None and added[1] is None else None

@@ -103,7 +103,8 @@ class LeaseMonitor:
         activity = (state.number, state.sign_number)
         if activity != self._last_activity:
             first = self._last_activity is None
-            self._last_activity, self._seen_s = activity, self._clock.monotonic_s()
+            self._last_activity = activity
+            self._seen_s = self._clock.monotonic_s()
             # Wall clocks are used only on the first check, so that a lake that nobody has used for a while opens
             # immediately.
             return first and self._clock.time_us() - state.sign_us > duration_s * 1e6

@@ -269,7 +269,8 @@ class LogState:
                 assert schema is not None, "checked by _schema_conflict"
                 # If two writers created the table concurrently, the files of one may lack columns.
                 if schema != table.schema or len(change.schema) < len(schema):
-                    table.schema, table.schema_number = schema, record.number
+                    table.schema = schema
+                    table.schema_number = record.number
             for removed in change.removes:
                 del table.files[removed.path]
                 self.removed.setdefault(name, {})[removed.path] = self.clock_us
@@ -303,7 +304,8 @@ class LogState:
             return "lease"
         if body.through not in self.pending:
             return "order"
-        self.lease.sign_number, self.lease.sign_us = record.number, record.at_us
+        self.lease.sign_number = record.number
+        self.lease.sign_us = record.at_us
         for number in [number for number in self.pending if number <= body.through]:
             self._start_removal_grace_period(self.pending.pop(number))
         self.publications.append(PublishedSnapshot(record.number, body.through, body.versions, record.at_us))

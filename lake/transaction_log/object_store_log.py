@@ -50,7 +50,8 @@ class _ObjectStoreLog(TransactionLog):
         self._has_unannounced_records = False
 
     def refresh(self) -> LogState:
-        published, is_expected = self.state.published_through, self._schedule.is_signalled() or not self._is_verified
+        published = self.state.published_through
+        is_expected = self._schedule.is_signalled() or not self._is_verified
         self._is_verified = False
         with self._schedule.check():
             super().refresh()

@@ -26,7 +26,12 @@ class LakeProgress:
 
 def summarize_progress(log_state: LogState) -> LakeProgress:
     last = log_state.pending[max(log_state.pending)] if log_state.pending else None
-    at_us = last.at_us if last else log_state.published.at_us if log_state.published else None
+    if last:
+        at_us = last.at_us
+    elif log_state.published:
+        at_us = log_state.published.at_us
+    else:
+        at_us = None
     number = last.number if last else log_state.published_through
     return LakeProgress(
         number, at_us, log_state.published_through, len(log_state.pending), tuple(sorted(log_state.chains))

@@ -295,7 +295,8 @@ def publish_all(lake: Commits) -> None:
 def _build_conflict_error(lake: Commits, decision: Decision, since: int, tries: int) -> ConflictError:
     """Build an error that names the transactions after `since` that removed the same files as `decision`."""
     removed_paths = {table: {file.path for file in change.removes} for table, change in decision.changes.items()}
-    tables, others = set[str](), set[int]()
+    tables = set[str]()
+    others = set[int]()
     for record, reason in lake.records():
         if reason is not None or record.number <= since or not isinstance(record.body, Decision):
             continue

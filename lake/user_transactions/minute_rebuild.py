@@ -112,7 +112,8 @@ class MinuteRebuild(PreparedTransaction):
         return True
 
     def _write_partials(self, readings: LiveTable, group: Sequence[SourceFile]) -> File:
-        staging, index = self.decision.staging, len(self._written)
+        staging = self.decision.staging
+        index = len(self._written)
         self._written.append(paths.data_path(MINUTES, staging, index))
         file = write_parts(self._storage, READINGS_1M, self._aggregate(readings, group), MINUTES, staging, index)
         self._storage.sync_files(self._written[-1:])
@@ -123,7 +124,8 @@ class MinuteRebuild(PreparedTransaction):
         columns = add_builtin_columns(readings.columns, READINGS)
         evolved = readings.evolved or columns != readings.columns
         relation = Relation(READINGS, columns, locations, evolved, self._storage.filesystem())
-        row_count, expected_count = 0, sum(source.rows for source in group)
+        row_count = 0
+        expected_count = sum(source.rows for source in group)
         with stream_query([relation], _READINGS_SQL, None, _LIMITS, batch_rows=_BATCH_ROWS, is_checked=True) as result:
             for rows in rechunk_batches(result, result.schema, ROW_GROUP_ROWS, _PART_BYTES):
                 row_count += rows.num_rows

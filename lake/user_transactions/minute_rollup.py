@@ -62,7 +62,8 @@ def plan_rollup_change(
     """
     cutoff_us = read_readings_cutoff(snapshot)
     partials = [_drop_expired(partials_from(rows), "minute", cutoff_us) for rows in appended]
-    stale, deleted = [], None
+    stale = []
+    deleted = None
     if conditions != [] and {READINGS, MINUTES} <= {*snapshot.tables}:
         if conditions is None:
             conditions = [parse_predicate(READINGS, "true", (), snapshot.stored_columns(READINGS))]
@@ -94,7 +95,8 @@ def _minute_number_sql(column: str) -> str:
 
 def _select_readings(snapshot: Snapshot, conditions: Sequence[RowPredicate]) -> Relation:
     """Return `readings`, limited to the files that may have a row matching one of `conditions`."""
-    files, columns = snapshot.file_list(READINGS), snapshot.stored_columns(READINGS)
+    files = snapshot.file_list(READINGS)
+    columns = snapshot.stored_columns(READINGS)
     if files.num_rows:
         paths = {
             path for match in conditions for path in find_candidate_files(match, columns, files)["path"].to_pylist()
@@ -121,7 +123,8 @@ def _find_affected_minutes(snapshot: Snapshot, conditions: Sequence[RowPredicate
 
 def _match_minutes(snapshot: Snapshot, table: str, time_column: str, keys: pa.Table) -> RowPredicate:
     """Return a condition for the rows of `table` in the minutes of `keys`. Its syntax tree has only their bounds."""
-    where, parameters = _build_time_bounds(time_column, keys["m"]), []
+    where = _build_time_bounds(time_column, keys["m"])
+    parameters = []
     if not keys["d"].null_count:
         where = f"({where}) AND device BETWEEN ? AND ?"
         parameters = [pc.min(keys["d"]).as_py(), pc.max(keys["d"]).as_py()]

@@ -140,7 +140,8 @@ def _build_switch_update(snapshot: Snapshot) -> PositionUpdate:
 
 def _follow_cutoff(store: ProgressStore) -> list[PositionUpdate]:
     """Return the update that tells derived tables that the minutes of expired readings are gone."""
-    minutes, cutoff = store.read_retention(MINUTES), store.read_retention(READINGS).cutoff
+    minutes = store.read_retention(MINUTES)
+    cutoff = store.read_retention(READINGS).cutoff
     return [store.update_retention(MINUTES, Retention(minutes.age_s, cutoff))] if cutoff > minutes.cutoff else []
 
 

@@ -230,7 +230,8 @@ class _BoundsTranslator:
         DuckDB casts one side to the other's type. Text that is cast to a number, or a number cast to a boolean, sorts
         differently.
         """
-        kind, argument = value.get("class"), None
+        kind = value.get("class")
+        argument = None
         if kind == "PARAMETER":
             argument = self._get_parameter(value["identifier"])
         if column.type == "string":

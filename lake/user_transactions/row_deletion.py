@@ -91,7 +91,8 @@ def plan_deletion(snapshot: Snapshot, table: str, conditions: Sequence[RowPredic
 def _find_deleted_region(snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate]) -> Region:
     """Return a region that contains the matching rows, which are read in batches."""
     relation = snapshot.stored_relation(table, files)
-    time, device = find_time_axis(relation.columns), find_device_column(relation.columns)
+    time = find_time_axis(relation.columns)
+    device = find_device_column(relation.columns)
     if time is None and device is None:
         return EVERYTHING
     columns = ", ".join(quote_identifier(name) for name in (time, device) if name is not None)

@@ -56,7 +56,8 @@ def check_widening(
     )
     extremes = run_query([relation], f"SELECT {extremes_sql} FROM {raw_rows_source(relation)}").arrow()  # noqa: S608 - quoted
     for index, name in enumerate(inexact_columns):
-        low, high = extremes.column(2 * index)[0].as_py(), extremes.column(2 * index + 1)[0].as_py()
+        low = extremes.column(2 * index)[0].as_py()
+        high = extremes.column(2 * index + 1)[0].as_py()
         if low is not None and (low < -_EXACT_MAX or high > _EXACT_MAX):
             raise RejectError(
                 f"column {quote_value(name)} of table {table} is long (int64) and has values from {low} to "

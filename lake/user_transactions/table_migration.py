@@ -185,7 +185,8 @@ class WideningTransaction(PreparedTransaction):
         self, name: str, sources: tuple[SourceFile, ...], live: LiveTable, columns: tuple[Column, ...]
     ) -> Iterator[File]:
         """Write the rows of `sources` with the types of `columns`, and yield the new files."""
-        folder, staging = paths.table_folder(name), self.decision.staging
+        folder = paths.table_folder(name)
+        staging = self.decision.staging
         locations = [self._storage.location(f"{folder}/{source.path}") for source in sources]
         relation = Relation(name, live.columns, locations, live.evolved, self._storage.filesystem())
         names = ", ".join(quote_identifier(column.name) for column in live.columns)
@@ -233,7 +234,8 @@ def group_files(sources: Iterable[SourceFile]) -> Iterator[tuple[SourceFile, ...
     for source in sorted(sources, key=lambda source: (source.rows, source.path)):
         if group and rows + source.rows > ROWS_MAX:
             yield tuple(group)
-            group, rows = [], 0
+            group = []
+            rows = 0
         group.append(source)
         rows += source.rows
     if group:

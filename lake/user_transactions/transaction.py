@@ -86,7 +86,8 @@ class Transaction:
             return
         result = commit(self._lake, snapshot, self._edits, self._timeout_s, again=not self._has_read)
         if result is not None:
-            self.number, self.removed = result.number, result.removed
+            self.number = result.number
+            self.removed = result.removed
 
     def append(self, table: str, rows: pa.Table) -> None:
         """Append `rows` to `table`, which is created if it does not exist.
