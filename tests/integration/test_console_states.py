@@ -19,6 +19,7 @@ from edgewater.settings.unmatched_names import UnmatchedName
 from edgewater.system.clock import SystemClock
 from edgewater_server.console import users
 from edgewater_server.console.auth import Authenticator
+from edgewater_server.console.device_list import DeviceListCache
 from edgewater_server.status import reader
 from lake.commits import open_commits
 from lake.tables.aggregate import partials_from
@@ -102,6 +103,17 @@ def test_overview_reports_health_a_silent_device_a_full_disk_and_a_lost_connecti
         browser.until("document.querySelector('#away')?.textContent.startsWith('No connection since ')")
         assert browser.value("document.querySelector('#well').textContent") == "Status unknown"
         browser.open("about:blank", width=390, height=844)  # else it goes on asking during the next test
+
+
+def test_devices_page_says_that_an_old_list_is_not_live_until_it_is_rebuilt(browser, tmp_path, monkeypatch):
+    _many(tmp_path, ["cellar"])
+    search = DeviceListCache.search
+    with PlayedStack(tmp_path) as stack:
+        with monkeypatch.context() as patch:
+            patch.setattr(DeviceListCache, "search", lambda *arguments: search(*arguments) | {"age_s": 720.0})
+            shown(browser, f"{stack.url}/devices.html", "#main", "This list is not live. It is 12 min old", DESK)
+        browser.until("!document.querySelector('#main').textContent.includes('not live')")
+        browser.open("about:blank", width=390, height=844)  # The page would keep polling during the next test.
 
 
 def test_jobs_page_shows_the_plan_lag_and_problem_of_each_table_as_text(browser: Browser, tmp_path: Path) -> None:
