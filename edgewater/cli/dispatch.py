@@ -20,8 +20,8 @@ from edgewater.system.service_environment import apply_log_format, start_health_
 from edgewater.system.stop_signals import exit_on_sigterm
 from edgewater.text.escaping import escape_lines, log_to_stderr
 
+from .command_list import COMMANDS, help_text
 from .error_messages import EXIT_INTERNAL_ERROR, explain_error, make_printable
-from .main import COMMANDS, help_text
 from .parser import EXIT_USAGE, Parser, find_closest_name
 from .stdout import STANDARD_OUTPUT, discard_stdout, label_stdout_errors
 
