@@ -18,6 +18,7 @@ from typing import Any
 from edgewater.errors import FencedError, RetryError, StopError
 from stream_jobs.kafka_connection import KafkaConnection
 
+from .kafka_python_internals import deliver_last_response
 from .reachability import fetch_sasl_mechanisms, probe_advertised_nodes, probe_servers, server_uses_tls
 from .topic_checks import format_group_not_authorized
 
@@ -168,8 +169,6 @@ class _NotifyingConnectionManager(KafkaConnectionManager):  # type: ignore[misc]
         if connection is not self._last.get(node_id):
             self._last[node_id] = connection
             if connection.sasl_enabled:
-                from .kafka_python_internals import deliver_last_response  # That module imports this one.
-
                 deliver_last_response(connection)
             connection.init_future.add_both(self._on_initialized)
             self._on_connection()

@@ -14,8 +14,6 @@ from typing import Any
 
 import msgspec
 
-from .kafka_python import translate_error
-
 __all__ = [
     "AppendCallback",
     "append_to_open_batch",
@@ -32,6 +30,8 @@ AppendCallback = Callable[[int, int, Exception | None], None]
 It is called in the producer's thread, so it must return quickly and must not raise.
 """
 
+_ErrorTranslator = Callable[[Exception, str], Exception]
+
 
 class _RecordCallback(msgspec.Struct):
     """Stands in for kafka-python's future of the record at `index` in a batch."""
@@ -39,6 +39,7 @@ class _RecordCallback(msgspec.Struct):
     topic_partition: tuple[str, int]
     done: AppendCallback
     index: int
+    translate_error: _ErrorTranslator
 
     def rebind(self, produce_future: Any, index: int) -> None:
         """Attach to record `index` of another batch. kafka-python calls this when it splits an oversized batch."""
@@ -49,13 +50,18 @@ class _RecordCallback(msgspec.Struct):
         first_offset, append_time_ms, get_error = result
         if get_error is not None:
             action = "appending to {}/{}".format(*self.topic_partition)
-            self.done(-1, -1, translate_error(get_error(self.index), action))
+            self.done(-1, -1, self.translate_error(get_error(self.index), action))
         else:
             self.done(first_offset + self.index if first_offset >= 0 else -1, append_time_ms or -1, None)
 
 
 def append_to_open_batch(
-    producer: Any, topic_partition: tuple[str, int], key: bytes | None, value: bytes | bytearray, done: AppendCallback
+    producer: Any,
+    topic_partition: tuple[str, int],
+    key: bytes | None,
+    value: bytes | bytearray,
+    done: AppendCallback,
+    translate_error: _ErrorTranslator,
 ) -> bool:
     """Add the record to an open batch and return True. If that returns False, call `send()`, which starts a batch.
 
@@ -72,7 +78,7 @@ def append_to_open_batch(
         batch = batches[-1] if batches else None
         if batch is None or (index := _write_record(batch.records, key, value)) is None:
             return False
-        callback = _RecordCallback(topic_partition, done, index)
+        callback = _RecordCallback(topic_partition, done, index, translate_error)
         batch._record_futures.append(callback)
         batch.produce_future.add_callback(callback.on_result)
     return True

@@ -99,7 +99,7 @@ class LogProducer:
 
         Raise RetryError or StopError if the record cannot be queued. In that case `done` is not called.
         """
-        if append_to_open_batch(self._producer, (topic, partition), key, value, done):
+        if append_to_open_batch(self._producer, (topic, partition), key, value, done, translate_error):
             return
         try:
             # The log sets the timestamp (LogAppendTime). Sending 0 reveals a response that lacks that timestamp.

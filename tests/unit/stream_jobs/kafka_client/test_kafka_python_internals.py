@@ -8,7 +8,7 @@ from typing import Any
 
 from kafka.producer.record_accumulator import RecordAccumulator
 
-from stream_jobs.kafka_client.kafka_python import TopicPartition
+from stream_jobs.kafka_client.kafka_python import TopicPartition, translate_error
 from stream_jobs.kafka_client.kafka_python_internals import append_to_open_batch
 
 PARTITION = TopicPartition("topic", 0)
@@ -24,7 +24,8 @@ def build_batches(records: list[tuple[bytes | None, bytes]], batch_bytes: int, *
         def done(*answer: Any, number: int = number) -> None:
             answers.append((number, *answer))
 
-        if bypass and append_to_open_batch(SimpleNamespace(_accumulator=accumulator), PARTITION, key, value, done):
+        producer = SimpleNamespace(_accumulator=accumulator)
+        if bypass and append_to_open_batch(producer, PARTITION, key, value, done, translate_error):
             bypassed += 1
         else:
             future = accumulator.append(PARTITION, 0, key, value, [])[0]
