@@ -17,6 +17,8 @@ from pathlib import Path
 
 import pyarrow.parquet as pq
 
+from lake.user_transactions.minute_switch import MinuteSwitch
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
@@ -58,7 +60,7 @@ def main() -> int:
                 _print_columns(commits.snapshot(), table)
             for label, to_view in (("minutes as a view", True), ("minutes rebuilt", False)):
                 started_s = time.process_time()
-                commits.switch_minutes(to_view=to_view)
+                MinuteSwitch(commits).switch(to_view=to_view)
                 _print_tables(f"{label} (in {time.process_time() - started_s:.1f} CPU s)", commits.snapshot())
     return 0
 

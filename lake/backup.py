@@ -23,7 +23,7 @@ import pyarrow.parquet as pq
 from edgewater.errors import RetryError, StopError
 from edgewater.system.durable_copies import PIECE_BYTES, Checksum, compute_checksum, copy_file
 from edgewater.text.plurals import count_of
-from lake.devices.tombstones import HISTORY_DELETED, TOMBSTONES_POSITION
+from lake.devices.tombstone_position import HISTORY_DELETED, TOMBSTONES_POSITION
 from lake.doctor.table_checks import check_tables, get_expected_tables
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage, Storage

@@ -1,4 +1,4 @@
-"""Edgewater's internal interface to a lake: two-phase transactions, consumer positions and maintenance.
+"""Edgewater's internal interface to a lake: two-phase transactions, consumer positions and snapshots.
 
     commits = open_commits("data/lake", create=True)
     prepared = commits.prepare({"readings": rows}, [PositionUpdate(job="readings", partition=0, ...)])
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -47,7 +47,6 @@ from lake.transaction_log.records import Column, JobState, Record, decode_record
 if TYPE_CHECKING:
     from lake.backup import PinnedLake
     from lake.doctor.log_checks import DoctorReport
-    from lake.maintenance.scheduler import Maintenance
     from lake.tables.delta import DeltaLog
     from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal
     from lake.uncommitted_rows import UncommittedBatch, UncommittedRowStore
@@ -88,7 +87,8 @@ def open_commits(
 class Commits:
     """A thread-safe handle through which Edgewater's services read and write a lake.
 
-    Create it with `open_commits()`.
+    Create it with `open_commits()`. Maintenance and other tasks that write their own records build on its `storage`,
+    `coordinator` and `clock`.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class Commits:
     ) -> None:
         self.lake_id = lake_id
         self.location = storage.location("")
-        self._storage = storage
+        self.storage = storage
         holder = paths.new_id()
         writer = f"{socket.gethostname()} {os.getpid()} {holder[:8]}"
         log = open_transaction_log(storage, parameters, clock, writer, polls=polls)
@@ -106,15 +106,15 @@ class Commits:
 
             return DeltaLog(storage, paths.table_folder(name), lake_id, parameters.snapshots_kept_s)
 
-        self._clock = clock
+        self.clock = clock
         self._newest_files: dict[str, TableVersionCache] = {}
         self._widening_rejections: dict[tuple[str, int | None, tuple[tuple[str, str], ...]], str] = {}
-        self._coordinator = Coordinator(
+        self.coordinator = Coordinator(
             log, open_delta_log, clock, holder, NEAR if storage.options() is None else REMOTE
         )
         self._holder = holder
         self._uncommitted_store: UncommittedRowStore | None = None
-        self._remote_rows = None if storage.options() is None else PolledRows(storage, self._coordinator, clock)
+        self._remote_rows = None if storage.options() is None else PolledRows(storage, self.coordinator, clock)
         self._polled_rows = self._remote_rows if polls else None
         self._expected_offsets: Mapping[int, float] = {}
         if self._polled_rows is not None:
@@ -130,32 +130,32 @@ class Commits:
 
     def close(self) -> None:
         """Release the leader lease, if this handle holds it. The handle stays usable."""
-        self._coordinator.release()
+        self.coordinator.release()
 
     def read_position(self, job: str, partition: int) -> ConsumerPosition:
         """Return the consumer position of `job` in `partition`, including commits that are not published yet."""
         from lake.tables.staging import read_blob
 
         while True:
-            head = self._coordinator.read_state(lambda log_state: log_state.chains.get((job, partition)))
+            head = self.coordinator.read_state(lambda log_state: log_state.chains.get((job, partition)))
             if head is None:
                 return ConsumerPosition(0, 0, "", None, b"")
             try:
-                state = pack_chunks([read_blob(self._storage, blob) for blob in (head.state.base, *head.state.deltas)])
+                state = pack_chunks([read_blob(self.storage, blob) for blob in (head.state.base, *head.state.deltas)])
             except StopError:
                 # The position may have advanced in the meantime, and its old state file been deleted.
-                if self._coordinator.read_state(lambda log_state: log_state.chains.get((job, partition))) == head:
+                if self.coordinator.read_state(lambda log_state: log_state.chains.get((job, partition))) == head:
                     raise
                 continue
             return ConsumerPosition(head.transaction, head.offset, head.topic_id, head.last_record_crc, state)
 
     def list_positions(self) -> dict[tuple[str, int], PositionState]:
         """Return all consumer positions by (job, partition), including commits that are not published yet."""
-        return self._coordinator.poll_state(lambda log_state: dict(log_state.chains))
+        return self.coordinator.poll_state(lambda log_state: dict(log_state.chains))
 
     def catch_up(self) -> None:
         """Read the transaction log to its end, so that a handle that polls shows every earlier commit."""
-        self._coordinator.read_state(lambda _: None)
+        self.coordinator.read_state(lambda _: None)
 
     def expect_offsets(self, job: str, offsets: Mapping[int, float]) -> None:
         """Make a handle that polls show the rows up to the offsets, by partition, that the job's workers report."""
@@ -183,17 +183,17 @@ class Commits:
         from lake.backup import PinnedLake
 
         self.close()  # Otherwise the copy would record this process as its leader.
-        return PinnedLake.capture(self._storage, self._coordinator)
+        return PinnedLake.capture(self.storage, self.coordinator)
 
     def progress(self) -> LakeProgress:
         """Return which transactions are committed and which are published."""
-        return self._coordinator.read_state(summarize_progress)
+        return self.coordinator.read_state(summarize_progress)
 
     def check(self, table: str, rows: pa.Table) -> pa.Table:
         """Return `rows` as `table` would store them. See `Lake.check()`."""
         from lake.tables.staging import validate_rows
 
-        schemas = self._coordinator.poll_state(_columns_by_table)
+        schemas = self.coordinator.poll_state(_columns_by_table)
         wider = find_wider_types(schemas.get(table, ()), rows.schema, table)
         conformed = validate_rows(table, rows, schemas)
         if wider:
@@ -239,7 +239,7 @@ class Commits:
         """
         if {READINGS, MINUTES}.isdisjoint({*appends, *(removals or ())}):
             return self._stage(appends, links, removals)
-        number, has_view = self._coordinator.poll_state(lambda log_state: (log_state.number, is_view(log_state.chains)))
+        number, has_view = self.coordinator.poll_state(lambda log_state: (log_state.number, is_view(log_state.chains)))
         kept = {table: rows for table, rows in appends.items() if table != MINUTES or not has_view}
         prepared = self._stage(kept, links, removals)
         prepared.find_conflict = forbid_switch_after(number)
@@ -262,11 +262,11 @@ class Commits:
             states = {key: log_state.chains[key].state for key in changed}
             return paths.new_staging(log_state.number), _columns_by_table(log_state), states
 
-        staging, schemas, states = self._coordinator.poll_state(read_state)
+        staging, schemas, states = self.coordinator.poll_state(read_state)
         removed = dict(removals or {})
         wider = _find_widened_columns(schemas, appends)
         if not wider:
-            return stage(self._storage, staging, schemas, appends, links, removed, states)
+            return stage(self.storage, staging, schemas, appends, links, removed, states)
         from lake.user_transactions.schema_evolution import check_widening
         from lake.user_transactions.table_migration import WideningTransaction, get_live_tables
 
@@ -278,13 +278,13 @@ class Commits:
             if table in removed:
                 columns = extend_columns(schemas[table], appends[table].schema, table)
                 removed[table] = replace(removed[table], rest=_conform_parts(removed[table].rest, columns, table))
-        staged = stage(self._storage, staging, schemas, appends, links, removed, states)
+        staged = stage(self.storage, staging, schemas, appends, links, removed, states)
         old_schemas = {table: schemas[table] for table in wider}
         prepared = WideningTransaction(
-            self._storage,
+            self.storage,
             staged,
             old_schemas,
-            lambda: self._coordinator.read_state(lambda log_state: get_live_tables(log_state, wider)),
+            lambda: self.coordinator.read_state(lambda log_state: get_live_tables(log_state, wider)),
         )
         try:
             prepared.catch_up()
@@ -304,7 +304,7 @@ class Commits:
         """
         while True:
             try:
-                return self._coordinator.commit(prepared.decision, prepared.find_conflict)
+                return self.coordinator.commit(prepared.decision, prepared.find_conflict)
             except AbortedError as error:
                 try:
                     if error.reason in ("files", "schema") and prepared.catch_up():
@@ -325,14 +325,14 @@ class Commits:
 
     def _delete_staged_files(self, prepared: PreparedTransaction) -> None:
         for path in prepared.paths():
-            self._storage.delete(path)
+            self.storage.delete(path)
 
     def publish(self) -> int:
         """Apply all pending commits to the tables, publish the snapshot, and return the last published transaction.
 
         Nothing is applied while another live process holds the leader lease. Raise RetryError on a temporary failure.
         """
-        return self._coordinator.apply()
+        return self.coordinator.apply()
 
     def write(self, appends: Mapping[str, pa.Table], links: Sequence[PositionUpdate] = ()) -> int:
         """Prepare, commit and publish a transaction, and return its number."""
@@ -350,10 +350,10 @@ class Commits:
             StopError: The staging id is so old that the transaction log no longer knows its outcome.
         """
         staging = prepared.decision.staging
-        if self._coordinator.give_up(staging):
+        if self.coordinator.give_up(staging):
             self._delete_staged_files(prepared)
             return None
-        number = self._coordinator.read_state(lambda log_state: log_state.decided.get(staging))
+        number = self.coordinator.read_state(lambda log_state: log_state.decided.get(staging))
         if number is None:
             raise StopError(f"the transaction staged as {staging} is too old to tell whether it was committed")
         return number
@@ -377,7 +377,7 @@ class Commits:
             numbers = [chain.transaction if chain else 0 for chain in chains]
             return _columns_by_table(log_state), tables, numbers, log_state.published_through
 
-        schemas, tables, numbers, published = self._coordinator.poll_state(read_state)
+        schemas, tables, numbers, published = self.coordinator.poll_state(read_state)
         if numbers != [link.origin_transaction for link in links]:
             raise FencedError("another process has advanced these partitions; reload their consumer positions")
         # Rows that continue from an unpublished transaction would hide the rows that were exposed before it.
@@ -389,7 +389,7 @@ class Commits:
         size = sum(rows.nbytes for rows in conformed.values()) + sum(len(link.state) for link in links)
         if size > UNCOMMITTED_BYTES_MAX:
             return False
-        self._get_uncommitted_store().write(conformed, links, self._clock.time_us())
+        self._get_uncommitted_store().write(conformed, links, self.clock.time_us())
         if self._remote_rows is not None:
             self._remote_rows.announce()
         return True
@@ -400,7 +400,7 @@ class Commits:
         Return the number of the last transaction created, or 0 if there was none. Raise RetryError if the storage
         fails.
         """
-        names = self._storage.list(paths.HELD)
+        names = self.storage.list(paths.HELD)
         if not names:
             return 0
         number = 0
@@ -411,16 +411,16 @@ class Commits:
             # A rejection means that the position has advanced or the table has changed. The rows are still in the
             # message log.
             with suppress(FencedError, RejectError):
-                if self._coordinator.read_state(lambda log_state: held_rows.can_commit(held, log_state)):  # noqa: B023
+                if self.coordinator.read_state(lambda log_state: held_rows.can_commit(held, log_state)):  # noqa: B023
                     number = self.commit(self.prepare(held.tables, held.links))
-        self._coordinator.read_state(lambda log_state: held_rows.delete_obsolete(log_state, self._clock.time_us()))
+        self.coordinator.read_state(lambda log_state: held_rows.delete_obsolete(log_state, self.clock.time_us()))
         return number
 
     def _get_uncommitted_store(self) -> UncommittedRowStore:
         if self._uncommitted_store is None:
             from lake.uncommitted_rows import UncommittedRowStore
 
-            self._uncommitted_store = UncommittedRowStore(self._storage, self._holder)
+            self._uncommitted_store = UncommittedRowStore(self.storage, self._holder)
         return self._uncommitted_store
 
     def snapshot(self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True) -> Snapshot:
@@ -429,7 +429,7 @@ class Commits:
         With `held`, the latest snapshot also includes the workers' uncommitted rows. If `merged` is True as well, it
         shows the stored tables of jobs as they will be after their next refresh.
         """
-        now_us = self._clock.time_us()
+        now_us = self.clock.time_us()
         target = parse_snapshot_selector(at, now_us) if isinstance(at, str) else at
         # Read the uncommitted rows before the transaction log. If they are committed in between, the published snapshot
         # has them instead.
@@ -439,29 +439,15 @@ class Commits:
             transaction, tables = resolve_snapshot(log_state, target, now_us)
             visible = self._get_uncommitted_store().select_visible(uncommitted, log_state) if uncommitted else []
             tracking = ChangeTracking(log_state.journal.copy(), dict(log_state.chains), merged and held and at is None)
-            return Snapshot(self._storage, transaction, tables, self._newest_files, visible, tracking)
+            return Snapshot(self.storage, transaction, tables, self._newest_files, visible, tracking)
 
-        return (self._coordinator.poll_state if at is None else self._coordinator.read_state)(read_state)
+        return (self.coordinator.poll_state if at is None else self.coordinator.read_state)(read_state)
 
     def _read_uncommitted(self) -> list[UncommittedBatch]:
         if self._polled_rows is not None:
             return self._polled_rows.poll(self._get_uncommitted_store)
-        names = self._storage.list(paths.HELD)
+        names = self.storage.list(paths.HELD)
         return self._get_uncommitted_store().read(names) if names else []
-
-    def maintenance(
-        self, retention_s: Mapping[str, int] | None = None, may_expire: Callable[[], bool] = lambda: True
-    ) -> Maintenance:
-        """Return a maintenance scheduler for this lake, for use by one thread.
-
-        `retention_s` maps table names to the maximum age of their rows in seconds. See `check_retention()`.
-        No row expires while `may_expire` returns False.
-        """
-        from lake.maintenance.scheduler import Maintenance, MaintenancePolicy
-
-        self.check_retention(retention_s or {})
-        policy = MaintenancePolicy(retention_s=retention_s or {}, may_expire=may_expire)
-        return Maintenance(self, self._storage, self._coordinator, self._clock, policy)
 
     def check_retention(self, retention_s: Mapping[str, int]) -> None:
         """Raise RejectError if `readings_1m` is a view, and these ages would keep minutes longer than readings."""
@@ -470,30 +456,23 @@ class Commits:
         if is_view(self.list_positions()):
             check_view_retention(retention_s)
 
-    def switch_minutes(self, *, to_view: bool) -> int | None:
-        """Make `readings_1m` a view or a table. See `user_transactions/minute_switch.py` for the result and errors."""
-        from lake.user_transactions.minute_switch import MinuteSwitch
-
-        switch = MinuteSwitch(self, self._storage, self._coordinator)
-        return switch.switch_to_view(self._clock.time_us()) if to_view else switch.switch_to_table()
-
     def examine(self, *, mend: bool = False, deep: bool = False, patience_s: float | None = None) -> DoctorReport:
         """Check the lake for problems (see `lake.doctor`). Unpublished commits get `patience_s` to become visible."""
         from lake.doctor import log_checks
 
         patience_s = log_checks.PUBLISH_TIMEOUT_S if patience_s is None else patience_s
         return log_checks.examine_lake(
-            self._storage, self._coordinator, self._clock, deep=deep, mend=mend, patience_s=patience_s
+            self.storage, self.coordinator, self.clock, deep=deep, mend=mend, patience_s=patience_s
         )
 
     def read_commit_time_us(self, transaction: int) -> int | None:
         """Return when `transaction` was committed, or None if its record is no longer in the transaction log."""
-        content = self._storage.read(paths.transaction_path(transaction))
+        content = self.storage.read(paths.transaction_path(transaction))
         return None if content is None else decode_record(content, transaction).at_us
 
     def records(self) -> list[tuple[Record, str | None]]:
         """Return the records still in the transaction log, oldest first, each with the reason if it was rejected."""
-        return self._coordinator.records()
+        return self.coordinator.records()
 
 
 def _find_widened_columns(

@@ -58,6 +58,7 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
     if "pyarrow" not in sys.modules:
         os.environ.update(get_allocator_variables())
     from lake.maintenance.retention_policy import parse_retention
+    from lake.maintenance.scheduler import Maintenance
     from lake.maintenance.throttle import MaintenanceThrottle
     from lake.names.checker import check_names
     from lake.names.references import list_retention_references
@@ -67,7 +68,7 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
     retention_s = parse_retention(arguments.retention)
     throttle = MaintenanceThrottle(1.0 if arguments.once else arguments.share, SystemClock(), time.sleep)
     with open_selected_commits(arguments) as commits:
-        maintenance = commits.maintenance(retention_s)
+        maintenance = Maintenance(commits, retention_s)
         commits.publish()
         for warning in check_names(commits.snapshot(), list_retention_references("--retention", retention_s)):
             print(f"warning: {escape_text(str(warning))}", file=sys.stderr, flush=True)

@@ -31,10 +31,11 @@ def add_minutes_command(commands: argparse._SubParsersAction[argparse.ArgumentPa
 def _run_minutes(arguments: argparse.Namespace) -> None:
     from lake.doctor.minute_advice import count_bytes
     from lake.tables.minute_view import MINUTES
+    from lake.user_transactions.minute_switch import MinuteSwitch
 
     with open_selected_commits(arguments) as commits:
         before = count_bytes(commits.snapshot(), MINUTES)
-        number = None if arguments.kind is None else commits.switch_minutes(to_view=arguments.kind == "view")
+        number = None if arguments.kind is None else MinuteSwitch(commits).switch(to_view=arguments.kind == "view")
         snapshot = commits.snapshot()
     if not snapshot.minutes_are_view:
         print(f"{MINUTES} is a table of {format_size(count_bytes(snapshot, MINUTES))}")

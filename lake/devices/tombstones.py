@@ -14,16 +14,13 @@ import msgspec
 
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from lake.devices.tombstone_position import TOMBSTONES_POSITION
 from lake.tables.staging import PositionUpdate
 
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["HISTORY_DELETED", "TOMBSTONES_POSITION", "Tombstones", "build_tombstone_update", "decode_tombstones"]
-
-TOMBSTONES_POSITION = "edgewater_devices/erased", 0
-HISTORY_DELETED = 1
-"""The position's offset once maintenance has deleted the history before the last erasure, which sets it to 0."""
+__all__ = ["TOMBSTONES_POSITION", "Tombstones", "build_tombstone_update", "decode_tombstones"]
 
 Tombstones = Mapping[str, int]
 """The time of each erased device's last erasure, in microseconds since 1970."""

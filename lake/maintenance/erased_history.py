@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from lake.devices.tombstones import HISTORY_DELETED, TOMBSTONES_POSITION
+from lake.devices.tombstone_position import HISTORY_DELETED, TOMBSTONES_POSITION
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.stores import paths
 from lake.transaction_log.coordinator import AbortedError

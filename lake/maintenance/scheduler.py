@@ -18,11 +18,10 @@ Limits: a step is one merge of up to `MaintenancePolicy.file_bytes`, one removal
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from edgewater.limits import MIB
-from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 from lake.maintenance.compaction_plan import FileStats, MergeLimits, choose_files_to_merge
@@ -35,8 +34,6 @@ from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.row_expiry import RetentionEnforcer
 from lake.maintenance.summary_writer import SummaryWriter
 from lake.maintenance.table_cache import CachedTable
-from lake.stores.storage import Storage
-from lake.transaction_log.coordinator import Coordinator
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -52,15 +49,21 @@ def _no_throttle() -> None:
 
 
 class Maintenance:
-    """Schedules one process's maintenance of one lake. It is not thread-safe."""
+    """Schedules one process's maintenance of one lake. It is not thread-safe.
+
+    `retention_s` maps table names to the maximum age of their rows in seconds; see `Commits.check_retention()`.
+    No row expires while `may_expire` returns False.
+    """
 
     def __init__(
-        self, lake: Commits, storage: Storage, coordinator: Coordinator, clock: Clock, policy: MaintenancePolicy
+        self, lake: Commits, retention_s: Mapping[str, int] | None = None, may_expire: Callable[[], bool] = lambda: True
     ) -> None:
+        lake.check_retention(retention_s or {})
+        policy = MaintenancePolicy(retention_s=retention_s or {}, may_expire=may_expire)
         self.report = MaintenanceReport()
-        self._coordinator = coordinator
-        coordinator.keep_lease()
-        self._context = MaintenanceContext(storage, coordinator, clock, policy, self.report)
+        self._coordinator = lake.coordinator
+        lake.coordinator.keep_lease()
+        self._context = MaintenanceContext(lake.storage, lake.coordinator, lake.clock, policy, self.report)
         self._hours = HourlyRollup(self._context, lake)
         self._is_turn_of_hours = False
         self._retention = RetentionEnforcer(self._context, lake, self._hours)

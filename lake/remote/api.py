@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError
 from edgewater.system.time_zones import check_timezone
-from lake.api import Lake
+from lake.handle import Lake
 from lake.query.engine import QueryParameters, read_all
 from lake.query.limits import QueryLimits
 from lake.query.result import Result

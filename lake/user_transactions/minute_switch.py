@@ -28,12 +28,11 @@ from lake.maintenance.retention_policy import minutes_outlive_readings
 from lake.query.engine import QueryLimits, run_query
 from lake.snapshot import Snapshot
 from lake.stores import paths
-from lake.stores.storage import Storage
 from lake.tables.minute_view import MINUTE_US, MINUTES, VIEW_POSITION, Positions, encode_switch, get_last_switch
 from lake.tables.row_regions import format_time
 from lake.tables.schema import HOURS, READINGS_1M, get_builtin_columns
 from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal, stage
-from lake.transaction_log.coordinator import AbortedError, Coordinator
+from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import RemovedFile
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
@@ -52,10 +51,14 @@ _LIMITS = QueryLimits(None, 256 * MIB, 1)
 class MinuteSwitch:
     """The two switches of one lake. Each returns its transaction's number, or None if there was nothing to change."""
 
-    def __init__(self, lake: Commits, storage: Storage, coordinator: Coordinator) -> None:
+    def __init__(self, lake: Commits) -> None:
         self._lake = lake
-        self._storage = storage
-        self._coordinator = coordinator
+        self._storage = lake.storage
+        self._coordinator = lake.coordinator
+
+    def switch(self, *, to_view: bool) -> int | None:
+        """Make `readings_1m` a view or a table. The errors are those of the two methods below."""
+        return self.switch_to_view(self._lake.clock.time_us()) if to_view else self.switch_to_table()
 
     def switch_to_view(self, now_us: int) -> int | None:
         """Make `readings_1m` a view and remove its files. If it is one already, remove those of older releases.

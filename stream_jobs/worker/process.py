@@ -372,7 +372,7 @@ class _WorkerProcess:
         if settings.upkeep:
             trimmer = LogTrimmer(open_log, list_current_positions, settings.log_kept_s, SystemClock())
             maintenance = MaintenanceThread(
-                lambda: commits.maintenance(self._retention_s, self._stack_start.is_complete),
+                lambda: self._create_maintenance(commits),
                 settings.upkeep_share,
                 SystemClock(),
                 service.raise_alert,

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pytest
 
 import lake
+from lake.maintenance.scheduler import Maintenance
 from lake.maintenance.summary_writer import ROWS_MIN
 from lake.stores import paths
 from tests.kit.lake_keeper import ClockAhead, keep
@@ -37,6 +38,6 @@ def test_latest_is_right_after_a_kill_and_the_next_run_leaves_one_summary(tmp_pa
     assert killed.returncode == -signal.SIGKILL
     with lake.open(directory, clock=ClockAhead(0.1)) as here:  # The lease of the killed process has expired by then.
         assert _read_latest(here) == [ROWS_MIN - 2, ROWS_MIN - 1]
-        keep(here._commits.maintenance())
+        keep(Maintenance(here._commits))
         assert _read_latest(here) == [ROWS_MIN - 2, ROWS_MIN - 1]
     assert len([*(directory / paths.summary_folder("readings")).glob("*.parquet")]) == 1

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import lake
+from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
 from lake.transaction_log.log_state import LogState
 from tests.kit.lake_keeper import EVENTS_KEPT, ROWS, ClockAhead, append, in_need, keep, keeper
@@ -90,7 +91,7 @@ def _finish(directory: Path) -> None:
     with lake.open(directory, clock=ClockAhead(HOURS + 1.5)) as here:
         keep(keeper(here))
         _check(here)
-        assert _on_disk(directory) == here._commits._coordinator.read_state(_needed)
+        assert _on_disk(directory) == here._commits.coordinator.read_state(_needed)
 
 
 @pytest.mark.parametrize("points", KILLS, ids=lambda points: points[0])
@@ -121,14 +122,14 @@ def test_compaction_overtaken_by_another_is_aborted_and_its_file_deleted(worn: P
     directory = tmp_path / "lake"
     shutil.copytree(worn, directory)
     first, second = (lake.open(directory, clock=ClockAhead(0)) for _ in range(2))
-    upkeep = first._commits.maintenance()
+    upkeep = Maintenance(first._commits)
     others: list[str] = []
     before = len(list(directory.glob("tables/*/*.parquet")))
 
     def meanwhile() -> None:
         if not others and len(list(directory.glob("tables/*/*.parquet"))) > before:
             first.close()
-            others.extend(keep(second._commits.maintenance()))
+            others.extend(keep(Maintenance(second._commits)))
 
     while upkeep.step(meanwhile) is not None:
         pass
@@ -136,6 +137,6 @@ def test_compaction_overtaken_by_another_is_aborted_and_its_file_deleted(worn: P
     second._commits.publish()
     _check(first)
     assert upkeep.report.given_up == 1
-    aborted = first._commits._coordinator.read_state(lambda log_state: set(log_state.aborted))
+    aborted = first._commits.coordinator.read_state(lambda log_state: set(log_state.aborted))
     assert aborted
     assert not {paths.parse_staging_id(path) for path in _on_disk(directory)} & aborted

@@ -19,6 +19,7 @@ from edgewater_server.doctor.lake_connection import check_lake
 from edgewater_server.status.reader import LakeStatsReader
 from lake.commits import Commits, open_commits
 from lake.maintenance.compaction_plan import FILES_MIN
+from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
 from lake.stores.object_store import ObjectStorage
 from lake.stores.object_store_url import StoreAddress
@@ -92,7 +93,7 @@ def test_requests_of_an_idle_worker_and_reader_do_not_grow(
 ) -> None:
     worker, reader = open_on("a"), open_on("b")
     worker.write({"readings": readings(10)})
-    maintenance = worker.maintenance()
+    maintenance = Maintenance(worker)
 
     def stay_idle(minutes: int) -> None:
         for _ in range(minutes * 12):
@@ -111,7 +112,7 @@ def test_requests_of_a_transaction_with_its_reader_and_maintenance_do_not_grow(
     open_on: Callable[[str], Commits], clock: ManualClock, proxy: FaultProxy, url: str
 ) -> None:
     writer, worker = open_on("a"), open_on("a")
-    maintenance = worker.maintenance()
+    maintenance = Maintenance(worker)
     written = 0
 
     def work(transactions: int) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 import lake
 from lake.commits import open_commits
+from lake.user_transactions.minute_switch import MinuteSwitch
 from tests.kit.lake_kills import Counts, Forks, forks, killed
 from tests.kit.lake_rows import readings
 from tests.kit.minutes import assert_minutes_match_readings, ingest
@@ -40,12 +41,12 @@ def test_killed_switch_keeps_the_answers_and_can_be_repeated(
 ) -> None:
     with lake.open(tmp_path, create=True) as here:
         ingest(here, readings(200))
-        here._commits.switch_minutes(to_view=not to_view)
+        MinuteSwitch(here._commits).switch(to_view=not to_view)
     killed(server.start(point, "switcher", str(tmp_path), to_view), str(tmp_path), _check_counts, Counts(), point)
     with lake.open(tmp_path) as here:
         ingest(here, readings(200, seq=2))
         assert_minutes_match_readings(here)
-        here._commits.switch_minutes(to_view=to_view)
+        MinuteSwitch(here._commits).switch(to_view=to_view)
         assert here.snapshot().minutes_are_view == to_view
         assert bool(here.snapshot().as_stored().files("readings_1m")) != to_view
         assert_minutes_match_readings(here)
@@ -68,7 +69,7 @@ def test_switches_beside_a_busy_writer_and_compaction_count_each_reading_once(tm
             for to_view in (True, False) * 3:
                 count = len(written) + 3
                 until(lambda: len(written) >= count or writing.done())  # noqa: B023 - called at once
-                assert commits.switch_minutes(to_view=to_view)
+                assert MinuteSwitch(commits).switch(to_view=to_view)
                 _check_counts(lake.Lake(commits))
         finally:
             stopping.set()

@@ -25,6 +25,7 @@ from edgewater.errors import RejectError, RetryError, StopError
 from edgewater.system.clock import ManualClock
 from lake.cli.commands import add_commands
 from lake.maintenance.compaction_plan import FILES_MIN
+from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
 from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
@@ -438,7 +439,7 @@ def test_maintenance_merges_small_objects_and_later_deletes_old_ones(place: str)
         for seq in range(FILES_MIN):
             rows = readings(ROWS, seq=seq)
             here.commit({"readings": rows, "readings_1m": partials_from(rows)})
-        pinned, upkeep = here.snapshot(), here._commits.maintenance()
+        pinned, upkeep = here.snapshot(), Maintenance(here._commits)
         assert len(keep(upkeep)) == 2
         clock.advance(3601)
         for snapshot in (pinned, here.snapshot()):

@@ -19,6 +19,7 @@ import lake
 from edgewater.protocol import wire
 from edgewater.protocol.columns import boolean_column, float_column, integer_column, string_column, timestamp_column
 from edgewater.protocol.wire import GapReason, SkippedBatch
+from lake.maintenance.scheduler import Maintenance
 from lake.stores.paths import table_folder
 from lake.tables.delta import DeltaLog
 from tests.kit.lake_keeper import keep
@@ -144,7 +145,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Made:
             )
             t.delete("kinds", where="text = ''")
         kept = [row for row in kinds if row["i8"] != -128 and row["text"] != ""]
-        keep(here._commits.maintenance())
+        keep(Maintenance(here._commits))
     return Made(folder, [{**row, "later": None} for row in kept] + [new], before.transaction, before.versions)
 
 
@@ -219,7 +220,7 @@ def test_half_applied_transaction_is_visible_to_delta_readers_but_not_to_edgewat
         number = here._commits.commit(here._commits.prepare({"a": pa.table({"n": [2]}), "b": pa.table({"n": [2]})}))
         record = next(record for record, _ in here._commits.records() if record.number == number)
         # Apply the transaction to one table only, as a process killed halfway would.
-        log = DeltaLog(here._commits._storage, table_folder("a"), here.lake_id, 3600)
+        log = DeltaLog(here._commits.storage, table_folder("a"), here.lake_id, 3600)
         schema = here.snapshot().columns("a")
         log.commit(schema, {number: record.body.changes["a"]}, number, record.at_us // 1000)  # type: ignore[union-attr]
         plain = {table: len(list(READERS["deltalake"](tmp_path / table_folder(table), None))) for table in "ab"}

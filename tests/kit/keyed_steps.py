@@ -16,6 +16,7 @@ from edgewater import Job
 from edgewater.system.clock import Clock, ManualClock, SystemClock
 from lake.commits import Commits, open_commits
 from lake.derived.status import TableStatus
+from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
 from lake.tables.row_regions import to_microseconds
 from lake.tables.schema import READINGS
@@ -118,7 +119,7 @@ def catch_up(engine: StepEngine) -> None:
 
 def expire(lake: Commits, age: timedelta) -> None:
     """Let retention delete the readings that are older than `age`, as far as jobs allow it."""
-    maintenance = lake.maintenance({"readings": int(age.total_seconds())})
+    maintenance = Maintenance(lake, {"readings": int(age.total_seconds())})
     while maintenance.step() is not None:
         pass
 

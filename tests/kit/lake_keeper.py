@@ -83,14 +83,14 @@ def in_need(directory: Path) -> None:
         here.commit({"events": _events([1.0] * 10)})
         here._commits.prepare({"readings": readings(ROWS, seq=1_000_000)})
         append(here, 8)
-        keep(here._commits.maintenance())
+        keep(Maintenance(here._commits))
         append(here, 8)
 
 
 def keeper(here: lake.Lake) -> Maintenance:
     """Return the maintenance for a lake from `in_need`. It checks for deletable files at every step."""
     file_deletion.INTERVAL_S = 0.0
-    return here._commits.maintenance(RETENTION_S)
+    return Maintenance(here._commits, RETENTION_S)
 
 
 def keep(upkeep: Maintenance) -> list[str]:

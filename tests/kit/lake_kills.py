@@ -27,6 +27,7 @@ import lake.maintenance.scheduler
 from edgewater.errors import StopError
 from edgewater.system import crash_points as crash
 from lake.commits import open_commits
+from lake.user_transactions.minute_switch import MinuteSwitch
 
 from . import lake_keeper, lake_writer
 from .processes import ROOT
@@ -44,7 +45,7 @@ _OF_CREATE = ("before_link", "after_link", "after_sync")
 _RUNS: dict[str, Callable[..., object]] = {
     "keeper": lake_keeper.run,
     "writer": lake_writer.run,
-    "switcher": lambda directory, to_view: open_commits(directory).switch_minutes(to_view=to_view),
+    "switcher": lambda directory, to_view: MinuteSwitch(open_commits(directory)).switch(to_view=to_view),
 }
 _BEFORE_A_LAKE = "lake.probe"
 """The crash point of the probe that tests whether an object store can hold a lake."""

@@ -15,6 +15,7 @@ from pyarrow import parquet
 import lake
 from edgewater.system.clock import ManualClock
 from lake import Lake
+from lake.maintenance.scheduler import Maintenance
 from lake.tables.staging import PositionUpdate
 from tests.kit.lake_rows import readings
 
@@ -107,7 +108,7 @@ class LakeWorld:
         self._now.published = max(self._now.published, self.lake._commits.publish())
 
     def _upkeep(self) -> None:
-        upkeep = self.lake._commits.maintenance()
+        upkeep = Maintenance(self.lake._commits)
         self._clock.advance(7200)
         for _ in range(4):
             upkeep.step()

@@ -16,6 +16,7 @@ import lake
 from edgewater import Job
 from lake.commits import open_commits
 from lake.derived.progress import SLOTS
+from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.steps import feeding, step_share
 from stream_jobs.engine.steps.step_engine import StepEngine
 from tests.kit.keyed_steps import (
@@ -51,7 +52,7 @@ def test_stateful_steps_match_the_model_despite_late_rows_restarts_and_compactio
             elif event < 0.8:
                 engine = start_steps(here, job)
             elif event < 0.9:
-                maintenance = here.maintenance()
+                maintenance = Maintenance(here)
                 while maintenance.step() is not None:
                     pass
         catch_up(engine)

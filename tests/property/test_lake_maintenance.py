@@ -16,6 +16,7 @@ import lake
 from edgewater.system.clock import ManualClock
 from lake.maintenance import compaction_plan, file_deletion
 from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileStats, MergeLimits, choose_files_to_merge
+from lake.maintenance.scheduler import Maintenance
 from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.tables.aggregate import partials_from
 from tests.kit.lake_keeper import keep
@@ -106,7 +107,7 @@ class World:
         self.generator = random.Random(seed)
         self.clock = ManualClock(AT_US)
         self.here = lake.open(directory, create=True, clock=self.clock)
-        self.maintenance = self.here._commits.maintenance({"events": 6 * HOUR_S})
+        self.maintenance = Maintenance(self.here._commits, {"events": 6 * HOUR_S})
         self.seq = 0
         self.rows: Counter[tuple[int, int, float]] = Counter()
         self.events: list[int] = []

@@ -18,6 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from lake.tables import parquet_writer
+from lake.user_transactions.minute_switch import MinuteSwitch
 
 from .mirrored_lake import MirroredLake
 from .queries import QueryGenerator
@@ -193,13 +194,13 @@ def rows_from_the_future(mirror: MirroredLake, rows: RowGenerator, rng: random.R
 
 def minutes_as_a_view(mirror: MirroredLake, rows: RowGenerator, rng: random.Random) -> Iterator[Stage]:
     mirror.commit(rows.batch(_MIXED), rows.batch(device="gone"))
-    mirror.lake._commits.switch_minutes(to_view=True)
+    MinuteSwitch(mirror.lake._commits).switch(to_view=True)
     mirror.commit(rows.batch(Traits(odd_numbers=NON_FINITE)), rows.batch(Traits(odd_times_us=[-1, 1 << 58])))
     mirror.delete(("readings", "device = 'gone'"))
     mirror.reference.delete("readings_1m", "device = 'gone'")
     mirror.hold(rows.batch(_MIXED), encode=_encode_as_dictionaries)
     yield Stage("minutes as a view", "readings_1m scan summaries console")
-    mirror.lake._commits.switch_minutes(to_view=False)
+    MinuteSwitch(mirror.lake._commits).switch(to_view=False)
     yield Stage("minutes stored again", "readings_1m")
 
 

@@ -21,6 +21,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.progress import SLOTS
+from lake.maintenance.scheduler import Maintenance
 from lake.snapshot import Snapshot
 from lake.stores import paths
 from lake.tables.staging import PositionUpdate
@@ -212,7 +213,7 @@ class World:
         self.clock.advance(LEASE_DURATION_MS / 1000 + 1)
         with self.turn() as lake:
             lake.publish()
-            lake._coordinator.try_acquire_lease()  # Otherwise every other handle would wait for the lease as well.
+            lake.coordinator.try_acquire_lease()  # Otherwise every other handle would wait for the lease as well.
 
     @contextmanager
     def turn(self) -> Iterator[Commits]:
@@ -225,6 +226,6 @@ class World:
 
     def maintain(self) -> None:
         with self.turn() as lake:
-            maintenance = lake.maintenance(self.retention_s)
+            maintenance = Maintenance(lake, self.retention_s)
             while maintenance.step():
                 pass

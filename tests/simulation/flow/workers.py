@@ -349,7 +349,7 @@ class Worker:
             self._upkeep.submit(self._clean)
 
     def _clean(self) -> None:
-        coordinator, storage = self.lake._coordinator, self.lake._storage
+        coordinator, storage = self.lake.coordinator, self.lake.storage
         paths = [
             f"{layout.table_folder(table)}/{name}"
             for table in ("readings", "readings_1m")

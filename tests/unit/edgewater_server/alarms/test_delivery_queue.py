@@ -21,6 +21,7 @@ from edgewater_server.alarms import delivery_queue, result_export, service
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import mute_alarm
 from lake.devices.registry import update_registry
+from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.registration import register_job
 from tests.kit.mqtt_client import MqttClient
 from tests.kit.receivers import mail_server, web_server
@@ -193,7 +194,7 @@ def test_export_sends_rows_once_in_order_despite_compaction_new_column_and_resta
             stack.process.run_once()
             stack.process.run_once()
             stack.process.close()
-    maintenance = stack.lake.maintenance()
+    maintenance = Maintenance(stack.lake)
     assert any("merged" in step for step in iter(maintenance.step, None))
     stack.process = stack.start_service()
     for _ in range(3):

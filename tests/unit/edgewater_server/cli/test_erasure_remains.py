@@ -20,6 +20,7 @@ from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
 from edgewater_server.backup.create import back_up
 from lake.commits import Commits, open_commits
+from lake.maintenance.scheduler import Maintenance
 from tests.kit.import_world import ImportWorld
 from tests.kit.replay_world import Died
 
@@ -57,7 +58,7 @@ def import_day(world: ImportWorld, device: str, day: int) -> None:
 
 def maintain(world: ImportWorld, later_s: int) -> str:
     with open_commits(world.directory / "lake", clock=ManualClock(time.time_ns() // 1000 + later_s * 10**6)) as lake:
-        return "\n".join(iter(lake.maintenance().step, None))
+        return "\n".join(iter(Maintenance(lake).step, None))
 
 
 def count_readings(lake: Commits, at: int | None = None) -> dict[str, int]:

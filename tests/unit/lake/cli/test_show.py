@@ -75,11 +75,11 @@ def test_show_reports_unpublished_and_rejected_transactions(
     here.close()
     # This record was valid when its writer checked, but another writer got in first.
     prepared = here._commits.prepare({"a": _rows(5)})
-    here._commits._coordinator.give_up(prepared.decision.staging)
+    here._commits.coordinator.give_up(prepared.decision.staging)
     with pytest.raises(AbortedError):
         here._commits.commit(prepared)
-    with here._commits._coordinator._log_lock:
-        added = here._commits._coordinator._log.add(lambda log_state: prepared.decision, "lake.decide")
+    with here._commits.coordinator._log_lock:
+        added = here._commits.coordinator._log.add(lambda log_state: prepared.decision, "lake.decide")
     assert added is not None
     assert _shown(here, added[0], capsys)["void"] == "aborted"
     _run("show", str(added[0]), "--dir", here.location)

@@ -108,7 +108,7 @@ def test_half_applied_transaction_is_reported_as_unpublished_and_completed(
 def test_transaction_published_within_the_timeout_is_not_reported(here: lake.Lake) -> None:
     number = here._commits.commit(here._commits.prepare({"readings": readings(10, seq=3)}))
     looks = 0
-    view = here._commits._coordinator.read_state
+    view = here._commits.coordinator.read_state
 
     def applying(read):  # type: ignore[no-untyped-def]
         nonlocal looks
@@ -117,7 +117,7 @@ def test_transaction_published_within_the_timeout_is_not_reported(here: lake.Lak
             here._commits.publish()
         return view(read)
 
-    here._commits._coordinator.read_state = applying  # type: ignore[method-assign]
+    here._commits.coordinator.read_state = applying  # type: ignore[method-assign]
     assert here._commits.examine(patience_s=DEADLINE_S).findings == []
     assert here.snapshot().transaction == number
 
@@ -132,7 +132,7 @@ def test_stalled_lease_holder_is_named_in_the_finding(here: lake.Lake) -> None:
 
 
 def test_lease_of_a_dead_process_is_released(here: lake.Lake) -> None:
-    coordinator = here._commits._coordinator
+    coordinator = here._commits.coordinator
     with coordinator._log_lock:
         state = coordinator._log.refresh().lease
         assert state is not None
@@ -234,7 +234,7 @@ def test_missing_and_damaged_job_states_are_found(here: lake.Lake) -> None:
 def test_files_of_an_aborted_transaction_are_deleted(here: lake.Lake) -> None:
     """A crash between the abort and the deletion leaves such files."""
     prepared = here._commits.prepare({"readings": readings(10, seq=3)}, [_link(6)])
-    assert here._commits._coordinator.give_up(prepared.decision.staging)
+    assert here._commits.coordinator.give_up(prepared.decision.staging)
     evidence = _found(here)["staged given up"]
     assert evidence.startswith("2 files of aborted or expired transactions: states/")
     assert _mended(here) == ["staged given up"]
@@ -279,7 +279,7 @@ def test_doctor_command_exits_1_for_a_problem_and_0_after_repair(
     assert _run("doctor", "--dir", here.location) == 0
     assert capsys.readouterr().out == "all is well: 2 tables with 4 files at transaction 6\n"
     prepared = here._commits.prepare({"readings": readings(10, seq=3)})
-    here._commits._coordinator.give_up(prepared.decision.staging)
+    here._commits.coordinator.give_up(prepared.decision.staging)
     assert _run("doctor", "--dir", here.location) == 1
     out = capsys.readouterr().out
     assert out.startswith("WRONG  staged    1 file of aborted or expired transactions")

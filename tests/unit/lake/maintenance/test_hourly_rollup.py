@@ -22,6 +22,7 @@ from lake.commits import open_commits
 from lake.derived import evaluation
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.maintenance import hourly_rollup
+from lake.maintenance.scheduler import Maintenance
 from lake.names.checker import check_names
 from lake.names.references import list_query_references, list_retention_references
 from lake.snapshot import Snapshot
@@ -29,6 +30,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.row_regions import to_datetime
 from lake.tables.schema import STORED_HOURS
 from lake.tables.staging import PositionUpdate
+from lake.user_transactions.minute_switch import MinuteSwitch
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
@@ -55,7 +57,7 @@ class World:
         self.restart()
 
     def restart(self, **retention_s: int) -> None:
-        self.maintenance = self.commits.maintenance(retention_s)
+        self.maintenance = Maintenance(self.commits, retention_s)
 
     def maintain(self) -> list[str]:
         return [*iter(self.maintenance.step, None)]
@@ -187,7 +189,7 @@ def test_refresh_runs_early_after_an_import_and_never_on_an_unchanged_lake(
 def test_hours_follow_readings_when_the_minutes_are_a_view(world: World) -> None:
     world.send(-10, 0)
     world.maintain()
-    world.commits.switch_minutes(to_view=True)
+    MinuteSwitch(world.commits).switch(to_view=True)
     world.clock.advance(hourly_rollup.CHECK_INTERVAL_S)
     assert "readings_1h: refreshed" in world.maintain()
     world.send(-5, -4)
@@ -243,7 +245,7 @@ def test_hours_with_a_longer_age_are_stored_before_their_minutes_expire(
     world.send(-100, -30)
     world.send(-30, 0)
     if is_view:
-        world.commits.switch_minutes(to_view=True)
+        MinuteSwitch(world.commits).switch(to_view=True)
     world.restart(readings=DAY_S, readings_1m=DAY_S, readings_1h=30 * DAY_S)
     world.maintain()
     assert world.commits.snapshot().rows("readings_1m") == 60
@@ -280,7 +282,7 @@ def test_hours_whose_readings_have_expired_stay_visible_right_after_a_switch_to_
     world.clock.advance(4 * DAY_S)
     # The tables expire one after the other, so the readings are ahead of the minutes.
     assert any(description.startswith("readings: 1 file") for description in iter(world.maintenance.step, None))
-    world.commits.switch_minutes(to_view=True)
+    MinuteSwitch(world.commits).switch(to_view=True)
     world.check()
 
 
@@ -297,9 +299,9 @@ def test_switch_to_the_view_waits_until_the_hours_of_expired_minutes_are_stored(
     world.restart(readings=DAY_S, readings_1m=DAY_S, readings_1h=30 * DAY_S)
     assert "earlier ones follow" in (world.maintenance.step() or "")
     with pytest.raises(RejectError, match="hours of its expired minutes are not all stored"):
-        world.commits.switch_minutes(to_view=True)
+        MinuteSwitch(world.commits).switch(to_view=True)
     world.maintain()
-    world.commits.switch_minutes(to_view=True)
+    MinuteSwitch(world.commits).switch(to_view=True)
     world.restart(readings=DAY_S, readings_1m=DAY_S, readings_1h=30 * DAY_S)
     world.maintain()
     world.check()
@@ -309,7 +311,7 @@ def test_switch_to_the_view_waits_until_the_hours_of_expired_minutes_are_stored(
 def test_hours_last_as_long_as_the_readings_when_the_minutes_are_a_view(world: World) -> None:
     world.send(-400, -250)
     world.send(-100, 0)
-    world.commits.switch_minutes(to_view=True)
+    MinuteSwitch(world.commits).switch(to_view=True)
     world.maintain()
     world.restart(readings=10 * DAY_S, readings_1m=DAY_S)
     world.maintain()
@@ -427,7 +429,7 @@ def test_hours_equal_a_recomputation_after_random_operations(
             case 3:
                 world.restart()
             case 4:
-                world.commits.switch_minutes(to_view=rng.random() < 0.5)
+                MinuteSwitch(world.commits).switch(to_view=rng.random() < 0.5)
             case _:
                 world.clock.advance(rng.choice((1, 300, 3600)))
                 world.maintenance.step()
@@ -442,7 +444,7 @@ def test_refresh_that_loses_the_race_for_the_lease_is_tried_again_at_once(
 ) -> None:
     world.send(-20, 0)
     with monkeypatch.context() as patch:
-        patch.setattr(world.commits._coordinator, "try_acquire_lease", lambda: False)
+        patch.setattr(world.commits.coordinator, "try_acquire_lease", lambda: False)
         world.maintain()
     assert STORED_HOURS not in world.commits.snapshot().tables
     world.maintain()

@@ -38,7 +38,7 @@ from lake.maintenance.retention_policy import (
     has_unset_clock_column,
     parse_retention,
 )
-from lake.maintenance.scheduler import MaintenancePolicy
+from lake.maintenance.scheduler import Maintenance, MaintenancePolicy
 from lake.maintenance.throttle import SLEEP_S_MAX, MaintenanceThrottle
 from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.query.spill import delete_leftovers
@@ -234,7 +234,7 @@ def test_compaction_preserves_and_sorts_rows(here: lake.Lake, tmp_path: Path) ->
     before = sorted_rows(here.table("readings").scan().arrow())
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
     old = here.snapshot()
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
     done = keep(upkeep)
     assert len(done) == 2
     assert all("merged into" in text for text in done)
@@ -261,7 +261,7 @@ def test_compaction_preserves_values_in_a_table_without_device_and_time(here: la
         more = {"d": pa.array([index] * 3, pa.int8())} if index >= 4 else {}
         here.commit({"t": pa.table({**dict(zip("abc", values.columns, strict=True)), **more})})
     before = repr(sorted_rows(here.query("FROM t").arrow()))
-    keep(here._commits.maintenance())
+    keep(Maintenance(here._commits))
     assert len(here.snapshot().files("t")) == 1
     assert repr(sorted_rows(here.query("FROM t").arrow())) == before
 
@@ -277,7 +277,7 @@ def test_partial_rows_with_null_first_or_last_values_are_not_merged(here: lake.L
     )
     for index in range(FILES_MIN):
         here.commit({"t": pa.table({"k": ["x"], "i": [index], "v": [None if index == 3 else index]}, schema)})
-    keep(here._commits.maintenance())
+    keep(Maintenance(here._commits))
     assert here.query("SELECT i, v FROM t_partials ORDER BY i").arrow().to_pylist() == [
         {"i": 0, "v": 0}, {"i": 3, "v": None},
     ]  # fmt: skip
@@ -289,7 +289,7 @@ def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, m
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings_1m": partials_from(readings(6, seq=seq, device=f"d{seq % 2}", step_us=60_000_000))})
     folded = sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow())
-    keep(here._commits.maintenance())
+    keep(Maintenance(here._commits))
     assert sorted_rows(here.query("SELECT * EXCLUDE (m2), round(m2, 6) AS m2 FROM readings_1m").arrow()) == folded
     (merged,) = here.snapshot().files("readings_1m")
     rows = pq.read_table(merged).select(["device", "minute"]).to_pylist()
@@ -300,7 +300,7 @@ def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, m
 def test_merge_with_missing_rows_fails_and_suspends_the_table(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(here, FILES_MIN)
     monkeypatch.setattr(file_merging.MergeInput, "rows", property(lambda self: 1000))
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
     files = here.snapshot().files("readings")
     with pytest.raises(RetryError, match=f"{4 * FILES_MIN} rows were read of {FILES_MIN} files, 1000 are there"):
         upkeep.step()
@@ -316,7 +316,7 @@ def test_unreadable_table_is_suspended_with_backoff(
 ) -> None:
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings": readings(4, seq=seq)})
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
 
     def refuse(*arguments: object, **more: object) -> File:
         raise RejectError("no Parquet file")
@@ -344,7 +344,7 @@ def test_merge_of_long_strings_limits_parts_by_bytes(here: lake.Lake, monkeypatc
     for seq in range(1, FILES_MIN + 1):
         here.commit({"readings": readings(500, seq=seq, names=names)})
     before = sorted_rows(here.table("readings").scan().arrow())
-    keep(here._commits.maintenance())
+    keep(Maintenance(here._commits))
     assert sorted_rows(here.table("readings").scan().arrow()) == before
     assert len(sizes) > 5
     assert max(sizes) < 1_400_000
@@ -352,7 +352,7 @@ def test_merge_of_long_strings_limits_parts_by_bytes(here: lake.Lake, monkeypatc
 
 def test_merge_is_discarded_if_an_input_file_was_removed(here: lake.Lake) -> None:
     fill(here, FILES_MIN)
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
 
     folder = Path(here.location) / "tables/readings"
     removed: list[str] = []
@@ -360,7 +360,7 @@ def test_merge_is_discarded_if_an_input_file_was_removed(here: lake.Lake) -> Non
     def meanwhile() -> None:
         if len(list(folder.glob("*.parquet"))) == FILES_MIN or removed:
             return  # nothing is being merged yet, or a file is gone already
-        coordinator = here._commits._coordinator
+        coordinator = here._commits.coordinator
         name, paths = coordinator.read_state(lambda log_state: ("readings", list(log_state.tables["readings"].files)))
         removed.append(paths[0])
         size = os.path.getsize(folder / paths[0])
@@ -390,7 +390,7 @@ def test_committed_merge_keeps_its_file_after_its_staging_id_expires(
         for _ in range(2)
     )
     fill(stopped, FILES_MIN)
-    upkeep = stopped._commits.maintenance()
+    upkeep = Maintenance(stopped._commits)
     create = TransactionLog._create
 
     def create_then_sleep(self: TransactionLog, record: Record, point: str) -> bool:
@@ -412,7 +412,7 @@ def test_committed_merge_keeps_its_file_after_its_staging_id_expires(
 
 def test_only_the_leader_does_maintenance(here: lake.Lake, clock: ManualClock, tmp_path: Path) -> None:
     fill(here, FILES_MIN)
-    other = lake.open(tmp_path / "lake", clock=clock)._commits.maintenance()
+    other = Maintenance(lake.open(tmp_path / "lake", clock=clock)._commits)
     assert other.step() is None
     assert not other.report.elected
     here.close()
@@ -431,7 +431,7 @@ def test_retention_removes_expired_files_and_rewrites_mostly_expired_ones(here: 
         here.commit({"t": hours_ago(*ages)})
     here.commit({"kept": hours_ago(30, 30)})
     before = here.snapshot()
-    upkeep = here._commits.maintenance({"t": 24 * 3600, "absent": 3600})
+    upkeep = Maintenance(here._commits, {"t": 24 * 3600, "absent": 3600})
     done = keep(upkeep)
     assert len(done) == 3, done
     assert upkeep.report.rows_expired == 7
@@ -458,7 +458,7 @@ def test_rows_with_an_unset_clock_expire_by_their_receive_time(here: lake.Lake, 
     old_us, now_us = AT_US - 25 * HOUR_US, AT_US
     for times_us in ([1, 2], [3, old_us, old_us], [4, now_us], [old_us]):
         here.commit({"readings": landed(*times_us)})
-    upkeep = here._commits.maintenance({"readings": 24 * 3600})
+    upkeep = Maintenance(here._commits, {"readings": 24 * 3600})
     keep(upkeep)
     left = "SELECT epoch_us(ts) AS ts FROM readings ORDER BY ts"
     assert here.query(left).arrow()["ts"].to_pylist() == [1, 2, 3, 4, now_us]
@@ -478,7 +478,7 @@ def test_partial_rows_expire_by_their_time_key(here: lake.Lake, clock: ManualClo
     rows = readings(300, step_us=60_000_000)
     here.commit({"readings_1m": partials_from(rows)})
     clock.advance(4 * 3600)
-    upkeep = here._commits.maintenance({"readings_1m": 3600})
+    upkeep = Maintenance(here._commits, {"readings_1m": 3600})
     keep(upkeep)
     left = here.query("SELECT min(minute) AS low, count(*) AS n FROM readings_1m").arrow().to_pylist()
     assert upkeep.report.rows_expired + left[0]["n"] == 300
@@ -496,7 +496,7 @@ def test_unneeded_files_are_deleted_after_an_hour_even_in_an_idle_lake(
             state=b"x" * 20_000,
         )  # fmt: skip
         origin = here._commits.write({"readings": readings(4, seq=seq)}, [link])
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
     keep(upkeep)
     files = lambda: len(list((tmp_path / "lake/tables/readings").glob("*.parquet")))  # noqa: E731
     states = lambda: len(list((tmp_path / "lake/states").glob("*")))  # noqa: E731
@@ -523,7 +523,7 @@ def test_removed_files_still_expire_after_a_writers_clock_was_far_ahead(
     wrong.commit({"others": pa.table({"a": [1]})})
     wrong.close()
     fill(here, FILES_MIN)
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
     keep(upkeep)
     files = lambda: len(list((tmp_path / "lake/tables/readings").glob("*.parquet")))  # noqa: E731
     assert files() == FILES_MIN + 1
@@ -542,7 +542,7 @@ def test_orphan_in_an_idle_lake_is_deleted_at_most_15_minutes_late(
     here: lake.Lake, clock: ManualClock, tmp_path: Path
 ) -> None:
     here.commit({"t": pa.table({"a": [1]})})
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
     keep(upkeep)
     clock.advance(3600)
     keep(upkeep)
@@ -577,7 +577,7 @@ def test_reading_a_position_retries_if_its_state_file_was_deleted(
         if path.startswith("states/"):
             monkeypatch.setattr(DirectoryStorage, "read", read)
             commit(first, b"2" * 20_000)
-            assert "deleted 1 file " in (here._commits.maintenance().step() or "")
+            assert "deleted 1 file " in (Maintenance(here._commits).step() or "")
         return read(self, path)
 
     monkeypatch.setattr(DirectoryStorage, "read", slow)
@@ -606,7 +606,7 @@ def test_old_temporary_files_are_deleted_and_recent_ones_kept(
     old = [staged / "old", tmp_path / "edgewater-query-old", *whole, *(log / name for name in half)]
     for path in old:
         os.utime(path, (two_days_ago, two_days_ago))
-    assert keep(here._commits.maintenance()) == ["deleted 0 files that nothing needs, 0 orphans, 6 temporary files"]
+    assert keep(Maintenance(here._commits)) == ["deleted 0 files that nothing needs, 0 orphans, 6 temporary files"]
     assert [path.name for path in staged.iterdir()] == ["new"]
     assert sorted(log.iterdir()) == [*whole, log / "00000000000000000008.json#1"]
     assert [path.name for path in tmp_path.glob("edgewater-query-*")] == ["edgewater-query-new"]
@@ -654,7 +654,7 @@ def test_throttle_also_sleeps_for_bytes() -> None:
 def test_report_counts_the_bytes_that_a_merge_reads_and_writes(here: lake.Lake) -> None:
     fill(here, FILES_MIN)
     old = sum(os.path.getsize(file) for file in here.snapshot().files("readings"))
-    upkeep = here._commits.maintenance()
+    upkeep = Maintenance(here._commits)
     upkeep.step()
     (new,) = here.snapshot().files("readings")
     assert upkeep.report.bytes_moved == old + os.path.getsize(new)

@@ -22,6 +22,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import lake
+from lake.maintenance.scheduler import Maintenance
 from lake.query.engine import run_query
 from lake.tables import parquet_writer
 from lake.user_transactions.predicates import parse_predicate
@@ -168,7 +169,7 @@ def test_nan_survives_deletes_compaction_and_widening(
         with here.transaction() as t:
             t.delete("t", where="NOT isnan(v) AND id < 6")
         assert t.removed == {"t": 4}
-        keep(here._commits.maintenance())
+        keep(Maintenance(here._commits))
         assert len(here.snapshot().files("t")) == 1
         with here.transaction() as t:
             t.append("t", pa.table({"id": [100], "v": pa.array([_NAN], pa.float64())}))
@@ -190,7 +191,7 @@ def test_file_with_nan_has_no_parquet_or_delta_bounds_for_that_column(
     with lake.open(tmp_path / "lake", create=True) as here:
         for at in range(8 if is_merged else 1):
             here.commit({"t": pa.table({"id": [at, at, at], "v": pa.array([1.0, _NAN, 3.0], kind)})})
-        keep(here._commits.maintenance())
+        keep(Maintenance(here._commits))
         (file,) = here.snapshot().files("t")
         listed = here.snapshot().file_list("t").to_pylist()
     assert [(each["min.id"], each.get("min.v"), each.get("max.v")) for each in listed] == [(0, None, None)]

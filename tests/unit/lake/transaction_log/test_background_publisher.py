@@ -13,6 +13,7 @@ import lake
 from edgewater.errors import RetryError, StopError
 from edgewater.system.clock import SystemClock
 from lake import commits
+from lake.maintenance.scheduler import Maintenance
 from lake.transaction_log import background_publisher
 from lake.transaction_log.background_publisher import NEAR, BackgroundPublisher
 from tests.kit.wait import DEADLINE_S, until
@@ -34,10 +35,10 @@ def test_leader_publishes_commits_of_another_process(tmp_path: Path) -> None:
         holder.commit(_rows(1))
         number = other._commits.commit(other._commits.prepare(_rows(2)))
         until(lambda: other._commits.progress().published >= number)
-        assert holder._commits._coordinator.holds_lease()
+        assert holder._commits.coordinator.holds_lease()
         with other.transaction() as t:
             t.append("t", pa.table({"n": [3]}))
-        assert not other._commits._coordinator.holds_lease()
+        assert not other._commits.coordinator.holds_lease()
         assert other.query("SELECT count(*) AS n FROM t").arrow()["n"].to_pylist() == [3]
 
 
@@ -46,11 +47,11 @@ def test_idle_leader_releases_the_lease_and_stays_usable(tmp_path: Path, monkeyp
     monkeypatch.setattr(background_publisher, "IDLE_S", 0.05)
     with lake.open(tmp_path, create=True) as here, lake.open(tmp_path) as other:
         here.commit(_rows(1))
-        assert here._commits._coordinator._publisher is not None
-        until(lambda: here._commits._coordinator._publisher._thread is None)  # type: ignore[union-attr]
-        assert not here._commits._coordinator.holds_lease()
+        assert here._commits.coordinator._publisher is not None
+        until(lambda: here._commits.coordinator._publisher._thread is None)  # type: ignore[union-attr]
+        assert not here._commits.coordinator.holds_lease()
         assert other.commit(_rows(2)) == other.snapshot().transaction
-        until(lambda: not other._commits._coordinator.holds_lease())
+        until(lambda: not other._commits.coordinator.holds_lease())
         assert here.commit(_rows(3)) == here.snapshot().transaction
 
 
@@ -60,7 +61,7 @@ def test_close_releases_the_lease_and_stops_the_thread(tmp_path: Path) -> None:
     here = lake.open(tmp_path, create=True)
     here.commit(_rows(1))
     here.close()
-    assert not here._commits._coordinator.holds_lease()
+    assert not here._commits.coordinator.holds_lease()
     assert "lake-watch" not in [thread.name for thread in set(threading.enumerate()) - others]
 
 
@@ -71,13 +72,13 @@ def test_lease_passes_to_the_handle_that_runs_maintenance_under_steady_traffic(
     monkeypatch.setattr(background_publisher, "IDLE_S", 10 * DEADLINE_S)
     monkeypatch.setattr(background_publisher, "TENURE_S", 0.02)
     with lake.open(tmp_path, create=True) as engine, lake.open(tmp_path) as worker:
-        maintenance = worker._commits.maintenance({})
+        maintenance = Maintenance(worker._commits, {})
         engine.commit(_rows(1))
-        until(lambda: worker.commit(_rows(2)) and worker._commits._coordinator.holds_lease())
-        lease = worker._commits._coordinator.read_state(lambda state: state.lease.number)
+        until(lambda: worker.commit(_rows(2)) and worker._commits.coordinator.holds_lease())
+        lease = worker._commits.coordinator.read_state(lambda state: state.lease.number)
         started_s = time.monotonic()
         until(lambda: engine.commit(_rows(3)) and time.monotonic() - started_s > 10 * background_publisher.TENURE_S)
-        assert worker._commits._coordinator.read_state(lambda state: state.lease.number) == lease
+        assert worker._commits.coordinator.read_state(lambda state: state.lease.number) == lease
         maintenance.step()
         assert maintenance.report.elected
 

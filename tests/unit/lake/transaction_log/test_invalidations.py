@@ -11,6 +11,7 @@ import pytest
 
 from lake.commits import open_commits
 from lake.derived.plan import DAY_US
+from lake.maintenance.scheduler import Maintenance
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
 from lake.transaction_log.invalidations import RETENTION_NOTE, Journal
 from lake.transaction_log.log_state import LakeParameters, LogState
@@ -34,7 +35,7 @@ def test_journal_has_appended_and_deleted_rows_but_not_compacted_ones(tmp_path):
     with open_commits(tmp_path, create=True) as lake:
         for day in range(9):
             last = lake.write({"events": make_rows((day, "a"), (day, "b"))})
-        maintenance = lake.maintenance()
+        maintenance = Maintenance(lake)
         while maintenance.step():
             pass
         assert len(lake.snapshot().files("events")) == 1

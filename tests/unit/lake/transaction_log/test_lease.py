@@ -90,8 +90,8 @@ def test_long_round_renews_the_lease_and_publishes_under_the_last_renewal(
     real = DeltaLog.commit
 
     def slow(self: DeltaLog, *arguments: Any) -> int:
-        held = here._commits._coordinator._held
-        while here._commits._coordinator._held < held + 3:
+        held = here._commits.coordinator._held
+        while here._commits.coordinator._held < held + 3:
             threading.Event().wait(0.001)
         return real(self, *arguments)
 
@@ -113,7 +113,7 @@ def test_round_that_lost_the_lease_does_not_publish(tmp_path: Path, monkeypatch:
     real = DeltaLog.commit
     monkeypatch.setattr(
         "lake.transaction_log.lease.LeaseMonitor.is_free",
-        lambda self, state: self is other._commits._coordinator._lease_monitor,
+        lambda self, state: self is other._commits.coordinator._lease_monitor,
     )
 
     def overtaken(self: DeltaLog, *arguments: Any) -> int:

@@ -19,10 +19,12 @@ from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.doctor.minute_advice import advise_on_minutes
+from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
 from lake.tables.row_regions import to_datetime
 from lake.tables.staging import PreparedTransaction
 from lake.user_transactions.minute_rebuild import MinuteRebuild
+from lake.user_transactions.minute_switch import MinuteSwitch
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
@@ -52,7 +54,7 @@ def here(tmp_path: Path, clock: ManualClock) -> Iterator[lake.Lake]:
 
 
 def switch(here: lake.Lake, kind: str) -> int | None:
-    return here._commits.switch_minutes(to_view=kind == "view")
+    return MinuteSwitch(here._commits).switch(to_view=kind == "view")
 
 
 def at_times(*times_us: int | None, seq: int = 9) -> pa.Table:
@@ -138,7 +140,7 @@ class TestRefusals:
     def test_running_maintenance_does_not_expire_the_readings_of_a_new_view(
         self, here: lake.Lake, clock: ManualClock
     ) -> None:
-        maintenance = here._commits.maintenance({"readings": 3600})
+        maintenance = Maintenance(here._commits, {"readings": 3600})
         switch(here, "view")
         clock.advance(7200)
         with pytest.raises(RejectError, match="same age"):

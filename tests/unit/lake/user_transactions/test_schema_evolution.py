@@ -139,7 +139,7 @@ def test_each_widening_round_rewrites_only_new_files(here: lake.Lake, monkeypatc
 
     def merge() -> None:
         """Two new files become one, as upkeep does it."""
-        old = list(other._commits._coordinator.read_state(lambda log_state: log_state.tables["t"].files))[-2:]
+        old = list(other._commits.coordinator.read_state(lambda log_state: log_state.tables["t"].files))[-2:]
         rows = pa.table({"a": pa.array([3, 4], pa.int32())})
         removal = Removal(tuple(RemovedFile(path, 1) for path in old))
         other._commits.commit(other._commits.prepare({"t": rows}, removals={"t": removal}))
@@ -217,9 +217,7 @@ def test_concurrently_created_table_has_the_columns_of_both_writers(tmp_path: Pa
         rows = here.snapshot().query("SELECT n, more FROM t ORDER BY n").arrow().to_pylist()
         assert rows == [{"n": 1, "more": "x"}, {"n": 2, "more": None}]
         number = here._commits.commit(here._commits.prepare({"t": pa.table({"n": [3]})}))
-        assert here._commits._coordinator.read_state(lambda state: state.tables["t"].schema_number) < number, (
-            "no change"
-        )
+        assert here._commits.coordinator.read_state(lambda state: state.tables["t"].schema_number) < number, "no change"
 
 
 def test_commit_that_would_leave_files_of_old_types_is_rejected() -> None:

@@ -13,6 +13,7 @@ from edgewater import Job
 from edgewater.errors import StopError
 from lake.commits import open_commits
 from lake.maintenance.row_expiry import RetentionEnforcer
+from lake.maintenance.scheduler import Maintenance
 from lake.tables.schema import BUILTIN_TABLES
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
@@ -48,7 +49,7 @@ class World(StepWorld):
     def expire(self, after_days: float = 0) -> list[str]:
         """Run maintenance, and return its notices."""
         self.clock.advance(after_days * DAY_S)
-        maintenance = self.lake.maintenance(self.ages)
+        maintenance = Maintenance(self.lake, self.ages)
         while maintenance.step():
             pass
         return [f"{notice['level']}: {notice['text']}" for notice in maintenance.report.notices]

@@ -17,6 +17,7 @@ from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.derived.status import list_warnings, read_stored_status
 from lake.derived.stored_tables import EngineContext, StoredTable
+from lake.maintenance.scheduler import Maintenance
 from lake.query.engine import QueryLimits
 from lake.stores import paths
 from lake.tables.schema import READINGS
@@ -55,7 +56,7 @@ class World:
             pass
 
     def expire(self):
-        maintenance = self.lake.maintenance(self.retention_s)
+        maintenance = Maintenance(self.lake, self.retention_s)
         while maintenance.step():
             pass
 
