@@ -39,6 +39,7 @@ from .unowned_partitions import watch_unowned_partitions
 
 if TYPE_CHECKING:
     from lake.commits import Commits
+    from lake.maintenance.scheduler import Maintenance
     from lake.transaction_log.log_state import PositionState
     from stream_jobs.jobs.job import Job
     from stream_jobs.kafka_client import LogClient
@@ -391,3 +392,8 @@ class _WorkerProcess:
             engine = _start_job_engine(commits, settings, job, self._job_id)
             self._last_closers.append(engine.close)
         return service, source, sink
+
+    def _create_maintenance(self, commits: Commits) -> Maintenance:
+        from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.
+
+        return Maintenance(commits, self._retention_s, self._stack_start.is_complete)

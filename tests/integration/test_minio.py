@@ -131,7 +131,7 @@ def test_requests_of_a_transaction_with_its_reader_and_maintenance_do_not_grow(
     assert count(proxy, lambda: work(6 * FILES_MIN)) <= 6 * FILES_MIN * 33
     assert maintenance.report.merges >= 5
     # deltalake reads what was written from the cached copies of the Delta log: versions and checkpoints.
-    table = DeltaTable(f"{url}/tables/numbers", storage_options=writer._storage.options())
+    table = DeltaTable(f"{url}/tables/numbers", storage_options=writer.storage.options())
     assert sorted(table.to_pyarrow_table()["n"].to_pylist()) == list(range(written))
     assert writer.examine(deep=True).findings == []
 

@@ -119,7 +119,7 @@ def worker(world: World, lot: random.Random) -> None:
 def read(world: World, lot: random.Random) -> None:
     """A reader pins the newest snapshot."""
     try:
-        through, tables = world.reader._coordinator.read_state(lambda log_state: resolve_snapshot(log_state, None, 0))
+        through, tables = world.reader.coordinator.read_state(lambda log_state: resolve_snapshot(log_state, None, 0))
     except RetryError:
         return
     world.checks.snapshot(through, {name: at.version for name, at in tables.items()})
