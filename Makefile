@@ -14,7 +14,7 @@ SEEDS ?= 2000
 ARGUMENTS ?=
 # Each test file runs on one worker, because its tests may share servers. The hash seed fixes the order of sets.
 PYTEST := PYTHONHASHSEED=0 $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder
-QUICK_FOLDERS := tests/unit tests/property tests/golden tests/simulation tests/house tests/released tests/integration
+QUICK_FOLDERS := tests/unit tests/property tests/compatibility/golden tests/simulation tests/repository tests/compatibility/releases tests/e2e
 BENCHMARKS := device functions mqtt_broker mapping table_files lake_speed queries lake_store log_beside_kafka devices end_to_end guarantee
 
 # Do not depend on a terminal, a home directory or the user's pip settings.
@@ -78,16 +78,16 @@ test-crash-points: $(STAMP)  ## kill -9 at the core crash points, from the spool
 	@$(PYTEST) -x -m core $(ARGUMENTS) tests/faults/test_crash_points.py
 
 test-released: $(STAMP)  ## the compatibility tests for earlier releases that `make test` skips
-	@$(PYTEST) -n 2 -x -m "long or real" $(ARGUMENTS) tests/released
+	@$(PYTEST) -n 2 -x -m "long or real" $(ARGUMENTS) tests/compatibility/releases
 
 test-all: $(STAMP)  ## every suite, with a new seed (or SEED=s); needs the programs that `.ci/install all` installs
 	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites
 
 chaos: $(STAMP)  ## random faults for MINUTES=n with SEED=s on SERVICES=embedded or real, checked against the ledgers
-	@$(BIN)/python -m tests.faults.story --minutes "$(MINUTES)" --services "$(SERVICES)" $(if $(SEED),--seed "$(SEED)")
+	@$(BIN)/python -m tests.faults.chaos_run --minutes "$(MINUTES)" --services "$(SERVICES)" $(if $(SEED),--seed "$(SEED)")
 
 fuzz: $(STAMP)  ## fuzz all parsers for MINUTES=n, starting at SEED=s; see docs/internals/tests.md
-	@$(BIN)/python -m tests.fuzz --minutes "$(MINUTES)" $(if $(SEED),--seed "$(SEED)")
+	@$(BIN)/python -m tests.faults.fuzz --minutes "$(MINUTES)" $(if $(SEED),--seed "$(SEED)")
 
 lint: $(STAMP)  ## ruff: rules and format
 	@$(BIN)/ruff check .
@@ -102,7 +102,7 @@ types: $(STAMP)  ## mypy --strict
 
 imports: $(STAMP)  ## check the import rules between packages
 	@$(BIN)/lint-imports --no-cache
-	@$(BIN)/python -m pytest -q tests/house/test_imports.py
+	@$(BIN)/python -m pytest -q tests/repository/test_imports.py
 
 audit: $(STAMP)  ## check the lock, licences and vulnerabilities; REQUIRE=1 fails if the vulnerability service is unreachable
 	@$(BIN)/python -m tools.supply_chain audit $(if $(REQUIRE),--require)

@@ -18,11 +18,11 @@ from typing import Any
 import lake
 from edgewater.errors import EdgewaterError
 from edgewater_server.kafka.jars import missing_prerequisites
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import mosquitto_binary
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Kafka, Server
-from tests.kit.wait import until
+from tests.support.processes import Product, edgewater
+from tests.support.required import mosquitto_binary
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Kafka, Server
+from tests.support.wait import until
 
 __all__ = ["KINDS", "Chain", "available", "chain", "raise_file_limit"]
 

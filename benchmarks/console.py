@@ -41,8 +41,8 @@ import lake
 from benchmarks.fleet import INTERVAL_S, OLD, OLD_NAMES, START_S, Fleet, make_fleet
 from benchmarks.measure import median, percentile, row, usage
 from edgewater.system.status_file import StatusFile, read_status
-from tests.kit.browser import Browser, chromium
-from tests.kit.wait import until
+from tests.support.services.browser import Browser, chromium
+from tests.support.wait import until
 
 ALONE = 7
 """Answers of each kind that are asked one by one."""

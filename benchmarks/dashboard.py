@@ -58,7 +58,7 @@ from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import STORED_HOURS
-from tests.kit.browser import Browser
+from tests.support.services.browser import Browser
 
 _HOURS = "FROM readings_1h WHERE hour >= $from AND hour < $to AND device IN $devices GROUP BY ALL ORDER BY ALL"
 PANELS = [

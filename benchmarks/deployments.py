@@ -37,9 +37,9 @@ from edgewater.protocol.deployments import RUNNING, desired_topic
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.x509 import derive_public_key, generate_key
-from tests.kit.fleet import Fleet, fleet_on_mosquitto
-from tests.kit.wait import until
-from tests.kit.wheels import build_wheel
+from tests.support.data.wheels import build_wheel
+from tests.support.services.fleet import Fleet, fleet_on_mosquitto
+from tests.support.wait import until
 
 RELEASE_BYTES = 1_000_000
 TIMEOUT_S = 600

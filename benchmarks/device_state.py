@@ -51,7 +51,7 @@ from lake.tables.aggregate import partials_from
 from stream_jobs.bridge.acknowledgements import AcknowledgementQueue
 from stream_jobs.presence.files import ALL_DEVICES, PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
-from tests.kit.identities import request_for
+from tests.support.fakes.identities import request_for
 
 T = TypeVar("T")
 READINGS = ("temperature", "humidity", "pressure", "power", "battery")

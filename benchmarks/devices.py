@@ -30,7 +30,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from benchmarks.chain import KINDS, Chain, available, chain, raise_file_limit
 from benchmarks.measure import Cost, Meter, percentile, row
 from benchmarks.simulated_devices import ROWS
-from tests.kit.wait import until
+from tests.support.wait import until
 
 PROCESSES = 2
 RIGHT = """

@@ -39,7 +39,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import encode_batch, encode_columns
 from stream_jobs.kafka_client import LogClient, LogProducer
-from tests.kit.processes import Product
+from tests.support.processes import Product
 
 FUNCTION = Path(__file__).with_name("bulk_function.py")
 ROWS = 1000

@@ -38,7 +38,7 @@ from edgewater.protocol import acknowledgements, topics
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.wire import decode_header
 from edgewater.system.clock import ManualClock
-from tests.kit.played_connection import PlayedConnection
+from tests.support.fakes.fake_connection import FakeConnection
 
 FUNCTIONS = 5
 READINGS_PER_S = 10
@@ -124,7 +124,7 @@ class Device:
         self._sender = Sender(
             self.spool, SendWindow(SendWindowSettings(), generator, lambda: _NONCE),
             ReconnectPolicy(parse_endpoints("mqtt://a"), "random", generator),
-            connect=lambda url, _deliver: PlayedConnection(url, self._carry), clock=self.clock, answer=self._answered,
+            connect=lambda url, _deliver: FakeConnection(url, self._carry), clock=self.clock, answer=self._answered,
             commit_interval_s=profile.commit_interval_s,
         )  # fmt: skip
         self._sender.run_once([])

@@ -20,10 +20,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import percentile, row
 from edgewater.protocol.load_balancing import CALL_STRATEGIES
-from tests.kit.called_fleet import Answer, Caller, fleet, gateway, port_of
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.wait import until
+from tests.support.fakes.called_fleet import Answer, Caller, fleet, gateway, port_of
+from tests.support.processes import ROOT, Product, edgewater
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.wait import until
 
 FUNCTIONS = {strategy.replace("-", "_"): strategy for strategy in CALL_STRATEGIES}
 RULES = "".join(f'[[calls]]\nfunction = "{name}"\nstrategy = "{one}"\nkey = "k"\n' for name, one in FUNCTIONS.items())

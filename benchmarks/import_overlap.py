@@ -21,9 +21,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from benchmarks.measure import row
 from benchmarks.table_files import VALUES, written
 from edgewater.system.status_file import read_status
-from tests.kit.processes import edgewater
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.support.processes import edgewater
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 TIMEOUT_S = 600
 

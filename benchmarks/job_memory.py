@@ -38,9 +38,9 @@ from edgewater_server.status.reader import read_status_files
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from tests.kit.keyed_steps import catch_up, start_steps
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.support.data.keyed_steps import catch_up, start_steps
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 DEVICES = 1000
 CHANGES = 7

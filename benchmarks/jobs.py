@@ -30,10 +30,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.measure import median, row
-from tests.kit.lake_rows import landed_rows
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import EmbeddedLog
-from tests.kit.wait import until
+from tests.support.data.lake_rows import landed_rows
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import until
 
 DEVICES = 1000
 PARTITIONS = 4

@@ -32,9 +32,9 @@ from benchmarks.measure import percentile, row
 from lake.stores.object_store import ObjectStorage
 from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
-from tests.kit.fault_proxy import FaultProxy, Faults
-from tests.kit.lake_rows import readings
-from tests.kit.moto_server import Moto
+from tests.support.data.lake_rows import readings
+from tests.support.faults.fault_proxy import FaultProxy, Faults
+from tests.support.services.moto_server import Moto
 
 BUCKET = "benchmark"
 ROWS_A_TRANSACTION = 100

@@ -30,7 +30,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.measure import Meter, group_usage, median, percentile, row
 from edgewater_server.kafka.jars import missing_prerequisites
-from tests.kit.services import EmbeddedLog, Kafka
+from tests.support.services.servers import EmbeddedLog, Kafka
 
 SMALL, LARGE = 100, 64 * 1024
 QUIET = {"log_level": 2}

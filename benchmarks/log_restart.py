@@ -28,7 +28,7 @@ from edgewater_server.log_server.group_commit import GroupCommitter
 from edgewater_server.log_server.maintenance import LogMaintenance
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.store import LogStore
-from tests.kit.services import EmbeddedLog
+from tests.support.services.servers import EmbeddedLog
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
 ROUND_BYTES = 32 * 1024 * 1024

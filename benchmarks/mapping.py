@@ -41,11 +41,11 @@ from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.mappings.config import load_mappings
 from stream_jobs.mappings.decode import MessageDecoder
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import mosquitto_binary
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt
-from tests.kit.wait import until
+from tests.support.processes import Product, edgewater
+from tests.support.required import mosquitto_binary
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
+from tests.support.wait import until
 
 CONFIG = '[[mappings]]\nname = "bench"\ntopic = "plant/+/state"\ndevice = "{1}"\ntime = "at"\n'
 PARTITIONS = 4

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.kit.wait import until
+from tests.support.wait import until
 
 __all__ = ["MemoryGroup", "limit_memory"]
 

@@ -24,8 +24,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.services import EmbeddedMqtt
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import EmbeddedMqtt
 
 TOPIC = "edgewater/batch/17/bench"
 

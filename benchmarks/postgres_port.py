@@ -32,9 +32,9 @@ import lake
 from benchmarks.fleet import INTERVAL_S, START_S, Fleet, make_fleet
 from benchmarks.measure import median, row, usage
 from edgewater_server.console.users import set_password
-from tests.kit.ports import free_port
-from tests.kit.postgres import Postgres
-from tests.kit.postgres_port import PostgresPort
+from tests.support.ports import free_port
+from tests.support.services.postgres import Postgres
+from tests.support.services.postgres_port import PostgresPort
 
 DEVICES = 100
 ALL_ROWS = "SELECT ts, device, name, value FROM readings"

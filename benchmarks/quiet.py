@@ -53,8 +53,8 @@ from benchmarks.measure import descendants, group_usage, row
 from edgewater.system.status_file import read_status
 from edgewater_server.status.reader import read_status_files
 from lake.snapshot import Snapshot
-from tests.kit.lake_rows import landed_rows
-from tests.kit.wait import until
+from tests.support.data.lake_rows import landed_rows
+from tests.support.wait import until
 
 IMAGE_BYTES = 1 << 30
 FUNCTION = """

@@ -34,10 +34,10 @@ import lake
 from benchmarks.measure import row
 from benchmarks.quiet import FUNCTION, JOBS
 from edgewater.system.status_file import read_status
-from tests.kit.fault_proxy import FaultProxy, Faults
-from tests.kit.minio_server import Minio, missing_minio
-from tests.kit.moto_server import environment
-from tests.kit.wait import until
+from tests.support.faults.fault_proxy import FaultProxy, Faults
+from tests.support.services.minio_server import Minio, missing_minio
+from tests.support.services.moto_server import environment
+from tests.support.wait import until
 
 LAKE = "s3://plant/lake"
 USD_PER_THOUSAND = {"LIST": 0.005, "PUT": 0.005, "GET": 0.0004, "HEAD": 0.0004, "DELETE": 0.0}

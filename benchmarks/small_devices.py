@@ -49,12 +49,12 @@ from edgewater.protocol.columns import dictionary_column, float_column, timestam
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import batch_topic
 from edgewater.protocol.wire import encode_batch, encode_columns
-from tests.kit.lake_rows import landed_rows
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import mosquitto_binary
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt
-from tests.kit.wait import until
+from tests.support.data.lake_rows import landed_rows
+from tests.support.processes import Product, edgewater
+from tests.support.required import mosquitto_binary
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
+from tests.support.wait import until
 
 START_MS = 1_790_000_000_000
 TIMEOUT_S = 300.0

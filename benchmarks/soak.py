@@ -53,7 +53,7 @@ from edgewater.errors import EdgewaterError
 from edgewater.system.own_command import edgewater_command
 from edgewater.system.status_file import read_status
 from edgewater_server.status.data_directory import DirectoryLock, find_free_ports
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 LEVEL_SHARE_PER_HOUR = 0.03
 """Memory has levelled off if it grows by less than this share per hour in the last third of the run."""

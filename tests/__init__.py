@@ -1,1 +1,1 @@
-"""The tests: unit, property, golden, house (the gates), integration and faults; what they share is in `tests.kit`."""
+"""The tests. docs/internals/tests.md describes the folders and says what runs when."""

@@ -1,4 +1,4 @@
-"""Fixtures and hooks for all tests: servers, seeds, and failing skipped tests when `EDGEWATER_REQUIRE=all`."""
+"""Fixtures and hooks for all tests: servers, seeds, deadlines and printed figures."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from edgewater.limits import MIB
-from tests.kit.minio_server import Minio
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.moto_server import Moto
-from tests.kit.processes import Product
-from tests.kit.required import allowed_skip, requires, strictness
-from tests.kit.seeds import SEED_VARIABLE, current_seed, ignore_source_constants
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Kafka, Services, embedded_services, real_services
-from tests.kit.wait import PATIENCE
+from tests.support.processes import Product
+from tests.support.required import requires
+from tests.support.seeds import SEED_VARIABLE, current_seed, ignore_source_constants
+from tests.support.services.minio_server import Minio
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.moto_server import Moto
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Kafka, Services, embedded_services, real_services
+from tests.support.wait import PATIENCE
+
+pytest_plugins = ("tests.support.skips", "tests.support.timings")
 
 # There is no deadline, because a shared machine pauses, and no example database, because it would carry state from
 # run to run. Hypothesis's own profile for CI=true would ignore the seed.
@@ -51,11 +53,6 @@ os.environ.setdefault("JDK_JAVA_OPTIONS", "-XX:TieredStopAtLevel=1")
 _MEMORY = Path("/dev/shm")  # noqa: S108 - for folders with names of their own
 if "TMPDIR" not in os.environ and _MEMORY.is_dir() and shutil.disk_usage(_MEMORY).free > 8192 * MIB:
     os.environ["TMPDIR"] = tempfile.tempdir = str(_MEMORY)
-
-_REAL_FIXTURES = frozenset({"mosquitto", "kafka", "kafka_session", "minio", "moto"})
-_CHOICES = ("any_log", "bootstrap", "broker", "services")
-"""Fixtures with a parameter that says which services they start."""
-_BAD_SKIPS = pytest.StashKey[list[str]]()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -88,19 +85,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark tests that start Mosquitto, Kafka, MinIO or moto as `real`, through a fixture or its parameter.
-
-    Files with long tests come first, so that no worker is left with one at the end."""
+    """Scale the time limit of each test by `EDGEWATER_PATIENCE`."""
     for item in items:
-        parameters = getattr(getattr(item, "callspec", None), "params", {})
-        real = {parameters.get(name) for name in _CHOICES} & {"real", "kafka", "mosquitto"}
-        if real or _REAL_FIXTURES & set(getattr(item, "fixturenames", ())):
-            item.add_marker(pytest.mark.real)
         own = item.get_closest_marker("timeout")
         limit_s = float(own.args[0] if own else item.config.getini("timeout"))
         item.add_marker(pytest.mark.timeout(limit_s * PATIENCE), append=False)
-    long = Counter(item.path for item in items if item.get_closest_marker("long"))
-    items.sort(key=lambda item: -long[item.path])
 
 
 @pytest.fixture(autouse=True)
@@ -117,21 +106,11 @@ def _nobody_watches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Iterator[None]:
-    """Say how to repeat a failed test, and record the skips that EDGEWATER_REQUIRE=all forbids."""
+    """Say how to repeat a failed test."""
     report = yield
     if report.failed:
         report.sections.append(("seed", f"repeat with: {SEED_VARIABLE}={current_seed()} pytest {item.nodeid!r}"))
-    if report.skipped and not hasattr(report, "wasxfail") and strictness() == "all":
-        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)
-        if not allowed_skip(reason):
-            item.config.stash.setdefault(_BAD_SKIPS, []).append(f"{item.nodeid}: {reason}")
     return report
-
-
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    """With EDGEWATER_REQUIRE=all, a skip that is not on the short list fails the run."""
-    if session.config.stash.get(_BAD_SKIPS, []) and session.exitstatus == pytest.ExitCode.OK:
-        session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def _printed(report: object) -> list[str]:
@@ -144,8 +123,8 @@ def _printed(report: object) -> list[str]:
     ]
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Print passed tests' `figure: ` lines, the totals of their `count: ` lines, and the skips that failed the run."""
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Print passed tests' `figure: ` lines and the totals of their `count: ` lines."""
     lines = [line for reports in terminalreporter.stats.values() for report in reports for line in _printed(report)]
     figures = dict.fromkeys(line.removeprefix("figure: ") for line in lines if line.startswith("figure: "))
     counts: Counter[str] = Counter()
@@ -159,11 +138,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
             terminalreporter.line(figure)
         if counts:
             terminalreporter.line("in passed tests: " + ", ".join(f"{n} {what}" for what, n in sorted(counts.items())))
-    bad = config.stash.get(_BAD_SKIPS, [])
-    if bad:
-        terminalreporter.section("skipped although EDGEWATER_REQUIRE=all", red=True)
-        for line in bad:
-            terminalreporter.line(line)
 
 
 @pytest.fixture
@@ -174,7 +148,7 @@ def executed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def seed() -> int:
-    """The seed of this run (see `tests.kit.seeds`)."""
+    """The seed of this run (see `tests.support.seeds`)."""
     return current_seed()
 
 

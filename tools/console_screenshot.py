@@ -17,10 +17,10 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.kit.browser import Browser
-from tests.kit.processes import edgewater
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S
+from tests.support.processes import edgewater
+from tests.support.services.browser import Browser
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S
 
 DEVICE = "cellar"
 STEP_S, LONG_S = 30, 86_400

@@ -22,10 +22,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.processes import ROOT, Product
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.processes import ROOT, Product
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import until
 
 INSTALLED_MB_MAX = 10.0
 """The README's limit for what `edgewater agent install` or `pip install --no-compile` puts on a device."""

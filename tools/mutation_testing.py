@@ -118,7 +118,7 @@ def tests_of(file: str) -> list[str]:
     near = re.compile(rf"from {re.escape(package)}\b" if package else rf"import {name}\b")
     if package.endswith(".cli"):
         near = re.compile(rf"{near.pattern}|from edgewater\.cli\.main\b")  # which gives a test every command
-    quick = {path: text for path, text in texts.items() if path.parent.name in ("unit", "property", "golden")}
+    quick = {path: text for path, text in texts.items() if path.is_relative_to(ROOT / "tests" / "unit")}
     found = [path for path, text in quick.items() if exact.search(text)]
     found += [path for path, text in quick.items() if near.search(text) and path not in found]
     return [str(path.relative_to(ROOT)) for path in found]
@@ -126,7 +126,7 @@ def tests_of(file: str) -> list[str]:
 
 def noticed(command: list[str], timeout_s: float) -> str:
     """Return the first failing test, or "" if all pass. A timeout counts as a failure."""
-    environment = os.environ | {"EDGEWATER_REQUIRE": "embedded", "PYTHONDONTWRITEBYTECODE": "1"}
+    environment = os.environ | {"EDGEWATER_REQUIRE": "python", "PYTHONDONTWRITEBYTECODE": "1"}
     with tempfile.TemporaryFile("w+", errors="replace") as output:
         process = subprocess.Popen(
             command,

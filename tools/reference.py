@@ -1,6 +1,6 @@
 """Generate docs/reference/ from the declared settings, commands and table columns.
 
-Run it with `make reference`. `tests/house/test_docs.py` fails when the pages are out of date.
+Run it with `make reference`. `tests/repository/test_docs.py` fails when the pages are out of date.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ import tempfile
 import time
 from dataclasses import dataclass
 
-from tests.kit.processes import ROOT
-from tests.kit.seeds import SEED_VARIABLE
+from tests.support.processes import ROOT
+from tests.support.seeds import SEED_VARIABLE
 
 KILLS_VARIABLE = "CHAOS_KILLS"
 """Names the folder in which a process records the crash point at which it kills itself."""
@@ -45,24 +45,32 @@ def _pytest(workers: int, *arguments: str) -> tuple[str, ...]:
     return (sys.executable, "-m", "pytest", "-q", *distribution, *arguments)
 
 
-_KAFKA_CLUSTER = "tests/integration/test_kafka_cluster.py"
+_KAFKA_CLUSTER = "tests/e2e/kafka/test_kafka_cluster.py"
 # Suites that compute get one worker for each core of a small machine. Suites that mostly wait for processes get more.
 SUITES = (
     Suite("lint, types, imports", _make("lint", "types", "imports")),
     Suite("Kafka's jars", (sys.executable, "-m", "tools.prepare_kafka")),
-    Suite("Spark's jars", (sys.executable, "-m", "tests.kit.spark")),
+    Suite("Spark's jars", (sys.executable, "-m", "tests.support.services.spark")),
     Suite(
         "unit, property, fuzz",
-        _pytest(3, "tests/unit", "tests/property", "tests/golden", "tests/fuzz", "tests/house", "tests/released"),
+        _pytest(
+            3,
+            "tests/unit",
+            "tests/property",
+            "tests/compatibility/golden",
+            "tests/faults/fuzz",
+            "tests/repository",
+            "tests/compatibility/releases",
+        ),
     ),
     Suite("simulation", (*_pytest(2, "tests/simulation"), "--dist", "worksteal")),
     Suite(
         "integration, faults, power",
-        _pytest(4, "tests/faults", "tests/integration", "tests/power", "--ignore", _KAFKA_CLUSTER),
+        _pytest(4, "tests/faults", "tests/e2e", "tests/faults/power", "--ignore", _KAFKA_CLUSTER),
         records_kills=True,
     ),
-    Suite("three Kafka nodes, conformance", _pytest(2, _KAFKA_CLUSTER, "tests/conformance")),
-    Suite("containers", _pytest(2, "tests/containers")),
+    Suite("three Kafka nodes, conformance", _pytest(2, _KAFKA_CLUSTER, "tests/compatibility/kafka")),
+    Suite("containers", _pytest(2, "tests/e2e/containers")),
     Suite("audit", _make("audit")),
     Suite("light install, build", _make("light-install", "build")),
 )
@@ -75,7 +83,7 @@ EVERY_CRASH_POINT = Suite(
 def run_suite(suite: Suite, environment: dict[str, str], kills_folder: str) -> tuple[bool, float]:
     """Run `suite`, and return whether it passed and how many minutes it took."""
     if suite.records_kills:
-        paths = (str(ROOT / "tests" / "kit" / "chaos_clock"), environment.get("PYTHONPATH", ""))
+        paths = (str(ROOT / "tests" / "support" / "faults" / "chaos_clock"), environment.get("PYTHONPATH", ""))
         environment = environment | {KILLS_VARIABLE: kills_folder, "PYTHONPATH": os.pathsep.join(filter(None, paths))}
     if suite is EVERY_CRASH_POINT:
         environment = environment | {ALL_KILLS_VARIABLE: kills_folder}

@@ -2,7 +2,7 @@
 
 Catching msgspec's own errors is not enough. Invalid UTF-8 raises UnicodeDecodeError, and a kilobyte of nested arrays in
 a field that the decoder skips raises RecursionError. If these were not caught, one message from one device could crash
-a process that serves all devices. `tests/house/test_hostile_input.py` enforces this in every package.
+a process that serves all devices. `tests/repository/test_hostile_input.py` enforces this in every package.
 """
 
 from __future__ import annotations

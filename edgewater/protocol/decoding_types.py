@@ -2,7 +2,7 @@
 
 msgspec (0.22 and earlier) publishes its description of a Struct before it has filled in the fields. A second thread
 that decodes the same type at that moment reads a null pointer, and the process dies. So every type is written as
-`type=prepare_type(Record)`, except in a `Decoder` that is created on import. `tests/house` enforces this.
+`type=prepare_type(Record)`, except in a `Decoder` that is created on import. `tests/repository` enforces this.
 """
 
 from __future__ import annotations

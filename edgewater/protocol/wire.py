@@ -23,7 +23,7 @@ advances the acknowledged seq and becomes a dead letter.
     60     ...  device, stream, function (ASCII), trace (24 bytes or none)
     end-4  4    CRC-32 (zlib) of the header before it
 
-docs/internals/wire.md describes the body of each kind, and tests/golden/wire has an example of each.
+docs/internals/wire.md describes the body of each kind, and tests/compatibility/golden/wire has an example of each.
 
 Guarantees: decoding arbitrary bytes either succeeds or raises DecodeError.
 

@@ -1,6 +1,6 @@
 """The paho clients of devices and servers. This is the only module that uses paho's private names.
 
-tests/house/test_private_names.py fails if one of them moves.
+tests/repository/test_private_names.py fails if one of them moves.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Give public names to the parts of amqtt that the embedded broker replaces.
 
 amqtt's plugins can watch and reject clients and messages, but cannot change how sessions are kept or messages are
-delivered. This is the only module that uses amqtt's private names. tests/house/test_private_names.py fails if one of
-them moves.
+delivered. This is the only module that uses amqtt's private names. tests/repository/test_private_names.py fails if one
+of them moves.
 """
 
 from __future__ import annotations

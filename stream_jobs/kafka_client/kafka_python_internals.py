@@ -1,6 +1,6 @@
 """Speed-ups and workarounds for kafka-python. This is the only module that uses its private names.
 
-tests/house/test_private_names.py fails if one of them moves.
+tests/repository/test_private_names.py fails if one of them moves.
 """
 
 # ruff: noqa: SLF001 - each function says why no public name serves

@@ -1,8 +1,8 @@
 """Consume `edgewater.batches` with Faust, which handles group membership and partition assignment.
 
 This is the only module that imports Faust. Records go to the sink in the chunks in which they were fetched, because
-turning each into a stream event would cost more than decoding it. tests/house/test_private_names.py fails if one of the
-private names that this needs moves.
+turning each into a stream event would cost more than decoding it. tests/repository/test_private_names.py fails if one
+of the private names that this needs moves.
 
 After a rebalance, Faust calls `perform_seek`, which restores the partitions from the lake and seeks to the lake's
 offsets instead of the group's. The lake's offsets are also committed to the group, for tools that display lag.

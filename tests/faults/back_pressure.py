@@ -13,9 +13,9 @@ from pathlib import Path
 
 from edgewater.limits import MIB
 from tests.faults.chain import Chain
-from tests.kit.chaos_disk import filled
-from tests.kit.services import EmbeddedLog, Services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.faults.chaos_disk import filled
+from tests.support.services.servers import EmbeddedLog, Services
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["BOUNDS_MIB", "LAKE_DISK", "OPTIONS", "Peaks", "family", "stand_still"]
 

@@ -12,10 +12,10 @@ import lake
 from edgewater.cli.error_messages import EXIT_FAILED
 from edgewater.system.status_file import read_status
 from edgewater_server.demo.verify import LedgerComparison, compare_with_ledgers
-from tests.kit.chaos_runs import RUNS_VARIABLE, RunWatch
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import Services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.faults.chaos_runs import RUNS_VARIABLE, RunWatch
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import Services
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["FUNCTION", "Chain", "check_end", "running_chain"]
 

@@ -1,4 +1,6 @@
-"""Inject a seeded sequence of faults into a running pipeline. The invariants are in tests/kit/chaos_checker.py.
+"""Inject a seeded sequence of faults into a running pipeline.
+
+The invariants are in tests/support/faults/chaos_checker.py.
 
     processes         killed and restarted, paused, killed at a crash point, or run as two bridges or workers
     broker and log    killed or paused; the broker loses its in-memory state when killed
@@ -30,12 +32,12 @@ from edge_agent.clock.sync_check import EARLIEST_US
 from tests.faults.back_pressure import family
 from tests.faults.chain import Chain, check_end
 from tests.faults.crash_scenarios import AT_START, covered_by
-from tests.kit.chaos_points import crash_points
-from tests.kit.chaos_reader import SnapshotReader
-from tests.kit.link_proxy import LinkProxy
-from tests.kit.processes import ROOT, Product
-from tests.kit.services import Services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.faults.chaos_points import crash_points
+from tests.support.faults.chaos_reader import SnapshotReader
+from tests.support.faults.link_proxy import LinkProxy
+from tests.support.processes import ROOT, Product
+from tests.support.services.servers import Services
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["DECKS", "Chaos", "chaos_chain", "clock_jumps"]
 
@@ -273,7 +275,7 @@ class Chaos:
     def _offset_s(self) -> float:
         most_s = self.generator.choice([3600.0, 86_400.0, float(CLOCK_JUMP_S_MAX)])
         offset_s = self.generator.uniform(3 * STEP_S, most_s) * self.generator.choice([-1, 1])
-        # Before that year a clock counts as not set: rows are marked (tests/integration/test_unset_clock.py).
+        # Before that year a clock counts as not set: rows are marked (tests/e2e/agent/test_unset_clock.py).
         return max(offset_s, EARLIEST_US / 1e6 + 86_400 - time.time())
 
     def _two(self, target: str) -> _Told:

@@ -1,6 +1,6 @@
 """Run the chaos and back-pressure scenarios from start to finish, for the tests and for `make chaos`.
 
-python -m tests.faults.story --minutes 30 --seed 7 --services real
+python -m tests.faults.chaos_run --minutes 30 --seed 7 --services real
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from edgewater.limits import BATCH_BYTES_MAX
 from tests.faults.back_pressure import BUFFER_BYTES_MAX, LAKE_DISK, OPTIONS, Peaks, stand_still
 from tests.faults.chain import Chain, running_chain
 from tests.faults.chaos import Chaos, chaos_chain, clock_jumps
-from tests.kit.chaos_checker import JOB, end_violations, log_facts
-from tests.kit.chaos_disk import small_disk
-from tests.kit.chaos_reader import SnapshotReader
-from tests.kit.required import requires
-from tests.kit.services import Services, embedded_services, real_services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.faults.chaos_checker import JOB, end_violations, log_facts
+from tests.support.faults.chaos_disk import small_disk
+from tests.support.faults.chaos_reader import SnapshotReader
+from tests.support.required import requires
+from tests.support.services.servers import Services, embedded_services, real_services
+from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Story", "back_pressure", "chaos"]
+__all__ = ["ChaosResult", "back_pressure", "chaos"]
 
 DEVICES = [f"dev-{n}" for n in range(6)]
 LOUD_DEVICES = [f"loud-{n}" for n in range(8)]
@@ -37,7 +37,7 @@ _DRAIN_S = 5 * DEADLINE_S
 
 
 @dataclass(frozen=True, slots=True)
-class Story:
+class ChaosResult:
     """The summary and the counts of one chaos run."""
 
     text: str
@@ -47,7 +47,7 @@ class Story:
 
 def chaos(
     services: Services, directory: Path, seed: int, *, faults: int = 0, for_s: float = 0.0, snapshots: int = 0
-) -> Story:
+) -> ChaosResult:
     """Inject faults until `faults`, `for_s` and `snapshots` are all reached, then drain and compare spools, log and
     lake.
 
@@ -58,10 +58,10 @@ def chaos(
         chaos_chain(services, directory, DEVICES) as (chain, links),
         SnapshotReader(chain.lake, directory, interval_s=0.1) as reader,
     ):
-        played = Chaos(chain, links, random.Random(seed), reader, pause_s=PAUSE_S[services.kind])
+        injector = Chaos(chain, links, random.Random(seed), reader, pause_s=PAUSE_S[services.kind])
         try:
             until(lambda: (chain.revive(), reader.report.rows > 0)[1], _SETTLE_S, "the first rows")
-            played.play(faults, for_s, snapshots)
+            injector.play(faults, for_s, snapshots)
             chain.drain(_DRAIN_S)
             landed = chain.landed(_SETTLE_S)
             assert landed.equal, landed
@@ -70,19 +70,20 @@ def chaos(
             spools = dict(zip(DEVICES, chain.spools(), strict=True))
             end = end_violations(spools, chain.lake, log_facts(services.bootstrap_servers))
             assert not end.violations, end.violations
-            played.clocks_seen(clock_jumps(chain.lake))
+            injector.clocks_seen(clock_jumps(chain.lake))
         except BaseException as error:
             tails = [f"{name}:\n{one.tail()[-1500:]}" for name, one in (*chain.products.items(), *chain.others.items())]
-            error.add_note("\n".join([f"seed {seed}; faults, in their order:", *played.events[-400:], *tails]))
+            error.add_note("\n".join([f"seed {seed}; faults, in their order:", *injector.events[-400:], *tails]))
             raise
         report = reader.report
-    kinds = ", ".join(f"{name} {count}" for name, count in sorted(played.counts.items()))
+    kinds = ", ".join(f"{name} {count}" for name, count in sorted(injector.counts.items()))
     text = (
-        f"{services.kind}, seed {seed}: {played.faults} faults injected ({kinds}; {len(played.events) - played.faults} "
+        f"{services.kind}, seed {seed}: {injector.faults} faults injected ({kinds}; "
+        f"{len(injector.events) - injector.faults} "
         f"others met nothing); {report}; {end.accepted} rows of {len(DEVICES)} devices accepted, {end.landed_once} "
         f"landed once: {landed.missing} lost, {landed.doubled} doubled, {len(end.violations)} violations"
     )
-    return Story(text, played.faults, report.snapshots)
+    return ChaosResult(text, injector.faults, report.snapshots)
 
 
 def _settled(chain: Chain, services: Services) -> bool:

@@ -16,44 +16,44 @@ from pathlib import Path
 import lake
 from edgewater_server.demo.verify import Row, message_rows
 from tests.faults.chain import Chain
-from tests.kit.chaos_checker import SnapshotWatch, spool_epochs
-from tests.kit.chaos_points import CrashPoint
-from tests.kit.chaos_runs import RunWatch
-from tests.kit.processes import Product
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.faults.chaos_checker import SnapshotWatch, spool_epochs
+from tests.support.faults.chaos_points import CrashPoint
+from tests.support.faults.chaos_runs import RunWatch
+from tests.support.processes import Product
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["AT_START", "COVERED_BY", "PointsWorld", "covered_by", "points_world"]
 
 DEVICES = ["dev-0", "dev-1", "dev-2"]
 
 COVERED_BY = {
-    "agent.clock.": "tests/integration/test_unset_clock.py",
-    "agent.mend.": "tests/power/test_spool_points.py",
-    "agent.skip.": "tests/power/test_spool_points.py",
-    "alarms.call.": "tests/integration/test_alarm_calls.py",
-    "bridge.move.": "tests/integration/test_shards.py",
-    "bridge.replace.": "tests/integration/test_bridge_points.py",
-    "import.": "tests/integration/test_import.py",
-    "lake.abort.": "tests/integration/test_lake_upkeep_crashes.py",
-    "lake.apply.after_columns": "tests/integration/test_lake_crashes.py",
-    "lake.apply.before_columns": "tests/integration/test_lake_crashes.py",
-    "lake.checkpoint.": "tests/integration/test_lake_crashes.py",
-    "lake.clean.": "tests/integration/test_lake_crashes.py",
-    "lake.create.": "tests/integration/test_lake_crashes.py",
-    "lake.delta_checkpoint.": "tests/integration/test_lake_crashes.py",
-    "lake.expire.": "tests/integration/test_lake_upkeep_crashes.py",
-    "lake.lease.": "tests/integration/test_lake_crashes.py",
-    "lake.prepare.after_rest": "tests/integration/test_lake_transfers.py",
+    "agent.clock.": "tests/e2e/agent/test_unset_clock.py",
+    "agent.mend.": "tests/faults/power/test_spool_points.py",
+    "agent.skip.": "tests/faults/power/test_spool_points.py",
+    "alarms.call.": "tests/e2e/alarms/test_alarm_calls.py",
+    "bridge.move.": "tests/e2e/bridge/test_shards.py",
+    "bridge.replace.": "tests/faults/test_bridge_points.py",
+    "import.": "tests/e2e/imports/test_import.py",
+    "lake.abort.": "tests/faults/test_lake_maintenance_crashes.py",
+    "lake.apply.after_columns": "tests/faults/test_lake_crashes.py",
+    "lake.apply.before_columns": "tests/faults/test_lake_crashes.py",
+    "lake.checkpoint.": "tests/faults/test_lake_crashes.py",
+    "lake.clean.": "tests/faults/test_lake_crashes.py",
+    "lake.create.": "tests/faults/test_lake_crashes.py",
+    "lake.delta_checkpoint.": "tests/faults/test_lake_crashes.py",
+    "lake.expire.": "tests/faults/test_lake_maintenance_crashes.py",
+    "lake.lease.": "tests/faults/test_lake_crashes.py",
+    "lake.prepare.after_rest": "tests/e2e/lake/test_lake_transfers.py",
     "lake.probe.": "tests/faults/test_store_points.py",
-    "lake.summary.": "tests/integration/test_lake_summary_crashes.py",
-    "lake.vacuum.": "tests/integration/test_lake_upkeep_crashes.py",
-    "log.compaction.": "tests/integration/test_log_compaction.py",
-    "log.start.": "tests/integration/test_log_points.py",
-    "log.topic.": "tests/integration/test_log_points.py",
-    "mapping.": "tests/integration/test_mapping.py",
-    "replay.": "tests/integration/test_replay.py",
-    "shards.": "tests/integration/test_bridge_points.py",
+    "lake.summary.": "tests/faults/test_lake_summary_crashes.py",
+    "lake.vacuum.": "tests/faults/test_lake_maintenance_crashes.py",
+    "log.compaction.": "tests/e2e/log/test_log_compaction.py",
+    "log.start.": "tests/faults/test_log_points.py",
+    "log.topic.": "tests/faults/test_log_points.py",
+    "mapping.": "tests/e2e/mappings/test_mapping.py",
+    "replay.": "tests/e2e/imports/test_replay.py",
+    "shards.": "tests/faults/test_bridge_points.py",
 }
 """Prefixes of the crash points that this pipeline does not reach, and the test file that covers each.
 

@@ -1,7 +1,7 @@
 """A device function with predictable rows: row n has the value n or n / 7, in two alternating series.
 
 It returns KNOWN_ROWS rows per call, ten times a second, and records what it produced in a file (see
-tests/kit/chaos_runs.py).
+tests/support/faults/chaos_runs.py).
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ import importlib
 import os
 
 from edge_agent import every
-from tests.kit.chaos_runs import WAVE, Run
+from tests.support.faults.chaos_runs import WAVE, Run
 
 # Function processes ignore PYTHONPATH, which is how the agent gets its movable clock, so import it here.
-importlib.import_module("tests.kit.chaos_clock.sitecustomize")
+importlib.import_module("tests.support.faults.chaos_clock.sitecustomize")
 
 ROWS = int(os.environ.get("KNOWN_ROWS", "20"))
 _run = Run()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 
 from edge_agent import every
-from tests.kit.chaos_runs import Run
+from tests.support.faults.chaos_runs import Run
 
 NAMES = 10
 CHARACTERS = 2500

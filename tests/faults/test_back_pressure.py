@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.faults.back_pressure import BOUNDS_MIB
-from tests.faults.story import back_pressure
-from tests.kit.services import embedded_services
+from tests.faults.chaos_run import back_pressure
+from tests.support.services.servers import embedded_services
 
 STAND_STILL_S = 20.0
 

@@ -13,11 +13,11 @@ from kafka import KafkaAdminClient
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient
-from tests.kit.forked import run
-from tests.kit.processes import edgewater
-from tests.kit.services import embedded_services
-from tests.kit.shards_chain import ShardsChain
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.forked import run
+from tests.support.processes import edgewater
+from tests.support.services.servers import embedded_services
+from tests.support.services.shards_chain import ShardsChain
+from tests.support.wait import DEADLINE_S, until
 
 FIRST_TABLE = ("shards.first_table.before", "shards.first_table.after")
 REPLACE = ("bridge.replace.before", "bridge.replace.written", "bridge.replace.after")
@@ -39,7 +39,7 @@ def tables(chain: ShardsChain) -> int:
         return len(client.all_tables())
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_each_row_lands_once_after_kills_at_rare_bridge_and_shard_crash_points(tmp_path: Path) -> None:
     """The points cover the first shard table, checkpoint replacement, shard moves and `edgewater shards finish`."""
     with embedded_services(tmp_path) as services:

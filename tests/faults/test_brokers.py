@@ -11,10 +11,10 @@ import pytest
 
 from edgewater.system.status_file import read_status
 from tests.faults.chain import Chain, running_chain
-from tests.kit.brokers import Brokers
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedLog, Services
-from tests.kit.wait import until
+from tests.support.required import requires
+from tests.support.services.brokers import Brokers
+from tests.support.services.servers import EmbeddedLog, Services
+from tests.support.wait import until
 
 DEVICES = [f"dev-{n:02}" for n in range(6)]
 RETURN_S = 4.0
@@ -43,7 +43,6 @@ def _settled(chain: Chain) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.real
 def test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, record_property
 ) -> None:

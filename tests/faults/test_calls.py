@@ -8,12 +8,10 @@ from collections import Counter
 
 import pytest
 
-from tests.kit.called_fleet import Caller, fleet, gateway, port_of
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.required import requires
-from tests.kit.wait import PATIENCE, until
-
-pytestmark = [pytest.mark.long, pytest.mark.real]
+from tests.support.fakes.called_fleet import Caller, fleet, gateway, port_of
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.wait import PATIENCE, until
 
 TIMEOUT_S = 2 * PATIENCE
 """The call timeout. It allows for a busy machine, but is shorter than the time for which a device fails."""
@@ -34,6 +32,7 @@ def mesh(tmp_path):
         assert "Traceback" not in started.tail()
 
 
+@pytest.mark.extended
 def test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail(mesh, seed, record_property) -> None:
     """Seven of the fifty devices are failing at any time, each for 14 s. The `alone` calls pick a device themselves."""
     broker, _, port = mesh
@@ -48,7 +47,7 @@ def test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail(me
             answers[kind][f"{kind}{number}"] = await caller.get(f"{path}?{kind}{number}")
         under_way.release()
 
-    async def story():
+    async def scenario():
         async with fleet(50, broker.port, [*answers]) as devices, asyncio.TaskGroup() as group:
             troubled = []
             for number in range(3000):
@@ -63,7 +62,7 @@ def test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail(me
                 await asyncio.sleep(0.01)  # the rate of calls
         return devices
 
-    devices = asyncio.run(story())
+    devices = asyncio.run(scenario())
     results, latest_s = {}, 0.0
     for kind, found in answers.items():
         ends = Counter(answer.headers["edgewater-outcome"] for answer in found.values())
@@ -85,11 +84,10 @@ def test_routed_calls_succeed_more_often_than_direct_calls_while_devices_fail(me
     assert min(results["safe"], results["once"]) > results["alone"]
 
 
-@pytest.mark.story
 def test_gateway_retries_only_safe_calls_within_the_budget_and_avoids_dead_devices(mesh) -> None:
     broker, _, port = mesh
 
-    async def story():
+    async def scenario():
         async with fleet(3, broker.port, ["safe", "once", "keyed", "few"]) as devices, Caller(port) as caller:
 
             async def bodies(path):
@@ -121,9 +119,10 @@ def test_gateway_retries_only_safe_calls_within_the_budget_and_avoids_dead_devic
                 device.become("killed" if device.state == "mute" else "up")
             assert len(set(await bodies("/f/keyed?k={}"))) == 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
+@pytest.mark.extended
 def test_gateway_refuses_calls_while_the_broker_is_down_and_recovers_afterwards(mesh) -> None:
     broker, started, port = mesh
 

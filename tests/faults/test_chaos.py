@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.story import Story, chaos
-from tests.kit.services import embedded_services, real_services
+from tests.faults.chaos_run import ChaosResult, chaos
+from tests.support.services.servers import embedded_services, real_services
 
 FAULTS = {"embedded": 150, "real": 36}
 SNAPSHOTS = {"embedded": 400, "real": 200}
 """The minimum number of snapshots to check. Use `make chaos` for longer runs."""
 
 
-def _tell(story: Story) -> None:
-    print(f"figure: {story.text}\ncount: {story.faults} faults injected\ncount: {story.snapshots} snapshots checked")
+def _tell(result: ChaosResult) -> None:
+    print(f"figure: {result.text}\ncount: {result.faults} faults injected\ncount: {result.snapshots} snapshots checked")
 
 
 @pytest.mark.timeout(900)
@@ -24,7 +24,6 @@ def test_each_row_lands_once_under_random_faults_on_embedded_services(tmp_path: 
         _tell(chaos(services, tmp_path, seed, faults=FAULTS["embedded"], snapshots=SNAPSHOTS["embedded"]))
 
 
-@pytest.mark.real
 @pytest.mark.timeout(900)
 def test_each_row_lands_once_under_random_faults_on_mosquitto_and_kafka(tmp_path: Path, seed: int) -> None:
     with real_services(tmp_path) as services:

@@ -25,12 +25,18 @@ from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
 from tests.faults.chain import FUNCTION
-from tests.kit.chaos_checker import LogFacts, SnapshotWatch, end_violations, snapshot_violations, spool_epochs
-from tests.kit.chaos_runs import CALLS_UNDER_WAY_MAX, RUNS_VARIABLE, WAVE, Run, RunWatch
-from tests.kit.lake_rows import START_US
-from tests.kit.processes import Product, edgewater
-from tests.kit.spooled import DEVICE, accepted, batch, open_spool
-from tests.kit.wait import until
+from tests.support.data.lake_rows import START_US
+from tests.support.data.spooled import DEVICE, accepted, batch, open_spool
+from tests.support.faults.chaos_checker import (
+    LogFacts,
+    SnapshotWatch,
+    end_violations,
+    snapshot_violations,
+    spool_epochs,
+)
+from tests.support.faults.chaos_runs import CALLS_UNDER_WAY_MAX, RUNS_VARIABLE, WAVE, Run, RunWatch
+from tests.support.processes import Product, edgewater
+from tests.support.wait import until
 
 BATCHES = 4
 ROWS = 3

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.faults.crash_scenarios import COVERED_BY, PointsWorld, covered_by, points_world
-from tests.kit.chaos_points import CrashPoint, crash_points, points_in
-from tests.kit.processes import ROOT
+from tests.support.faults.chaos_points import CrashPoint, crash_points, points_in
+from tests.support.processes import ROOT
 from tools.run_suites import ALL_KILLS_VARIABLE
 
 POINTS = crash_points()
@@ -53,7 +53,10 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PointsWorld]:
 
 @pytest.mark.parametrize(
     "point",
-    [pytest.param(point, id=point.name, marks=[pytest.mark.core] * (point.name in CORE_POINTS)) for point in HERE],
+    [
+        pytest.param(point, id=point.name, marks=() if point.name in CORE_POINTS else pytest.mark.extended)
+        for point in HERE
+    ],
 )
 def test_each_row_lands_once_after_a_kill_at_the_crash_point(point: CrashPoint, world: PointsWorld) -> None:
     world.die_at(point)
@@ -76,7 +79,6 @@ def test_unreached_crash_point_is_covered_by_another_test(point: CrashPoint) -> 
         print("count: 1 crash points tested")
 
 
-@pytest.mark.core
 def test_every_core_point_exists() -> None:
     assert not CORE_POINTS - {point.name for point in HERE}
 
@@ -89,5 +91,5 @@ def test_crash_point_scan_finds_all_listed_prefixes_and_rejects_dynamic_names() 
     assert [p.name for p in points_in({path: 'crash_point("a.b")\nlog.add(x, "c")\n'})] == ["a.b"]
     with pytest.raises(ValueError, match=r"x\.py:1: crash_point\(name\)"):
         points_in({path: "crash_point(name)\n"})
-    with pytest.raises(ValueError, match="say in tests/kit/chaos_points"):
+    with pytest.raises(ValueError, match="say in tests/support/faults/chaos_points"):
         points_in({path: 'crash_point(f"{other}.x")\n'})

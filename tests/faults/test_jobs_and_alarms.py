@@ -13,10 +13,10 @@ import pytest
 
 import lake
 from edgewater.system.status_file import read_status
-from tests.kit.chaos_disk import filled, small_disk
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.faults.chaos_disk import filled, small_disk
+from tests.support.required import requires
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
 FUNCTION = """
 import itertools, pathlib
@@ -121,7 +121,7 @@ def status(up, part):
     return read_status(up.directory / "run", part) or {}
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(400)
 def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twice(tmp_path, seed) -> None:
     parts, killed = ["worker", "engine", "worker-kinds", "alarms"] * 2, {None}
@@ -133,7 +133,7 @@ def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twi
             os.kill(pid, signal.SIGKILL)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(400)
 def test_job_results_and_alarms_match_the_model_after_a_full_disk(tmp_path) -> None:
     requires("small-disk")

@@ -11,14 +11,12 @@ import pytest
 
 import lake
 from edgewater.errors import StopError
-from tests.integration.test_lake_summary_crashes import SUMMARY_POINTS
-from tests.integration.test_lake_transfers import KILLED_AT
-from tests.integration.test_lake_upkeep_crashes import KILLS
-from tests.kit.lake_kills import Counts, Forks, crash_points, forks, killed
-from tests.kit.lake_writer import GROWS_AT, ROWS, STATE_BYTES, fill
-from tests.kit.processes import ROOT
-
-pytestmark = pytest.mark.long
+from tests.e2e.lake.test_lake_transfers import KILLED_AT
+from tests.faults.test_lake_maintenance_crashes import KILLS
+from tests.faults.test_lake_summary_crashes import SUMMARY_POINTS
+from tests.support.faults.lake_kills import Counts, Forks, crash_points, forks, killed
+from tests.support.faults.lake_writer import GROWS_AT, ROWS, STATE_BYTES, fill
+from tests.support.processes import ROOT
 
 TRANSACTIONS = 8
 
@@ -96,7 +94,6 @@ def _killed(server: Forks, directory: Path, point: str) -> None:
     killed(process, str(directory), _whole, COUNTS, point)
 
 
-@pytest.mark.story
 @pytest.mark.parametrize("point", POINTS)
 def test_writer_killed_at_crash_point_leaves_atomic_snapshots_and_resumes_without_duplicates(
     point: str, tmp_path: Path, server: Forks
@@ -124,6 +121,7 @@ def test_writer_killed_at_crash_point_leaves_atomic_snapshots_and_resumes_withou
             assert len(here.snapshot().files(table)) == TRANSACTIONS
 
 
+@pytest.mark.extended
 def test_writer_killed_repeatedly_on_one_lake_recovers_every_transaction(tmp_path: Path, server: Forks) -> None:
     directory = tmp_path / "lake"
     for point in (
@@ -138,11 +136,10 @@ def test_writer_killed_repeatedly_on_one_lake_recovers_every_transaction(tmp_pat
     assert _whole(lake.open(directory)) == TRANSACTIONS
 
 
-@pytest.mark.story
 def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Path) -> None:
     directory = tmp_path / "lake"
     lake.open(directory, create=True).close()
-    command = [sys.executable, "-m", "tests.kit.lake_writer", str(directory), "12"]
+    command = [sys.executable, "-m", "tests.support.faults.lake_writer", str(directory), "12"]
     processes = [
         subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) for _ in range(2)
     ]
@@ -160,6 +157,7 @@ def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Pat
     assert _whole(lake.open(directory)) == 12
 
 
+@pytest.mark.extended
 def test_every_crash_point_in_the_lake_source_is_covered_by_a_kill_test() -> None:
     known = {point.partition(":")[0] for points in (POINTS, KILLED_AT, SUMMARY_POINTS, *KILLS) for point in points}
     assert known == crash_points()

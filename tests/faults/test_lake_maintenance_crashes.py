@@ -12,10 +12,10 @@ import lake
 from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
 from lake.transaction_log.log_state import LogState
-from tests.kit.lake_keeper import EVENTS_KEPT, ROWS, ClockAhead, append, in_need, keep, keeper
-from tests.kit.lake_kills import Counts, Forks, forks, killed, read_while
+from tests.support.faults.lake_keeper import EVENTS_KEPT, ROWS, ClockAhead, append, in_need, keep, keeper
+from tests.support.faults.lake_kills import Counts, Forks, forks, killed, read_while
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 BATCHES = 16
 HOURS = 2.0

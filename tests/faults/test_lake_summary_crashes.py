@@ -14,11 +14,11 @@ import lake
 from lake.maintenance.scheduler import Maintenance
 from lake.maintenance.summary_writer import ROWS_MIN
 from lake.stores import paths
-from tests.kit.lake_keeper import ClockAhead, keep
-from tests.kit.processes import edgewater
-from tests.kit.wait import DEADLINE_S
+from tests.support.faults.lake_keeper import ClockAhead, keep
+from tests.support.processes import edgewater
+from tests.support.wait import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 SUMMARY_POINTS = ["lake.summary.before_link", "lake.summary.after_link", "lake.summary.after_sync"]
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.kit.link_proxy import LinkProxy
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.faults.link_proxy import LinkProxy
+from tests.support.wait import DEADLINE_S, until
 
 HOST = "127.0.0.2"
 

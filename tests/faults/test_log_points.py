@@ -13,10 +13,9 @@ from kafka.protocol import admin
 from kafka.protocol.consumer import OffsetCommitRequest, OffsetCommitResponse
 
 from stream_jobs.kafka_client import LogClient
-from tests.kit.services import EmbeddedLog
-from tests.kit.wait import until
-
-from .log_wire import Wire, frame
+from tests.support.services.log_wire import Wire, frame
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import until
 
 GROUP = "readers"
 VALUES = [b"0", b"1", b"2"]
@@ -98,7 +97,7 @@ def append(log: EmbeddedLog, name: str, values: list[bytes], partition: int = 0)
         return wire.append(name, values, partition)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_topic_change_interrupted_by_sigkill_completes_on_retry(tmp_path: Path) -> None:
     """A recreated topic must not inherit committed offsets, or consumers would skip its first records."""
     file = tmp_path / "crash"
@@ -202,7 +201,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     return whole, shorter
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("left", STARTS, ids=lambda left: left.__name__)
 def test_log_killed_during_recovery_keeps_intact_records_and_reports_lost_data(
     tmp_path: Path, stored: tuple[Path, Path], left: Callable[[Path, Path], int]

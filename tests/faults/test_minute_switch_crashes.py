@@ -12,12 +12,12 @@ import pytest
 import lake
 from lake.commits import open_commits
 from lake.user_transactions.minute_switch import MinuteSwitch
-from tests.kit.lake_kills import Counts, Forks, forks, killed
-from tests.kit.lake_rows import readings
-from tests.kit.minutes import assert_minutes_match_readings, ingest
-from tests.kit.wait import until
+from tests.support.data.lake_rows import readings
+from tests.support.data.minutes import assert_minutes_match_readings, ingest
+from tests.support.faults.lake_kills import Counts, Forks, forks, killed
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")

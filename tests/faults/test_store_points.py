@@ -8,11 +8,11 @@ import signal
 import pytest
 
 import lake
-from tests.kit.forked import run
-from tests.kit.moto_server import Moto
-from tests.kit.processes import python_module
-from tests.kit.store_writer import whole
-from tests.kit.wait import DEADLINE_S
+from tests.support.faults.store_writer import whole
+from tests.support.forked import run
+from tests.support.processes import python_module
+from tests.support.services.moto_server import Moto
+from tests.support.wait import DEADLINE_S
 
 BUCKET = "points"
 POINTS = ("lake.probe.before_link:1", "lake.probe.after_link:1", "lake.probe.after_sync:1", "lake.probe.before_link:5")
@@ -27,7 +27,7 @@ def test_lake_is_created_on_the_next_attempt_after_a_kill_during_the_store_probe
     moto.make_bucket(BUCKET)
     for number, point in enumerate(POINTS):
         place = f"s3://{BUCKET}/{number}"
-        command = python_module("tests.kit.store_writer", place, "0", str(TRANSACTIONS))
+        command = python_module("tests.support.faults.store_writer", place, "0", str(TRANSACTIONS))
         for crash, status in ((point, -signal.SIGKILL), ("", 0)):
             found = run(command, env=os.environ | {"EDGEWATER_CRASH_POINT": crash}, timeout=2 * DEADLINE_S)
             assert found.returncode == status, f"{point}: {found.stderr[-2000:]}"

@@ -12,8 +12,8 @@ from edge_agent.uplink.send_window import SendWindow
 from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
-from tests.kit.spooled import batch, value_of
-from tests.kit.uplink_world import World
+from tests.support.data.spooled import batch, value_of
+from tests.support.fakes.uplink_world import World
 
 SEEDS = 12
 STEPS = 250

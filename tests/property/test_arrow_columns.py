@@ -8,7 +8,6 @@ import zlib
 from typing import Any
 
 import pyarrow as pa
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -26,7 +25,7 @@ from edgewater.protocol.dedup import PartitionDedup
 from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.kit.worker_world import ALL_MINE, NOW_US, epoch, readings_body, readings_message, records_of
+from tests.support.fakes.worker_world import ALL_MINE, NOW_US, epoch, readings_body, readings_message, records_of
 
 INT64 = st.integers(-(1 << 63), (1 << 63) - 1)
 TEXT = st.text(max_size=12)
@@ -61,7 +60,6 @@ def _same(left: Any, right: Any) -> bool:
     return left == right or (isinstance(left, float) and math.isnan(left) and math.isnan(right))
 
 
-@pytest.mark.slow
 @given(batches_of_values())
 def test_arrow_conversion_preserves_values_and_order_of_any_columns(
     drawn: tuple[dict[str, str], list[dict[str, list[Any]]]],

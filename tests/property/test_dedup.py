@@ -97,7 +97,6 @@ def test_dedup_state_restored_at_any_record_behaves_like_the_original(
     assert other.to_bytes() == dedup.to_bytes()
 
 
-@pytest.mark.slow
 @given(records, st.lists(st.booleans(), min_size=120, max_size=120), st.integers(0, 20))
 def test_dedup_snapshot_plus_later_changes_equals_the_current_state(
     found: list[tuple[str, int, int, int, bool]], keeps: list[bool], days: int
@@ -154,7 +153,6 @@ def test_dedup_rejects_corrupt_state_bytes(data: bytes) -> None:
             PartitionDedup.from_bytes(candidate)
 
 
-@pytest.mark.slow
 @given(st.integers(1, 64))
 def test_each_device_is_owned_by_exactly_one_partition_in_shard_table_1(partitions: int) -> None:
     table = first_table(partitions).partitions

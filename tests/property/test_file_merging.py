@@ -263,7 +263,7 @@ def test_file_whose_row_groups_are_sorted_only_in_themselves_is_sorted(
     assert "".join(row["device"] for row in read_rows(files.merge())) == "a" * 1000 + "b" * 2000 + "c" * 1000
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("shape", ["sorted", "unsorted", "repeated text", "distinct text"])
 def test_memory_of_a_merge_is_bounded(shape: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shrink_limits(monkeypatch, 64, 10)
@@ -284,7 +284,6 @@ def test_memory_of_a_merge_is_bounded(shape: str, tmp_path: Path, monkeypatch: p
     assert max(samples) < 2 * MIB
 
 
-@pytest.mark.slow
 def test_cancelled_merge_leaves_no_temporary_or_open_file(
     tmp_path: Path, temporary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

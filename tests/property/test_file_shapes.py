@@ -7,7 +7,7 @@ import pytest
 
 from edgewater.file_formats import FileOptions, Question, plan_file, read_batches
 from edgewater.file_formats.planning.ambiguity import apply_answer
-from tests.kit.file_shapes import SHAPES, Series
+from tests.support.data.file_shapes import SHAPES, Series
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 QUESTIONS_MAX = 2
@@ -44,7 +44,7 @@ def test_file_is_read_rightly_or_a_question_leads_to_that(tmp_path, shape, seed)
     check(tmp_path / "file", shape, seed)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("shape", SHAPES)
 def test_file_is_read_rightly_with_other_values_and_dialects(tmp_path, shape, seed):
     for offset in range(1, 13):

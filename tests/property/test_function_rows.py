@@ -6,7 +6,6 @@ import math
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -70,7 +69,6 @@ def same(sent: Any, found: Any) -> bool:
     return type(sent) is type(found) and sent == found
 
 
-@pytest.mark.slow
 @given(table=tables(), batch_rows=st.integers(1, 10), calls=st.integers(1, 3))
 def test_function_rows_keep_order_values_and_types_through_a_wire_round_trip(
     table: list[dict[str, Any]], batch_rows: int, calls: int

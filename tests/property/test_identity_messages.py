@@ -19,7 +19,7 @@ from edgewater_server.ca.x509 import (
     generate_ca,
     generate_key,
 )
-from tests.kit.identities import request_for
+from tests.support.fakes.identities import request_for
 
 NOW_S = 1_800_000_000
 KEY, MADE = generate_ca(NOW_S, 3600)

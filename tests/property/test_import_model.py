@@ -27,8 +27,8 @@ from edge_agent.file_import.imports import (
 )
 from edge_agent.file_import.imports.live_overlap import LiveComparison, LiveOverlap
 from edgewater.file_formats import Question, read_batches
-from tests.kit.import_world import ImportWorld, MemoryImportWorld, Row
-from tests.kit.replay_world import Died
+from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld, Row
+from tests.support.fakes.replay_world import Died
 
 START_US = 1_773_446_400_000_000
 """2026-03-14 00:00 UTC."""
@@ -219,8 +219,8 @@ class Scenario:
     ("world", "steps"),
     [
         (MemoryImportWorld, 8),
-        pytest.param(MemoryImportWorld, 82, marks=pytest.mark.long),
-        pytest.param(ImportWorld, 12, marks=pytest.mark.long),
+        pytest.param(MemoryImportWorld, 82, marks=pytest.mark.extended),
+        pytest.param(ImportWorld, 12, marks=pytest.mark.extended),
     ],
 )
 def test_lake_holds_the_union_of_the_imports_that_were_not_undone(

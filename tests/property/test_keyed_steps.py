@@ -19,7 +19,7 @@ from lake.derived.progress import SLOTS
 from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.steps import feeding, step_share
 from stream_jobs.engine.steps.step_engine import StepEngine
-from tests.kit.keyed_steps import (
+from tests.support.data.keyed_steps import (
     FIRST,
     StepWorld,
     catch_up,
@@ -32,7 +32,7 @@ from tests.kit.keyed_steps import (
     table_of,
 )
 
-CASES = [pytest.param(number, marks=pytest.mark.slow if number < 2 else pytest.mark.long) for number in range(6)]
+CASES = [pytest.param(number, marks=() if number < 2 else pytest.mark.extended) for number in range(6)]
 
 
 @pytest.mark.parametrize("seed", CASES)
@@ -63,7 +63,6 @@ def test_stateful_steps_match_the_model_despite_late_rows_restarts_and_compactio
     assert letters == len([row for row in rows if row["value"] == 13])
 
 
-@pytest.mark.slow
 def test_two_processes_of_one_job_count_no_row_twice(tmp_path: Path) -> None:
     job, rows = made_job(), rows_of(random.Random(1), 20)
     with open_commits(tmp_path / "lake", create=True) as here, open_commits(tmp_path / "lake") as there:

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from lake.tables.aggregate import build_merge_sql, partials_from
 from lake.tables.schema import READINGS_1M, columns_from_schema
-from tests.kit.lake_rows import START_US, readings
+from tests.support.data.lake_rows import START_US, readings
 
 # Of sizes whose sums and squares do not overflow, with the values that are special.
 VALUES = st.one_of(
@@ -106,7 +106,6 @@ def _folded(connection: duckdb.DuckDBPyConnection, partials: pa.Table) -> list[d
     return answer.set_column(index, "minute", answer["minute"].cast(pa.int64())).to_pylist()  # type: ignore[no-any-return]
 
 
-@pytest.mark.slow
 @given(rows=ROWS, cuts=st.lists(st.integers(0, 60), max_size=6), seed=st.integers(0, 1 << 32))
 def test_merged_partial_aggregates_equal_aggregates_of_raw_rows(
     connection: duckdb.DuckDBPyConnection, rows: list[Row], cuts: list[int], seed: int
@@ -122,7 +121,6 @@ def test_merged_partial_aggregates_equal_aggregates_of_raw_rows(
             assert _same(found[name], value), (name, value, found)
 
 
-@pytest.mark.slow
 @given(values=st.lists(st.floats(-1e3, 1e3), min_size=2, max_size=50), shift=st.sampled_from([0.0, 1e9]))
 def test_variance_stays_accurate_with_a_large_mean_and_small_spread(
     connection: duckdb.DuckDBPyConnection, values: list[float], shift: float

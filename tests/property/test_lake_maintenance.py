@@ -19,15 +19,14 @@ from lake.maintenance.compaction_plan import FILES_MIN, GROWTH, FileStats, Merge
 from lake.maintenance.scheduler import Maintenance
 from lake.maintenance.vacuum_plan import plan_vacuum
 from lake.tables.aggregate import partials_from
-from tests.kit.lake_keeper import keep
-from tests.kit.lake_log import AT_US, HandmadeLog, decision, lease, staging
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_log import AT_US, HandmadeLog, decision, lease, staging
+from tests.support.data.lake_rows import readings
+from tests.support.faults.lake_keeper import keep
 
 LIMITS = MergeLimits(1 << 40, 1 << 30)
 HOUR_S = 3600
 
 
-@pytest.mark.slow
 @given(st.lists(st.integers(1, 100_000), max_size=300), st.randoms(use_true_random=False))
 def test_compaction_rewrites_a_row_logarithmically_often_and_leaves_few_files(
     sizes: list[int], generator: random.Random
@@ -175,7 +174,7 @@ class World:
             assert found[name].to_pylist() == pytest.approx(wanted[name].to_pylist())
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(2))
 def test_rows_and_pinned_snapshots_survive_maintenance_in_any_order(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -52,7 +52,6 @@ def tables(draw: Any) -> pa.Table:
     return pa.table(arrays)
 
 
-@pytest.mark.slow
 @settings(max_examples=12, deadline=None)
 @given(
     sent=st.lists(st.tuples(st.integers(0, 1), tables(), st.booleans()), min_size=1, max_size=5),

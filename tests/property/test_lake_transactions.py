@@ -24,7 +24,7 @@ from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Column, Decision, File, JobState, StoredPositionUpdate, TableChange
-from tests.kit.lake_log import AT_US, COLUMNS, MemoryStorage, staging
+from tests.support.data.lake_log import AT_US, COLUMNS, MemoryStorage, staging
 
 TABLES = ("a", "b")
 STEPS = 120
@@ -234,7 +234,7 @@ def small_and_repeatable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coordinator, "ThreadPoolExecutor", _InTurn)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=300)
 @given(seed=st.integers(0, 1 << 32))
 def test_interleaved_transactions_are_atomic_and_never_lost_or_duplicated(seed: int) -> None:

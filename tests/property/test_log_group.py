@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -120,7 +119,6 @@ class World:
             assert group.next_deadline_s() < float("inf"), "who waits has a deadline"
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(steps)
 def test_consumer_group_keeps_invariants_and_answers_every_member_in_any_history(

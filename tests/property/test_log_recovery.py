@@ -5,7 +5,6 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -136,7 +135,6 @@ def run(history: History, step: str, number: int) -> None:
             history.lose_a_seal(number)
 
 
-@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(steps)
 def test_partition_recovery_keeps_synced_records_in_any_history(history_steps: list[tuple[str, int]]) -> None:

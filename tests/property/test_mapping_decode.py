@@ -26,7 +26,7 @@ from stream_jobs.mappings.decode import READINGS_MAX, DecodedItem, MessageDecode
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
 from stream_jobs.mappings.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
-from tests.fuzz.known import MAPPINGS
+from tests.faults.fuzz.known import MAPPINGS
 
 NAMES = st.sampled_from(["a", "b", "x", "y", "t", "id", "state", "Time", "last_seen", "", "ü", "\ud800", "x.y"])
 LEAVES = st.one_of(
@@ -50,7 +50,6 @@ def decoded(number: int, topic: str, payload: bytes) -> list[DecodedItem]:
         return []
 
 
-@pytest.mark.slow
 @settings(max_examples=400)
 @given(number=st.integers(0, len(MAPPINGS) - 1), topic=TOPICS, payload=PAYLOADS)
 def test_mapping_turns_any_message_into_encodable_rows_or_a_rejection_reason(

@@ -12,8 +12,8 @@ import pytest
 
 from stream_jobs.mappings.formats.detection import detect_format
 from stream_jobs.mappings.formats.sparkplug_nodes import MissingBirthError
-from tests.kit.mapped_rows import RECEIVED_US, list_rows, make_decoder
-from tests.kit.sparkplug import encode_metric, encode_payload
+from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder
+from tests.support.services.sparkplug import encode_metric, encode_payload
 
 AT_S = 1_767_319_445
 ENCODERS = {

@@ -12,9 +12,9 @@ import pytest
 from stream_jobs.mappings.config import parse_mappings
 from stream_jobs.mappings.decode import MessageDecoder
 from stream_jobs.mappings.inference import MappingProposal, SampledMessage, propose_mappings
-from tests.kit.payload_shapes import NOW_US, SHAPES, Recording, generate_recording
+from tests.support.data.payload_shapes import NOW_US, SHAPES, Recording, generate_recording
 
-ROUNDS = [1, pytest.param(10, marks=pytest.mark.long)]
+ROUNDS = [1, pytest.param(10, marks=pytest.mark.extended)]
 
 
 def learn(recording: Recording) -> MappingProposal:
@@ -81,7 +81,7 @@ def draw_value(rng: random.Random, depth: int = 0) -> object:
     return [draw_value(rng, depth + 1) for _ in range(rng.randint(0, 2))] if kind < 0.8 else rng.choice(_LEAVES)
 
 
-@pytest.mark.parametrize("rounds", [15, pytest.param(1000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [15, pytest.param(1000, marks=pytest.mark.extended)])
 def test_any_json_gives_valid_mappings_that_account_for_every_topic(rounds: int, seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(rounds):

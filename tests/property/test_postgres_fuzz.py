@@ -20,9 +20,9 @@ import lake
 from edgewater_server.console import auth, users
 from edgewater_server.postgres import server
 from edgewater_server.postgres.types import TYPES
-from tests.kit.lake_rows import readings
-from tests.kit.postgres_port import PostgresPort, serve_postgres
-from tests.kit.postgres_wire import (
+from tests.support.data.lake_rows import readings
+from tests.support.services.postgres_port import PostgresPort, serve_postgres
+from tests.support.services.postgres_wire import (
     FLUSH,
     SYNC,
     WireClient,
@@ -35,7 +35,7 @@ from tests.kit.postgres_wire import (
     query,
     startup,
 )
-from tests.kit.wait import until
+from tests.support.wait import until
 
 STARTS_PER_ROUND = 5
 COMMANDS = [
@@ -138,7 +138,7 @@ def fuzz_session(rng: random.Random, port: PostgresPort) -> list[str]:
     return answers
 
 
-@pytest.mark.parametrize("rounds", [5, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [5, pytest.param(200, marks=pytest.mark.extended)])
 def test_damaged_conversations_never_break_the_server(tmp_path, monkeypatch, caplog, seed, rounds):
     monkeypatch.setattr(users, "_SCRYPT_COST", 1)
     monkeypatch.setattr(auth, "FAILURE_DELAY_S", 0)

@@ -19,8 +19,8 @@ from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from stream_jobs.presence import tracker
 from stream_jobs.presence.expectations import Expectations
-from tests.kit.presence_world import PresenceWorld
 from tests.simulation.lake_transaction.sabotages import Edit, edited
+from tests.support.fakes.presence_world import PresenceWorld
 
 EVENTS = ("kill", "reboot", "move", "move", "import", "excuse")
 ROUNDS = 10
@@ -147,14 +147,14 @@ def run_model(directory: Path, monkeypatch: pytest.MonkeyPatch, mode: str, seed:
 
 
 @pytest.mark.parametrize("mode", ["files", "cluster"])
-@pytest.mark.parametrize("size", [48, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
+@pytest.mark.parametrize("size", [48, pytest.param(10_000, marks=[pytest.mark.extended, pytest.mark.timeout(900)])])
 def test_totals_lists_and_metrics_equal_the_model(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str, seed: int, size: int
 ) -> None:
     run_model(tmp_path, monkeypatch, mode, seed, size)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["files", "cluster"])
 @pytest.mark.parametrize("offset", range(1, 16))
 def test_many_seeds_equal_the_model(
@@ -198,7 +198,6 @@ SABOTAGES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", SABOTAGES)
 def test_sabotage_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     mode, edit = SABOTAGES[name]

@@ -1,4 +1,4 @@
-"""Compare query results with plain DuckDB over the same rows, in any file layout. See `tests.kit.oracle`."""
+"""Compare query results with plain DuckDB over the same rows, in any file layout. See `tests.support.oracle`."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import pytest
 
 from lake.maintenance import summary_writer
 from lake.query import latest_view, wide_range
-from tests.kit.moto_server import Moto
-from tests.kit.oracle import checks
-from tests.kit.oracle.answers import Answer, to_answer
-from tests.kit.oracle.mirrored_lake import MirroredLake
-from tests.kit.oracle.queries import TABLES, QueryGenerator
-from tests.kit.oracle.rows import RowGenerator
-from tests.kit.oracle.states import STATES
+from tests.support.oracle import checks
+from tests.support.oracle.answers import Answer, to_answer
+from tests.support.oracle.mirrored_lake import MirroredLake
+from tests.support.oracle.queries import TABLES, QueryGenerator
+from tests.support.oracle.rows import RowGenerator
+from tests.support.oracle.states import STATES
+from tests.support.services.moto_server import Moto
 
 
 @pytest.fixture(autouse=True)
@@ -88,7 +88,7 @@ def test_oracle_notices_if_latest_orders_rows_from_the_future_by_their_timestamp
     assert any("FROM latest" in message for message in wrong), wrong
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("variant", range(3))
 @pytest.mark.parametrize("state", STATES)
 def test_random_queries_match_plain_duckdb_with_more_seeds(tmp_path: Path, seed: int, state: str, variant: int) -> None:
@@ -96,14 +96,14 @@ def test_random_queries_match_plain_duckdb_with_more_seeds(tmp_path: Path, seed:
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("state", STATES)
 def test_random_queries_in_kolkata_match_plain_duckdb(tmp_path: Path, seed: int, state: str) -> None:
     wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} Kolkata", is_quick=False, timezone="Asia/Kolkata")
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "state",
     ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes", "minutes_as_a_view", "summarized_files"],

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from edge_agent.file_import import dispatcher
 from edge_agent.file_import.replay import replay_backlog, replay_run
-from tests.kit.replay_world import Died, Reading, Site
+from tests.support.fakes.replay_world import Died, Reading, Site
 
 ROWS = st.lists(
     st.one_of(
@@ -64,7 +64,7 @@ def by_device(readings: list[Reading]) -> dict[str, list[Reading]]:
     return {device: [each for each in readings if each[0] == device] for device in {each[0] for each in readings}}
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=30)
 @given(rows=ROWS, deaths=DEATHS, with_device=st.booleans(), cut=st.integers(0, 40), again=st.booleans())
 def test_replay_spools_each_row_once_despite_kills_and_a_growing_file(

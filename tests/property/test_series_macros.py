@@ -87,7 +87,7 @@ def create_lake(folder, rows):
 
 @pytest.fixture(
     params=[
-        pytest.param((period, has_max_gap), marks=[pytest.mark.long] * (period in LONG_PERIODS))
+        pytest.param((period, has_max_gap), marks=[pytest.mark.extended] * (period in LONG_PERIODS))
         for period in PERIODS
         for has_max_gap in (False, True)
     ],
@@ -132,7 +132,7 @@ def test_macros_agree_with_pandas(case):
     [
         ("Europe/Berlin", "2 hours", "2026-10-25"),
         *(
-            pytest.param(*row, marks=pytest.mark.long)
+            pytest.param(*row, marks=pytest.mark.extended)
             for row in [
                 ("Europe/Berlin", "8 hours", "2026-03-29"),
                 ("Europe/Berlin", "3 hours", "2026-03-29"),
@@ -152,7 +152,7 @@ def test_windows_are_those_of_time_bucket_when_clocks_change(tmp_path, zone, eve
         assert found == expected
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("day", ["2026-04-05", "2026-09-27"])
 def test_no_time_is_lost_if_a_window_begins_while_clocks_change(tmp_path, day):
     # Chatham's clocks change between 02:45 and 03:45.

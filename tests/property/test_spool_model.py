@@ -18,7 +18,7 @@ from edge_agent.spool_file import FILE_NAME
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from edgewater.system.clock import ManualClock
-from tests.kit.spooled import DEVICE, batch, value_of
+from tests.support.data.spooled import DEVICE, batch, value_of
 
 ROUNDS = 8
 OPERATIONS = 120

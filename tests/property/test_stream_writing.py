@@ -26,7 +26,7 @@ from edgewater.protocol.dedup import PartitionDedup
 from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.kit.worker_world import ALL_MINE, epoch, records_of
+from tests.support.fakes.worker_world import ALL_MINE, epoch, records_of
 
 MAKERS = {
     "float64": (float_column, st.floats(allow_nan=False)),
@@ -52,7 +52,7 @@ def batches(draw: Any) -> tuple[str, list[Column], Rows]:
     return draw(st.sampled_from(["things", "Things", "_x", "a_partials"])), draw(st.permutations(columns)), values
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=25)
 @given(sent=st.lists(batches(), min_size=1, max_size=8), cuts=st.sets(st.integers(1, 7)))
 def test_undeclared_stream_batch_is_written_unchanged_or_dead_lettered(

@@ -74,7 +74,7 @@ def read_everything(path, options):
     return profile.columns, [[*column.shapes] for column in profile.columns], profile.dates, repr(told(path, options))
 
 
-@pytest.mark.parametrize("round_", [*range(12), *(pytest.param(n, marks=pytest.mark.long) for n in range(12, 100))])
+@pytest.mark.parametrize("round_", [*range(12), *(pytest.param(n, marks=pytest.mark.extended) for n in range(12, 100))])
 def test_plans_batches_rejected_lines_and_positions_are_the_same_without_pyarrow(tmp_path, monkeypatch, seed, round_):
     draw = random.Random(f"{seed} {round_}")
     path = tmp_path / "file"

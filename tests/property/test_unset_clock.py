@@ -19,9 +19,9 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import columns, wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
-from tests.kit.spooled import open_spool
-from tests.kit.unset_clock import fates
-from tests.kit.uplink_world import Device, World
+from tests.support.data.spooled import open_spool
+from tests.support.fakes.uplink_world import Device, World
+from tests.support.faults.unset_clock import fates
 
 STEPS = 250
 WAIT_S = 3.0

@@ -50,7 +50,6 @@ def values_of(column: columns.Column) -> list[object]:
     return [v if column.validity[i >> 3] >> (i & 7) & 1 else None for i, v in enumerate(found)]
 
 
-@pytest.mark.slow
 @given(optional_columns, st.integers(1, 1 << 62), st.booleans())
 def test_columns_with_nulls_survive_a_message_round_trip(values: tuple[list, ...], seq: int, compress: bool) -> None:
     integers, floats, booleans, texts_in = values

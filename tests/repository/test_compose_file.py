@@ -1,4 +1,4 @@
-"""Check deploy/compose without running it. tests/containers/test_compose.py runs it."""
+"""Check deploy/compose without running it. tests/e2e/containers/test_compose.py runs it."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater_server.alarms.config import AlarmConfig
 from edgewater_server.kafka.jars import KAFKA_VERSION
-from tests.kit.processes import ROOT
-from tests.kit.wait import DEADLINE_S
+from tests.support.processes import ROOT
+from tests.support.wait import DEADLINE_S
 
 FOLDER = ROOT / "deploy" / "compose"
 DOCUMENT = yaml.safe_load((FOLDER / "compose.yaml").read_text())

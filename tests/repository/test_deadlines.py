@@ -1,21 +1,21 @@
-"""Tests wait with the kit's one deadline, because a number of seconds is too short on some machine."""
+"""Tests wait with one shared deadline, because a number of seconds is too short on some machine."""
 
 import ast
 
 import pytest
 
-from tests.house.sources import parse_file, python_files, relative
-from tests.kit.wait import DEADLINE_S
+from tests.repository.sources import parse_file, python_files, relative
+from tests.support.wait import DEADLINE_S
 
 DEADLINE_POSITIONS = {"until": 1, "ready": 0, "wait": 0, "result": 0, "settimeout": 0, "wait_for": 1}
 DEADLINE_KEYWORDS = {"timeout", "timeout_s", "end_timeout_s", "ready_timeout_s"}
-KIT_FUNCTIONS = {"until", "ready", "run", "run_bytes", "Product"}
+SUPPORT_FUNCTIONS = {"until", "ready", "run", "run_bytes", "Product"}
 SHORT_S = 5
-"""Outside the kit's functions, a shorter timeout is a pause or is expected to expire."""
+"""Outside the support code's functions, a shorter timeout is a pause or is expected to expire."""
 EXEMPT = (
     "tools/light_install.py",
     "tools/run_suites.py",
-    "tests/released/",
+    "tests/compatibility/releases/",
     "tests/property/",
     "tests/simulation/",
 )
@@ -28,7 +28,7 @@ def find_literal_deadlines(module):
         if not isinstance(call, ast.Call):
             continue
         name = getattr(call.func, "attr", None) or getattr(call.func, "id", "")
-        if name not in KIT_FUNCTIONS and name not in DEADLINE_POSITIONS:
+        if name not in SUPPORT_FUNCTIONS and name not in DEADLINE_POSITIONS:
             continue
         values = [keyword.value for keyword in call.keywords if keyword.arg in DEADLINE_KEYWORDS]
         if name in DEADLINE_POSITIONS:
@@ -64,7 +64,7 @@ def test_no_test_waits_for_a_literal_number_of_seconds():
         if not relative(path).startswith(EXEMPT)
         for line in find_literal_deadlines(parse_file(path))
     ]
-    assert not places, "leave the timeout out, or use DEADLINE_S of tests.kit.wait or a multiple of it"
+    assert not places, "leave the timeout out, or use DEADLINE_S of tests.support.wait or a multiple of it"
 
 
 def test_pytest_lets_a_wait_reach_its_deadline(request):

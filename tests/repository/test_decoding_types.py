@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from tests.house.sources import PACKAGES, parse_file, python_files, relative
-from tests.kit.processes import ROOT
+from tests.repository.sources import PACKAGES, parse_file, python_files, relative
+from tests.support.processes import ROOT
 
 PLAIN_NAMES = {"dict", "list", "tuple", "str", "int", "bytes", "float", "bool", "object", "Any", "msgspec"}
 RACE = """

@@ -13,8 +13,8 @@ from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
 from edgewater.settings.loading import get_declared_fields
 from edgewater.settings.sections import import_settings_class
-from tests.house.sources import project_files, relative
-from tests.kit.pages import blocks_of
+from tests.repository.sources import project_files, relative
+from tests.support.pages import blocks_of
 from tools import reference
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -1,4 +1,4 @@
-"""The Helm chart's files agree with each other and with the settings. tests/integration runs Helm itself."""
+"""The Helm chart's files agree with each other and with the settings. tests/e2e runs Helm itself."""
 
 import json
 import re
@@ -10,8 +10,8 @@ from edgewater.probe import ADDRESS_VARIABLE, PATHS
 from edgewater.settings.loading import get_declared_fields
 from edgewater.settings.sections import import_settings_class
 from edgewater.system.service_environment import LOG_FORMAT_VARIABLE
-from tests.kit.helm_chart import CHART
-from tests.kit.processes import ROOT
+from tests.support.processes import ROOT
+from tests.support.services.helm_chart import CHART
 
 VALUES = yaml.safe_load((CHART / "values.yaml").read_text())
 SCHEMA = json.loads((CHART / "values.schema.json").read_text())

@@ -15,7 +15,7 @@ import pytest
 from edgewater.protocol.dedup import PartitionDedup
 from stream_jobs.worker.decoding import DeduplicationResult, deduplicate
 from stream_jobs.worker.record_buffer import ConsumedRecord
-from tests.house.sources import PACKAGES, parse_file, python_files, relative
+from tests.repository.sources import PACKAGES, parse_file, python_files, relative
 
 ALLOWED_CALLS = {
     "edge_agent/functions/loader.py": {"exec"},

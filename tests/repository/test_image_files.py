@@ -1,4 +1,4 @@
-"""Static checks of deploy/Dockerfile and its inputs. tests/containers builds and runs the images."""
+"""Static checks of deploy/Dockerfile and its inputs. tests/e2e/containers builds and runs the images."""
 
 import json
 import re
@@ -9,8 +9,8 @@ import pytest
 
 from edgewater.cli.dispatch import command_parser
 from edgewater.system.container import CONTAINER_VARIABLE
-from tests.kit.container_images import DOCKERFILE, context_files
-from tests.kit.processes import ROOT
+from tests.support.processes import ROOT
+from tests.support.services.container_images import DOCKERFILE, context_files
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 STAGES = {

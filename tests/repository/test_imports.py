@@ -8,7 +8,7 @@ from collections import defaultdict
 
 import pytest
 
-from tests.house.sources import PACKAGES, ROOT, list_imports, python_files, relative
+from tests.repository.sources import PACKAGES, ROOT, list_imports, python_files, relative
 
 SERVER_LIBRARIES = ("amqtt", "aiokafka", "cryptography", "deltalake", "duckdb", "faust", "kafka", "obstore", "pyarrow")
 """Libraries that a device must never load."""

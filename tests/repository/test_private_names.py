@@ -20,7 +20,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
 
-from tests.house.sources import PACKAGES, ROOT, list_imports, module_name, parse_file, python_files, relative
+from tests.repository.sources import PACKAGES, ROOT, list_imports, module_name, parse_file, python_files, relative
 
 INHERITED_NAMES = {
     "edgewater/system/paho_adapter.py": {
@@ -135,7 +135,6 @@ def list_library_members(library_class: type) -> set[str]:
     return names
 
 
-@pytest.mark.slow
 def test_only_adapters_inherit_private_names_and_each_name_still_exists() -> None:
     """A name that is missing has moved in the library. One that is extra needs a public alternative or an adapter."""
     used: dict[str, set[str]] = defaultdict(set)
@@ -170,7 +169,6 @@ def test_only_listed_files_are_exempt_from_the_lint_rule_on_private_members() ->
     assert exempt <= {KAFKA_PYTHON_ADAPTER, *OTHER_SLF001_EXEMPTIONS}
 
 
-@pytest.mark.slow
 def test_only_the_pyarrow_adapter_imports_a_private_name_and_it_still_exists() -> None:
     imported = {
         (relative(path), name)

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.kit.seeds import current_seed
+from tests.support.seeds import current_seed
 
 
 def _draw_examples():

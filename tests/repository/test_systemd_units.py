@@ -1,14 +1,12 @@
-"""Check the units of deploy/systemd without running them. tests/containers runs them."""
+"""Check the units of deploy/systemd without running them. tests/e2e/containers runs them."""
 
 from __future__ import annotations
 
 import subprocess
 from pathlib import Path
 
-import pytest
-
-from tests.kit.processes import ROOT
-from tests.kit.required import requires
+from tests.support.processes import ROOT
+from tests.support.required import requires
 
 UNITS = sorted((ROOT / "deploy" / "systemd").glob("*.service"))
 
@@ -18,7 +16,6 @@ def test_both_units_restart_and_sandbox_their_service_alike() -> None:
     assert single == template
 
 
-@pytest.mark.slow
 def test_systemd_accepts_every_line(tmp_path: Path) -> None:
     requires("systemd-analyze")
     for unit in UNITS:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.sources import PACKAGES, ROOT, parse_file, project_files, python_files, relative
+from tests.repository.sources import PACKAGES, ROOT, parse_file, project_files, python_files, relative
 
 VAGUE_NAMES = {"common", "core", "helpers", "models", "utils"}
 _TEXT = {".cfg", ".ini", ".json", ".md", ".properties", ".py", ".sh", ".toml", ".txt", ".xml", ".yaml", ".yml", ""}

@@ -23,15 +23,15 @@ from multiprocessing import forkserver, reduction
 from pathlib import Path
 from typing import Any
 
-from .pythons import become
-from .wait import DEADLINE_S
+from tests.support.pythons import become
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["Forked", "run", "run_bytes"]
 
 _NOTHING = Path(os.devnull)
 _ROOT = Path(__file__).resolve().parents[2]
 _FORKS = multiprocessing.get_context("forkserver")
-_FORKS.set_forkserver_preload(["tests.kit.forked_imports"])
+_FORKS.set_forkserver_preload(["tests.support.forked_imports"])
 
 
 class _Open:

@@ -13,7 +13,7 @@ for _package in ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_se
         if not _module.name.endswith("__main__"):
             importlib.import_module(_module.name)
 importlib.import_module("duckdb")
-importlib.import_module("tests.kit.forked")
+importlib.import_module("tests.support.forked")
 # Faust takes its module's place and has no spec, which is an error for whoever asks whether it is installed.
 importlib.import_module("faust").__spec__ = importlib.machinery.ModuleSpec("faust", None)
 gc.freeze()

@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from .forked import run
-from .processes import ROOT
-from .wait import DEADLINE_S
+from tests.support.forked import run
+from tests.support.processes import ROOT
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["Failed", "environment_for", "mistake"]
 

@@ -30,10 +30,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
-
-from .ports import free_port
-from .typed_commands import typed_commands
-from .wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.typed_commands import typed_commands
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["Block", "blocks_of", "run_page"]
 
@@ -239,14 +238,12 @@ def _page(name: str, directory: Path, executed: bool) -> Iterator[_Page]:
             page.end()
 
 
-def run_page(path: Path, directory: Path, *, executed: bool = False, before: str = "") -> int:
+def run_page(path: Path, directory: Path, *, executed: bool = False) -> int:
     """Run the page at `path` in `directory`, and return the number of blocks that were executed.
 
     With `executed`, commands use the installed program. Otherwise they are forked (see `typed_commands.py`).
-    With `before`, the page ends at that heading.
     """
     text = path.read_text("utf-8")
-    text = text[: text.index(before)] if before else text
     blocks = [block for block in blocks_of(text) if block.title or block.words[:1] != ["text"]]
     with _page(path.name, directory, executed) as page:
         for block in blocks:

@@ -24,10 +24,9 @@ from types import TracebackType
 from typing import Any, Self
 
 from edgewater.system.status_file import read_status
-
-from .forked import Forked
-from .pythons import runs_python
-from .wait import DEADLINE_S, until
+from tests.support.forked import Forked
+from tests.support.pythons import runs_python
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["ROOT", "Product", "edgewater", "python_module"]
 

@@ -1,8 +1,8 @@
 """Skip or fail tests whose external prerequisites are missing, depending on `EDGEWATER_REQUIRE`.
 
     unset      Skip the test and show the command that installs the prerequisite.
-    embedded   Also skip real services that are installed, to keep `make test` short.
-    all        Fail the test, unless the prerequisite is in MAY_SKIP. .ci/run uses this.
+    python     Fail every test that has a prerequisite or is skipped. `make test` uses this.
+    all        Fail the test, unless the prerequisite is in MAY_SKIP. .ci/run and `make test-all` use this.
 
 Lookups are cached for the life of the process.
 """
@@ -20,26 +20,28 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.kafka.jars import cache_dir, missing_prerequisites
+from tests.support.processes import ROOT
+from tests.support.services.browser import HOW_TO_INSTALL, chromium
+from tests.support.services.containers import missing_podman
+from tests.support.services.emulated_arm import missing_emulation
+from tests.support.services.kubernetes import missing_kubernetes
+from tests.support.services.minio_server import missing_minio
+from tests.support.services.moto_server import missing_moto
+from tests.support.services.old_clients import missing_clients
+from tests.support.services.postgres import missing_postgres
+from tests.support.services.postgres_clients import missing_jdbc, missing_odbc, missing_psql
+from tests.support.services.released_wheels import missing_history
+from tests.support.services.seaweedfs_server import missing_seaweedfs
+from tests.support.services.spark import missing_spark
+from tests.support.services.sparkplug import missing_aiospb
+from tests.support.services.two_machines import missing_machines
 
-from .browser import HOW_TO_INSTALL, chromium
-from .containers import missing_podman
-from .emulated_arm import missing_emulation
-from .kubernetes import missing_kubernetes
-from .minio_server import missing_minio
-from .moto_server import missing_moto
-from .old_clients import missing_clients
-from .postgres import missing_postgres
-from .postgres_clients import missing_jdbc, missing_odbc, missing_psql
-from .released_wheels import missing_history
-from .seaweedfs_server import missing_seaweedfs
-from .spark import missing_spark
-from .sparkplug import missing_aiospb
-from .two_machines import missing_machines
+__all__ = ["MAY_SKIP", "SHARED_INPUTS", "is_skip_allowed", "own_network", "requires"]
 
-__all__ = ["MAY_SKIP", "allowed_skip", "own_network", "requires", "strictness"]
-
-MAY_SKIP = frozenset({"own-network", "root", "small-disk", "tc-netem", "two-machines"})
+MAY_SKIP = frozenset({"own-network", "root", "shared-inputs", "small-disk", "tc-netem", "two-machines"})
 """Prerequisites that may always be missing. Containers often forbid traffic control, namespaces and mounting."""
+SHARED_INPUTS = Path(os.environ.get("EDGEWATER_SHARED") or ROOT.parent / "shared") / "inputs"
+"""Public files and payloads, which are kept outside the repository."""
 _REASON = "needs {part}: {missing}"
 
 
@@ -130,6 +132,10 @@ def _root() -> str:
     return "" if os.geteuid() == 0 else "creating a user needs root"
 
 
+def _shared_inputs() -> str:
+    return "" if SHARED_INPUTS.exists() else f"{SHARED_INPUTS} is missing (name its parent with EDGEWATER_SHARED)"
+
+
 def _chromium() -> str:
     return "" if chromium() else HOW_TO_INSTALL
 
@@ -165,6 +171,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "released-wheels": missing_history,
     "root": _root,
     "seaweedfs": missing_seaweedfs,
+    "shared-inputs": _shared_inputs,
     "spark": missing_spark,
     "systemd-analyze": _systemd_analyze,
     "tc-netem": _traffic_control,
@@ -177,24 +184,28 @@ def _missing(part: str) -> str:
     return _CHECKS[part]()
 
 
-def strictness() -> str:
-    """Return the value of `EDGEWATER_REQUIRE`: empty, `embedded` or `all`."""
-    return os.environ.get("EDGEWATER_REQUIRE", "")
+def _read_strictness() -> str:
+    """Return the value of `EDGEWATER_REQUIRE`: empty, `python` or `all`."""
+    strictness = os.environ.get("EDGEWATER_REQUIRE", "")
+    if strictness not in ("", "python", "all"):
+        raise pytest.UsageError(f"EDGEWATER_REQUIRE is {strictness!r}; use python or all, or leave it unset")
+    return strictness
 
 
 def requires(part: str) -> None:
-    """Skip the test if this machine lacks `part` (a key of `_CHECKS`), or fail it if everything is required."""
-    missing = _missing(part)
-    if strictness() == "embedded":
-        pytest.skip(_REASON.format(part=part, missing=missing or "not part of `make test`; `make test-all` runs it"))
-    if not missing:
-        return
-    reason = _REASON.format(part=part, missing=missing)
-    if strictness() == "all" and part not in MAY_SKIP:
-        pytest.fail(f"EDGEWATER_REQUIRE=all, and this test {reason}", pytrace=False)
-    pytest.skip(reason)
+    """Skip the test if this machine lacks `part` (a key of `_CHECKS`), or fail it if that skip is forbidden."""
+    if _read_strictness() == "python":
+        pytest.fail(f"`make test` needs only Python, but this test needs {part}; move it to tests/component")
+    if missing := _missing(part):
+        reason = _REASON.format(part=part, missing=missing)
+        if not is_skip_allowed(reason):
+            pytest.fail(f"EDGEWATER_REQUIRE=all, and this test {reason}", pytrace=False)
+        pytest.skip(reason)
 
 
-def allowed_skip(reason: str) -> bool:
-    """Return True if a skip with this reason is allowed even when everything is required."""
-    return any(_REASON.format(part=part, missing="") in reason for part in MAY_SKIP)
+def is_skip_allowed(reason: str) -> bool:
+    """Return True if `EDGEWATER_REQUIRE` allows a skip with this reason."""
+    strictness = _read_strictness()
+    if strictness == "all":
+        return any(_REASON.format(part=part, missing="") in reason for part in MAY_SKIP)
+    return not strictness

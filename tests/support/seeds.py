@@ -26,6 +26,6 @@ def ignore_source_constants() -> None:
 
     Hypothesis mixes in the literals of every project module that is imported. Its examples would then change with the
     tests that the same worker ran before, and with every unrelated edit. It has no setting for this, so a private
-    function is replaced; `tests/house/test_seeds.py` fails if that stops working.
+    function is replaced; `tests/repository/test_seeds.py` fails if that stops working.
     """
     providers._get_local_constants = Constants

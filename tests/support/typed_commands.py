@@ -19,9 +19,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from .forked import Forked
-from .pythons import become
-from .wait import DEADLINE_S, until
+from tests.support.forked import Forked
+from tests.support.pythons import become
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["typed_commands"]
 
@@ -55,7 +55,7 @@ def _served(folder: Path) -> Iterator[None]:
     address, program = str(folder / "socket"), folder / "edgewater"
     program.write_text(_PROGRAM.format(python=sys.executable, address=address), "utf-8")
     program.chmod(0o755)
-    command = [sys.executable, "-m", "tests.kit.typed_commands", address]
+    command = [sys.executable, "-m", "tests.support.typed_commands", address]
     server = Forked(command, environment=os.environ, directory=folder, output=folder / "log")
     try:
         until(lambda: Path(address).exists(), what="what forks commands")

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.kit.processes import ROOT
+from tests.support.processes import ROOT
 
 from .accepted import read_accepted
 from .advisories import advisories

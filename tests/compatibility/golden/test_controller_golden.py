@@ -9,7 +9,7 @@ from pathlib import Path
 from edgewater.protocol.deployments import TrialOptions
 from edgewater_server.controller import changes, views
 from edgewater_server.controller.store import DATABASE
-from tests.kit.controlled_fleet import NAME, ControlledFleet
+from tests.support.fakes.controlled_fleet import NAME, ControlledFleet
 
 GOLDEN = Path(__file__).parent / "controller" / "v1.sql"
 

@@ -9,7 +9,7 @@ from edge_agent.spool.spool import SpoolSettings, read_ledger
 from edge_agent.spool_file import FILE_NAME, SCHEMA
 from edgewater.protocol import wire
 from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
-from tests.kit.spooled import accepted, batch, open_spool, value_of
+from tests.support.data.spooled import accepted, batch, open_spool, value_of
 
 GOLDEN = Path(__file__).parent / "spool" / "v1.sqlite"
 FIRST, ALARMS, SECOND = 524686948774707201, 524686953069674498, 524686957364641892
@@ -63,5 +63,5 @@ def test_current_version_writes_the_same_messages_as_version_1(tmp_path: Path) -
 
 
 def test_documented_schema_matches_the_code() -> None:
-    text = (Path(__file__).parents[2] / "docs" / "internals" / "spool.md").read_text("utf-8")
+    text = (Path(__file__).parents[3] / "docs" / "internals" / "spool.md").read_text("utf-8")
     assert SCHEMA.strip() in text

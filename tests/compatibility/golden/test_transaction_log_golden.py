@@ -15,8 +15,8 @@ from edgewater.system.clock import ManualClock
 from lake.identity import _Identity
 from lake.stores import paths
 from lake.transaction_log.records import RECORD_FORMAT, VERSION, encode_checksummed
-from tests.kit.lake_log import AT_US
 from tests.simulation.lake_transaction.sabotages import Edit, Sabotage, sabotaged
+from tests.support.data.lake_log import AT_US
 
 GOLDEN = Path(__file__).parent / "transaction-log"
 RECORDS = [paths.transaction_path(number) for number in range(1, 7)]

@@ -10,9 +10,9 @@ import pytest
 from kafka import KafkaAdminClient
 from kafka import errors as kafka_errors
 
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedLog, Kafka
-from tests.kit.wait import until
+from tests.support.required import requires
+from tests.support.services.servers import EmbeddedLog, Kafka
+from tests.support.wait import until
 
 from .matrix import rows_of
 

@@ -9,7 +9,7 @@ Tests declare their rows like this:
     def test_...(any_log, outcome, ...):         # outcome: "yes" on Kafka, the error's name on the embedded log
         assert found == outcome
 
-`python -m tests.conformance.matrix` prints the table for clients.md.
+`python -m tests.compatibility.kafka.matrix` prints the table for clients.md.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def shown_by_tests() -> list[Callable[..., Any]]:
     """Return all tests in this folder that declare rows."""
     tests: list[Callable[..., Any]] = []
     for path in sorted(Path(__file__).parent.glob("test_*.py")):
-        module = importlib.import_module(f"tests.conformance.{path.stem}")
+        module = importlib.import_module(f"tests.compatibility.kafka.{path.stem}")
         tests += [member for member in vars(module).values() if getattr(member, "shown", None)]
     return tests
 

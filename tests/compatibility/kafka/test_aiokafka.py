@@ -10,7 +10,7 @@ from aiokafka import errors as aiokafka_errors
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
 from aiokafka.structs import OffsetAndMetadata
 
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 from .conftest import Log
 from .matrix import shows
@@ -32,7 +32,7 @@ async def made(log: Log, name: str, partitions: int) -> None:
 def test_two_group_members_read_every_record_once_and_commit(any_log: Log, fresh: Fresh) -> None:
     name, group = fresh("aio"), fresh("group")
 
-    async def story() -> tuple[list[int], set[int], dict[int, int]]:
+    async def scenario() -> tuple[list[int], set[int], dict[int, int]]:
         await made(any_log, name, 4)
         options = {"bootstrap_servers": any_log.bootstrap, "group_id": group, "auto_offset_reset": "earliest"}
         consumers = [AIOKafkaConsumer(name, **options, enable_auto_commit=False) for _ in range(2)]
@@ -62,7 +62,7 @@ def test_two_group_members_read_every_record_once_and_commit(any_log: Log, fresh
             await consumer.stop()
         return sorted(seen), members, committed
 
-    seen, members, committed = asyncio.run(story())
+    seen, members, committed = asyncio.run(scenario())
     assert seen == list(range(200))
     assert members == {0, 1}
     assert committed == dict.fromkeys(range(4), 50)
@@ -72,7 +72,7 @@ def test_two_group_members_read_every_record_once_and_commit(any_log: Log, fresh
 def test_seeking_back_returns_the_same_records(any_log: Log, fresh: Fresh) -> None:
     name = fresh("seek")
 
-    async def story() -> list[list[tuple[int, bytes]]]:
+    async def scenario() -> list[list[tuple[int, bytes]]]:
         await made(any_log, name, 1)
         async with AIOKafkaProducer(bootstrap_servers=any_log.bootstrap) as producer:
             for number in range(30):
@@ -93,7 +93,7 @@ def test_seeking_back_returns_the_same_records(any_log: Log, fresh: Fresh) -> No
         await consumer.stop()
         return rounds
 
-    first, again = asyncio.run(story())
+    first, again = asyncio.run(scenario())
     assert first == again == [(number, b"%d" % number) for number in range(10, 30)]
 
 
@@ -101,7 +101,7 @@ def test_seeking_back_returns_the_same_records(any_log: Log, fresh: Fresh) -> No
 def test_admin_client_manages_topics_and_lists_offsets(any_log: Log, fresh: Fresh) -> None:
     name, group = fresh("admin"), fresh("group")
 
-    async def story() -> None:
+    async def scenario() -> None:
         await made(any_log, name, 1)
         partition = TopicPartition(name, 0)
         async with AIOKafkaProducer(bootstrap_servers=any_log.bootstrap, acks="all") as producer:
@@ -133,14 +133,14 @@ def test_admin_client_manages_topics_and_lists_offsets(any_log: Log, fresh: Fres
         finally:
             await admin.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @shows("aiokafka 0.14", "transactions", embedded="TransactionalIdAuthorizationFailed")
 def test_transactions_commit_on_kafka_and_fail_on_the_embedded_log(any_log: Log, fresh: Fresh, outcome: str) -> None:
     name = fresh("transactions")
 
-    async def story() -> str:
+    async def scenario() -> str:
         await made(any_log, name, 1)
         producer = AIOKafkaProducer(bootstrap_servers=any_log.bootstrap, transactional_id=fresh("t"))
         try:
@@ -154,4 +154,4 @@ def test_transactions_commit_on_kafka_and_fail_on_the_embedded_log(any_log: Log,
         finally:
             await producer.stop()
 
-    assert asyncio.run(story()) == outcome
+    assert asyncio.run(scenario()) == outcome

@@ -23,7 +23,7 @@ from confluent_kafka.admin import (
     OffsetSpec,
 )
 
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 from .conftest import Log
 from .matrix import shows

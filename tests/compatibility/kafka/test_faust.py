@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 from .conftest import Log
 from .kafka_python import made, producing
@@ -125,7 +125,7 @@ class CountingScenario:
 
 
 @pytest.fixture
-def story(
+def scenario(
     any_log: Log, admin: KafkaAdminClient, fresh: Callable[[str], str], tmp_path: Path
 ) -> Iterator[CountingScenario]:
     """A separate application with its own topics."""
@@ -133,33 +133,33 @@ def story(
     made(admin, f"{name}-input", PARTITIONS)
     made(admin, f"{name}-output", PARTITIONS)
     with producing(any_log) as producer:
-        story = CountingScenario(any_log, name, producer, tmp_path)
+        scenario = CountingScenario(any_log, name, producer, tmp_path)
         try:
-            yield story
+            yield scenario
         finally:
-            story.close()
+            scenario.close()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @shows("Faust (aiokafka)", "table with changelog; two workers; rebalance; kill -9 and take-over")
-def test_counts_are_exact_until_a_worker_is_killed_and_complete_afterwards(story: CountingScenario) -> None:
-    first = story.start()
+def test_counts_are_exact_until_a_worker_is_killed_and_complete_afterwards(scenario: CountingScenario) -> None:
+    first = scenario.start()
     until(lambda: first.has(4), what="the first worker alone")
-    story.send(30)
-    until(story.all_counted, what="counts of one worker")
-    second = story.start()
+    scenario.send(30)
+    until(scenario.all_counted, what="counts of one worker")
+    second = scenario.start()
     until(lambda: first.has(2) and second.has(2), what="two workers with half the partitions each")
-    story.send(30)
-    until(story.all_counted, what="counts of two workers")
-    assert story.counted == story.sent
-    story.send(30)
+    scenario.send(30)
+    until(scenario.all_counted, what="counts of two workers")
+    assert scenario.counted == scenario.sent
+    scenario.send(30)
     first.end(kill=True)
-    story.send(30)
+    scenario.send(30)
     until(lambda: second.has(4), what="the second worker to take over")
-    until(story.all_counted, what="counts after the take-over")
+    until(scenario.all_counted, what="counts after the take-over")
     assert second.end(kill=False) == 0, second.output.read_text("utf-8")[-4000:]
     # Repeated counts may still be in transit when every record has been counted once.
-    until(story.all_read, what="the end of the output")
+    until(scenario.all_read, what="the end of the output")
     # At least once: only records read since the last rebalance and not committed are counted again.
-    assert all(count <= story.sent[key] + 60 for key, count in story.counted.items()), story.counted
-    assert story.changelog() == story.counted
+    assert all(count <= scenario.sent[key] + 60 for key, count in scenario.counted.items()), scenario.counted
+    assert scenario.changelog() == scenario.counted

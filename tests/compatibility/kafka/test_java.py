@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.kafka.jars import class_path, java_command
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S
+from tests.support.required import requires
+from tests.support.wait import DEADLINE_S
 
 from .conftest import Log
 from .matrix import shows

@@ -10,8 +10,8 @@ from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 
-from tests.kit.group_members import polled, shares
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.group_members import polled, shares
+from tests.support.wait import DEADLINE_S, until
 
 from .conftest import Log
 from .kafka_python import consuming, group_member, has, made, producing, values_of

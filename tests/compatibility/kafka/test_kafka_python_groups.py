@@ -10,8 +10,8 @@ from kafka import KafkaAdminClient, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 
-from tests.kit.group_members import polled, shares
-from tests.kit.wait import until
+from tests.support.services.group_members import polled, shares
+from tests.support.wait import until
 
 from .conftest import Log
 from .kafka_python import consuming, group_member, has, made, producing, values_of

@@ -16,15 +16,15 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.kafka.jars import java_command
-from tests.kit.old_clients import JAVA_VERSIONS, PYTHON_LISTS, java_class_path, python_folder
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S
+from tests.support.required import requires
+from tests.support.services.old_clients import JAVA_VERSIONS, PYTHON_LISTS, java_class_path, python_folder
+from tests.support.wait import DEADLINE_S
 
 from .conftest import Log
 from .matrix import shows
 
 HERE = Path(__file__).parent
-STORY = HERE / "old-clients" / "story.py"
+SCENARIO = HERE / "old-clients" / "scenario.py"
 NOW = "now"
 """Stands for the clients installed in this environment, which support additional codecs."""
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
@@ -39,12 +39,12 @@ PROCESSES = 3
 TIMEOUT_S = 3 * DEADLINE_S
 
 
-def python_story(client: str, listed: str, bootstrap: str, name: str) -> dict[str, object]:
+def python_scenario(client: str, listed: str, bootstrap: str, name: str) -> dict[str, object]:
     """Run the scenario with a Python client from this requirements list, and return its output."""
     folders = [python_folder("codecs")] + ([] if listed == NOW else [python_folder(listed)])
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, reversed(folders)))}
     done = subprocess.run(
-        [sys.executable, str(STORY), client, bootstrap, name],
+        [sys.executable, str(SCENARIO), client, bootstrap, name],
         env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr[-4000:]
@@ -52,7 +52,7 @@ def python_story(client: str, listed: str, bootstrap: str, name: str) -> dict[st
     return told | {"errors": done.stderr[-2000:]}
 
 
-def java_story(version: str, classes: Path, bootstrap: str, name: str) -> str:
+def java_scenario(version: str, classes: Path, bootstrap: str, name: str) -> str:
     """Run the scenario with this version of the Java client, and return its output."""
     java = java_command()
     assert java is not None
@@ -76,21 +76,21 @@ def classes(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-Stories = dict[tuple[str, str], Future[object]]
+Scenarios = dict[tuple[str, str], Future[object]]
 
 
 @pytest.fixture(scope="module")
-def stories(any_log: Log, classes: Path) -> Iterator[Stories]:
+def scenarios(any_log: Log, classes: Path) -> Iterator[Scenarios]:
     """The scenarios of all clients, running in the background."""
     begin: list[tuple[tuple[str, str], Callable[[], object]]] = []
     for client, listed in PYTHON:
         name = f"old-{client}-{listed}"
-        begin.append(((client, listed), lambda c=client, o=listed, n=name: python_story(c, o, any_log.bootstrap, n)))
+        begin.append(((client, listed), lambda c=client, o=listed, n=name: python_scenario(c, o, any_log.bootstrap, n)))
     for version in JAVA_VERSIONS:
         name = f"old-java-{version}"
-        begin.append((("Java", version), lambda v=version, n=name: java_story(v, classes, any_log.bootstrap, n)))
+        begin.append((("Java", version), lambda v=version, n=name: java_scenario(v, classes, any_log.bootstrap, n)))
     with ThreadPoolExecutor(PROCESSES) as pool:
-        yield {key: pool.submit(story) for key, story in begin}
+        yield {key: pool.submit(scenario) for key, scenario in begin}
 
 
 def show_python(test: Callable[..., None]) -> Callable[..., None]:
@@ -107,13 +107,13 @@ def show_java(test: Callable[..., None]) -> Callable[..., None]:
     return test
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("client", "listed"), PYTHON)
 @show_python
 def test_old_python_clients_produce_consume_and_resume_from_commits(
-    any_log: Log, stories: Stories, client: str, listed: str
+    any_log: Log, scenarios: Scenarios, client: str, listed: str
 ) -> None:
-    told = stories[client, listed].result(TIMEOUT_S)
+    told = scenarios[client, listed].result(TIMEOUT_S)
     assert isinstance(told, dict)
     assert told.pop("version").startswith(VERSIONS[client, listed])
     errors = told.pop("errors")
@@ -125,10 +125,12 @@ def test_old_python_clients_produce_consume_and_resume_from_commits(
     }, errors
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("version", JAVA_VERSIONS)
 @show_java
-def test_old_java_clients_produce_consume_and_resume_from_commits(any_log: Log, stories: Stories, version: str) -> None:
+def test_old_java_clients_produce_consume_and_resume_from_commits(
+    any_log: Log, scenarios: Scenarios, version: str
+) -> None:
     sent = "".join(f"{codec}: 20\n" for codec in CODECS)
     expected = f"version: {version}\n{sent}first: [20, 10, 0, 0, 0]\nsecond: [0, 10, 20, 20, 20]\n"
-    assert stories["Java", version].result(TIMEOUT_S) == expected
+    assert scenarios["Java", version].result(TIMEOUT_S) == expected

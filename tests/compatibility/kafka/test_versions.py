@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.log_server.codec import SUPPORTED
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 from .conftest import Log
 

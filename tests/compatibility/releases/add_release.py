@@ -1,6 +1,6 @@
 """Add the folder of a release: samples written by its own code, and the names that it documents.
 
-    .venv/bin/python -m tests.released.add_release COMMIT
+    .venv/bin/python -m tests.compatibility.releases.add_release COMMIT
 
 It takes about ten minutes and needs a C compiler. The release runs with its clock set to January 2025. The samples
 are therefore old from the start, and a test that only passes on fresh data fails at once instead of years later.
@@ -20,8 +20,8 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.kit.released import released_environment
-from tests.kit.released_wheels import RELEASES_FOLDER, missing_history, unpacked_release
+from tests.support.services.released import released_environment
+from tests.support.services.released_wheels import RELEASES_FOLDER, missing_history, unpacked_release
 
 FIRST_DAY = datetime(2025, 1, 15, 12, tzinfo=UTC)
 SECOND_DAY = datetime(2025, 1, 16, 12, tzinfo=UTC)
@@ -71,7 +71,7 @@ def pack(folder: Path, target: Path, work: Path) -> None:
     """
     location = os.fsencode(work)
     neutral = b"/srv/sample".ljust(len(location), b"_")
-    local_paths = [os.fsencode(path) for path in (RELEASES_FOLDER.parents[1], sys.prefix, f"{Path.home()}/")]
+    local_paths = [os.fsencode(path) for path in (RELEASES_FOLDER.parents[2], sys.prefix, f"{Path.home()}/")]
     with tarfile.open(target, "w:xz") as archive:
         for path in (folder, *sorted(folder.rglob("*"))):
             member = archive.gettarinfo(path, str(path.relative_to(folder.parent)))

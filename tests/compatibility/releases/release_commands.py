@@ -1,6 +1,6 @@
 """Run the commands of the release on PYTHONPATH, for the scripts that write its samples.
 
-These scripts use only what the release documents, and nothing of tests.kit, which needs today's code.
+These scripts use only what the release documents, and nothing of tests.support, which needs today's code.
 """
 
 from __future__ import annotations

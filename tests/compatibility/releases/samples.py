@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import lake
-from tests.kit.released_wheels import RELEASES_FOLDER
-from tests.kit.wait import until
+from tests.support.services.released_wheels import RELEASES_FOLDER
+from tests.support.wait import until
 
 
 def releases_with(file: str) -> list[Path]:

@@ -22,10 +22,10 @@ from edgewater_server.alarms.service import AlarmService
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
-from tests.kit.ingest_status import build_ingest_status
-from tests.kit.ports import free_port
-from tests.kit.wait import DEADLINE_S, until
-from tests.released.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.support.fakes.ingest_status import build_ingest_status
+from tests.support.ports import free_port
+from tests.support.wait import DEADLINE_S, until
 
 STOPPED_AT = datetime(2025, 1, 15, 12, 3, tzinfo=UTC)
 MUTED_FOR = timedelta(hours=8)
@@ -122,7 +122,7 @@ def list_events(messages: list[dict[str, str]]) -> list[tuple[str, str]]:
     return [(message["alarm"], message["event"]) for message in messages]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("pause", [timedelta(minutes=1), timedelta(days=400)], ids=["at once", "a year later"])
 def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once(stack: UpgradedStack, pause: timedelta) -> None:
     unsent = stack.query("SELECT DISTINCT message FROM edgewater_messages WHERE sent_at IS NULL")

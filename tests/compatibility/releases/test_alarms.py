@@ -5,7 +5,7 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-from tests.kit.keyed_steps import catch_up, made_job, start_steps
+from tests.support.data.keyed_steps import catch_up, made_job, start_steps
 from tests.unit.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 
 

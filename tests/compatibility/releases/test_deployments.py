@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
-from tests.released.add_release import SECOND_DAY, build_shifted_clock
-from tests.released.release_commands import edgewater
-from tests.released.samples import releases_with, unpacked
-from tests.released.write_deployment_sample import read_outputs, running_controller, running_devices, running_service
+from tests.compatibility.releases.add_release import SECOND_DAY, build_shifted_clock
+from tests.compatibility.releases.release_commands import edgewater
+from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.write_deployment_sample import (
+    read_outputs,
+    running_controller,
+    running_devices,
+    running_service,
+)
+from tests.support.required import requires
+from tests.support.wait import DEADLINE_S, until
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(5 * DEADLINE_S)
 @pytest.mark.parametrize("release", releases_with("deployments.tar.xz"), ids=lambda release: release.name)
 def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(release, tmp_path, monkeypatch):

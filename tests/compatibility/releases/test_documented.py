@@ -23,11 +23,11 @@ from edgewater.cli.main import COMMANDS, main
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
 from edgewater_server.gateway.call_rules import read_call_rules
-from tests.kit import forked
-from tests.kit.processes import Product, edgewater
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
-from tests.released.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.support import forked
+from tests.support.processes import Product, edgewater
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
 CALCULATOR = """
 from flask import Flask
@@ -168,7 +168,7 @@ def _routes(service: str) -> list[str]:
     return paths
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_console_answers_every_documented_route(tmp_path: Path) -> None:
     data = unpacked(releases_with("plant.tar.xz")[0], "plant", tmp_path) / "data"
     (data / "console-users").unlink()
@@ -184,7 +184,7 @@ def test_console_answers_every_documented_route(tmp_path: Path) -> None:
                 assert answer.status_code == 200, f"{path}: {answer.text}"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_gateway_calls_a_function_by_every_documented_route(tmp_path: Path) -> None:
     files = {tmp_path / "calculator.py": CALCULATOR, tmp_path / "boiler.py": BOILER}
     for file, text in files.items():

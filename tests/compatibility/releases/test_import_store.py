@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 import edgewater
-from tests.kit.wait import until
-from tests.released.samples import releases_with, unpacked, wait_for_rows
-from tests.released.test_plant import run, running
+from tests.compatibility.releases.samples import releases_with, unpacked, wait_for_rows
+from tests.compatibility.releases.test_plant import run, running
+from tests.support.wait import until
 
 VALUES = "SELECT list(value ORDER BY ts) FROM readings"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("release", releases_with("imports.tar.xz"), ids=lambda release: release.name)
 def test_released_imports_are_recognized_continued_and_undone(release, tmp_path):
     folder = unpacked(release, "imports", tmp_path)

@@ -19,11 +19,9 @@ from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.loader import load_job
-from tests.kit.released import released_environment, released_program
-from tests.released.samples import releases_with, unpacked
-from tests.released.test_plant import add_reading, assert_jobs_continued
-
-pytestmark = pytest.mark.slow
+from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.test_plant import add_reading, assert_jobs_continued
+from tests.support.services.released import released_environment, released_program
 
 FOLLOW_AS_THE_RELEASE = """
 from datetime import UTC, datetime

@@ -17,13 +17,13 @@ from pathlib import Path
 import pytest
 
 from tests.faults.chain import Chain
-from tests.kit.processes import Product
-from tests.kit.released import released_program, run_by, runs_release
-from tests.kit.released_wheels import RELEASES
-from tests.kit.services import Services, embedded_services
-from tests.kit.wait import until
+from tests.support.processes import Product
+from tests.support.services.released import released_program, run_by, runs_release
+from tests.support.services.released_wheels import RELEASES
+from tests.support.services.servers import Services, embedded_services
+from tests.support.wait import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 DEVICES = ["dev-0", "dev-1"]
 ROWS_BETWEEN = 200

@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
-from tests.kit import forked
-from tests.kit.pages import blocks_of
-from tests.kit.processes import ROOT, edgewater, python_module
-from tests.kit.required import requires
+from tests.support import forked
+from tests.support.pages import blocks_of
+from tests.support.processes import ROOT, edgewater, python_module
+from tests.support.required import requires
 
 CHECKS = {
     "ce631682:README.md": [edgewater("functions", "check", "boiler.py")],
@@ -36,7 +36,7 @@ CHECKS = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("page", CHECKS)
 def test_files_of_a_released_page_pass_their_checks(page, tmp_path):
     requires("released-wheels")

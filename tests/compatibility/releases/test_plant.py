@@ -29,13 +29,13 @@ from edgewater.system.status_file import StatusFile
 from lake import Lake
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
-from tests.kit import forked
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.processes import Product, edgewater
-from tests.kit.released_wheels import RELEASES_FOLDER
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt
-from tests.kit.wait import DEADLINE_S, until
-from tests.released.samples import releases_with, rows_of, unpacked, wait_for_rows
+from tests.compatibility.releases.samples import releases_with, rows_of, unpacked, wait_for_rows
+from tests.support import forked
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.processes import Product, edgewater
+from tests.support.services.released_wheels import RELEASES_FOLDER
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, until
 
 TEMPERATURES = "SELECT device, value FROM readings WHERE day(ts) = 16 ORDER BY device, ts"
 HELD = [("boiler-1", 91), ("boiler-1", 93), ("boiler-3", 82)]
@@ -159,7 +159,7 @@ def assert_jobs_continued(here: Lake) -> None:
     assert rows_of(here, "SELECT device, value FROM bills_late") == [("boiler-1", 98)]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     add_reading(plant, "boiler-1", 98, hour=13)
     with (
@@ -170,7 +170,7 @@ def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     assert_jobs_continued(here)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_alarms_stay_open_and_the_unsent_message_is_sent_once(plant: Path, here: Lake) -> None:
     assert rows_of(here, ALARMS) == STORED_ALARMS
     assert rows_of(here, UNSENT) == [("5", "raised")]
@@ -264,7 +264,7 @@ def test_console_users_sign_in_with_their_passwords_and_roles(plant: Path) -> No
                 assert browser.get("/api/overview").status_code == 200
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_up_continues_everything_in_the_folder_of_a_killed_release(plant: Path, here: Lake) -> None:
     (plant / "pager").mkdir()
     up = ("up", "hot.py", "means.sql", "totals.py", "--config", "edgewater.toml", "--mqtt-port", "0")

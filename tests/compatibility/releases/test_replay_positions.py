@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.replay_world import Site
-from tests.released.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.support.fakes.replay_world import Site
 
 
 @pytest.mark.parametrize("release", releases_with("replay.tar.xz"), ids=lambda release: release.name)

@@ -23,12 +23,12 @@ from edgewater.system.clock import ManualClock
 from edgewater.tls.enrollment_messages import authorities_digest
 from edgewater.tls.identity import client_context, read_certificate_info, server_context
 from edgewater_server.ca.authority import CertificateAuthority
-from tests.kit import forked
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import EmbeddedLog
-from tests.kit.spooled import accepted, batch, open_spool
-from tests.kit.wait import DEADLINE_S, until
-from tests.released.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.support import forked
+from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import DEADLINE_S, until
 
 RELEASES = releases_with("expected.json")
 DAY_S = 24 * 3600
@@ -113,7 +113,7 @@ def test_released_log_has_every_record_and_committed_offset_and_accepts_more(rel
     assert found[-1].offset >= wanted["end"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_released_stack_delivers_its_backlog_once_and_can_move_shards(release: Path, tmp_path: Path) -> None:
     data, wanted = tmp_path / "data", expected(release)
     for kind in ("lake", "log"):

@@ -10,7 +10,7 @@ from edgewater_server.console.device_history import query_last_values
 from edgewater_server.console.latest_values import query_latest_values
 from lake.devices.completeness import read_lake_status
 from lake.devices.last_seen import list_seen_devices
-from tests.released.samples import RELEASES_FOLDER, rows_of, unpacked
+from tests.compatibility.releases.samples import RELEASES_FOLDER, rows_of, unpacked
 
 LAST_GOOD = datetime(2025, 1, 15, 10, tzinfo=UTC)
 

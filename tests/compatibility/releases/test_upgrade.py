@@ -16,13 +16,13 @@ from packaging.version import Version
 from edge_agent.install.paths import InstallLayout, user_layout
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.played_systemd import PlayedSystemd
-from tests.kit.processes import ROOT, python_module
-from tests.kit.released import released_environment, released_program, wheel_of
-from tests.kit.released_wheels import RELEASES, released_wheel
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.fakes.fake_systemd import FakeSystemd
+from tests.support.processes import ROOT, python_module
+from tests.support.services.released import released_environment, released_program, wheel_of
+from tests.support.services.released_wheels import RELEASES, released_wheel
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import until
 
 PYTHON = str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]  # of the environment's origin
 FUNCTION = """
@@ -37,7 +37,7 @@ def boiler():
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("commit", RELEASES)
 def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: str, tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
         # Its patience to drain, where nobody answers.
         layout.settings.write_text(layout.settings.read_text().replace("_s = 10", "_s = 0.2"))
         layout.run.mkdir()
-        with PlayedSystemd(layout.unit, tmp_path) as service:
+        with FakeSystemd(layout.unit, tmp_path) as service:
             service.start()
             service.told("READY=1")
             until(lambda: bridge.rows > 5, what=f"rows of the release: {service}")

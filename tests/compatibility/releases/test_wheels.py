@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.released_wheels import missing_history
-from tests.kit.required import allowed_skip, requires
+from tests.support.required import MAY_SKIP, requires
+from tests.support.services.released_wheels import missing_history
 
 
 def git(folder: Path, *words: str) -> str:
@@ -18,7 +18,7 @@ def git(folder: Path, *words: str) -> str:
     return done.stdout.strip()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_shallow_clone_is_told_to_fetch_the_history_and_source_archive_to_clone(tmp_path: Path) -> None:
     requires("released-wheels")
     origin, clone = tmp_path / "origin", tmp_path / "clone"
@@ -35,4 +35,4 @@ def test_shallow_clone_is_told_to_fetch_the_history_and_source_archive_to_clone(
 
 
 def test_missing_wheels_may_not_be_skipped_where_everything_is_required() -> None:
-    assert not allowed_skip("needs released-wheels: git is missing")
+    assert "released-wheels" not in MAY_SKIP

@@ -21,7 +21,7 @@ from pathlib import Path
 from aiosmtpd.controller import Controller
 from aiosmtpd.handlers import Sink
 
-from tests.released.release_commands import edgewater, keep_only, running, until, wait_for_rows
+from tests.compatibility.releases.release_commands import edgewater, keep_only, running, until, wait_for_rows
 
 DEVICE = """\
 import json

@@ -20,7 +20,14 @@ from kafka import KafkaConsumer, TopicPartition
 from kafka.structs import OffsetAndMetadata
 
 import lake
-from tests.released.release_commands import edgewater, query, refusing_broker, running, until, wait_for_rows
+from tests.compatibility.releases.release_commands import (
+    edgewater,
+    query,
+    refusing_broker,
+    running,
+    until,
+    wait_for_rows,
+)
 
 FUNCTION_ROWS = 40
 CHANGES = 110

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import lake
-from tests.released.release_commands import edgewater, keep_only, running, until
+from tests.compatibility.releases.release_commands import edgewater, keep_only, running, until
 
 DEVICES = ("pump-1", "pump-2")
 FUNCTION = """\

@@ -18,7 +18,7 @@ import httpx2
 import pyarrow as pa
 
 import lake
-from tests.released.release_commands import keep_only, query, running, until, wait_for_rows
+from tests.compatibility.releases.release_commands import keep_only, query, running, until, wait_for_rows
 
 JOB = '''\
 from edgewater import Job

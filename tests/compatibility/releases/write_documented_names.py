@@ -25,7 +25,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.released.release_commands import edgewater
+from tests.compatibility.releases.release_commands import edgewater
 
 HERE = Path(__file__).resolve().parent
 PACKAGES = "edgewater|edge_agent|stream_jobs|lake|deploy"

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.released.release_commands import edgewater, keep_only, running, wait_for_rows
+from tests.compatibility.releases.release_commands import edgewater, keep_only, running, wait_for_rows
 
 FILES = {
     "first.csv": "time;kwh\n2025-01-01T00:00:00Z;1,5\n2025-01-02T00:00:00Z;2,5\n2025-01-03T00:00:00Z;3,5\n",

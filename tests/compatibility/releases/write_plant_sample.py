@@ -26,7 +26,7 @@ from pathlib import Path
 import psutil
 from deltalake import DeltaTable
 
-from tests.released.release_commands import edgewater, running, until, wait_for_rows
+from tests.compatibility.releases.release_commands import edgewater, running, until, wait_for_rows
 
 FILES = {
     "hot.py": """\

@@ -17,7 +17,7 @@ from pathlib import Path
 import pyarrow as pa
 
 import lake
-from tests.released.release_commands import edgewater
+from tests.compatibility.releases.release_commands import edgewater
 
 MIDNIGHT = datetime(2025, 1, 15, tzinfo=UTC)
 

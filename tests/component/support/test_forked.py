@@ -1,4 +1,4 @@
-"""Test that a process forked by the test kit behaves like one that is executed."""
+"""Test that a process forked by the support code behaves like one that is executed."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.forked import Forked, run
-from tests.kit.wait import until
+from tests.support.forked import Forked, run
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 TOLD = """
 import os, sys

@@ -17,14 +17,12 @@ import pytest
 from edge_agent.spool.spool import read_ledger
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.ports import free_port, listens
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import mosquitto_binary, requires
-from tests.kit.services import EmbeddedMqtt, Server
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.ports import free_port, listens
+from tests.support.processes import Product, edgewater
+from tests.support.required import mosquitto_binary, requires
+from tests.support.services.servers import EmbeddedMqtt, Server
+from tests.support.wait import DEADLINE_S, until
 
 DEVICE = "pump-7"
 COUNTING = """
@@ -97,7 +95,6 @@ def url(broker: Any) -> str:
     return f"mqtt://127.0.0.1:{broker.port}"
 
 
-@pytest.mark.story
 def test_agent_delivers_accepted_rows_and_exits_0_after_draining_on_sigterm(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
@@ -114,7 +111,6 @@ def test_agent_delivers_accepted_rows_and_exits_0_after_draining_on_sigterm(
     assert (header.device, header.stream, header.function) == (DEVICE, "readings", "counting")
 
 
-@pytest.mark.story
 def test_agent_without_a_function_file_sends_host_metrics(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     with Agent(tmp_path, url(broker), file=None) as agent:
         agent.until_accepted(20)
@@ -125,6 +121,7 @@ def test_agent_without_a_function_file_sends_host_metrics(tmp_path: Path, broker
     assert {"load_1m", "memory_used_bytes", "cpu_percent"} <= set(names)
 
 
+@pytest.mark.extended
 def test_agent_loses_no_batch_when_the_broker_is_killed(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     with Agent(tmp_path, url(broker)) as agent:
         for round_ in (1, 2):
@@ -137,7 +134,6 @@ def test_agent_loses_no_batch_when_the_broker_is_killed(tmp_path: Path, broker: 
     assert sorted(responder.accepted) == agent.ledger()
 
 
-@pytest.mark.story
 def test_agent_drains_and_closes_earlier_epochs_after_being_killed(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
@@ -156,6 +152,7 @@ def test_agent_drains_and_closes_earlier_epochs_after_being_killed(
     assert {epoch for _, epoch in responder.closed} == epochs - {max(epochs)}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("point", CRASH_POINTS)
 def test_agent_delivers_each_batch_once_after_a_kill_at_a_crash_point(
     tmp_path: Path, embedded_mqtt: Any, point: str
@@ -172,6 +169,7 @@ def test_agent_delivers_each_batch_once_after_a_kill_at_a_crash_point(
         assert sorted(responder.accepted) == agent.ledger()
 
 
+@pytest.mark.extended
 def test_agent_killed_while_closing_an_epoch_sends_the_close_record_again(tmp_path: Path, embedded_mqtt: Any) -> None:
     with Acknowledger(embedded_mqtt.port) as responder:
         agent = Agent(tmp_path, url(embedded_mqtt))
@@ -189,6 +187,7 @@ def test_agent_killed_while_closing_an_epoch_sends_the_close_record_again(tmp_pa
         assert sorted(responder.accepted) == agent.ledger()
 
 
+@pytest.mark.extended
 def test_agent_without_a_bridge_exits_3_and_sends_its_batches_on_the_next_start(
     tmp_path: Path, embedded_mqtt: Any
 ) -> None:
@@ -204,6 +203,7 @@ def test_agent_without_a_bridge_exits_3_and_sends_its_batches_on_the_next_start(
         assert {wire.parse_message_header(message).kind for message in responder.accepted} == {Kind.BATCH}
 
 
+@pytest.mark.extended
 def test_draining_agent_exits_at_once_on_a_second_sigint(tmp_path: Path, embedded_mqtt: Any) -> None:
     agent = Agent(tmp_path, url(embedded_mqtt), "--drain-timeout-s", "600")
     with agent:
@@ -214,6 +214,7 @@ def test_draining_agent_exits_at_once_on_a_second_sigint(tmp_path: Path, embedde
         assert agent.wait() == 3
 
 
+@pytest.mark.extended
 def test_busy_function_process_ends_when_the_agent_is_killed(tmp_path: Path, embedded_mqtt: Any) -> None:
     busy = "from edge_agent import every\n@every(0.01)\ndef busy():\n    while True: pass\n"
     agent = Agent(tmp_path, url(embedded_mqtt), file=busy)
@@ -231,6 +232,7 @@ def test_busy_function_process_ends_when_the_agent_is_killed(tmp_path: Path, emb
     until(gone, what="the function's process to end")
 
 
+@pytest.mark.extended
 def test_agent_fails_over_when_one_of_two_brokers_is_down(tmp_path: Path, embedded_mqtt: Any) -> None:
     urls = f"mqtt://127.0.0.1:{free_port()};weight=100,{url(embedded_mqtt)};weight=1"
     with Acknowledger(embedded_mqtt.port) as responder:
@@ -240,6 +242,7 @@ def test_agent_fails_over_when_one_of_two_brokers_is_down(tmp_path: Path, embedd
         assert sorted(responder.accepted) == agent.ledger()
 
 
+@pytest.mark.extended
 def test_agent_delivers_every_batch_over_mqtt_5(tmp_path: Path, mosquitto: Any) -> None:
     with Acknowledger(mosquitto.port) as responder:
         with Agent(tmp_path, mosquitto.url, "--mqtt-version", "5") as agent:
@@ -248,7 +251,6 @@ def test_agent_delivers_every_batch_over_mqtt_5(tmp_path: Path, mosquitto: Any) 
         assert sorted(responder.accepted) == agent.ledger()
 
 
-@pytest.mark.story
 def test_full_spool_with_reject_policy_blocks_functions_and_drops_nothing(tmp_path: Path, embedded_mqtt: Any) -> None:
     file = (
         "import os\nfrom array import array\nfrom edge_agent import every, readings\n@every(0.001)\ndef flood():\n"
@@ -271,11 +273,12 @@ def test_full_spool_with_reject_policy_blocks_functions_and_drops_nothing(tmp_pa
         assert agent.terminate() == 0
 
 
+@pytest.mark.extended
 def test_agent_connects_over_tls_only_if_it_trusts_the_broker_certificate(tmp_path: Path) -> None:
     requires("mosquitto")
-    binary, openssl = mosquitto_binary(), shutil.which("openssl")
-    if binary is None or openssl is None:
-        pytest.skip("openssl is missing (apt-get install openssl)")
+    requires("openssl")
+    binary = mosquitto_binary()
+    openssl = shutil.which("openssl")
     certificate, key, configuration = (tmp_path / name for name in ("broker.crt", "broker.key", "mosquitto.conf"))
     subprocess.run(
         [openssl, "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=localhost", "-addext",
@@ -305,6 +308,7 @@ def test_agent_connects_over_tls_only_if_it_trusts_the_broker_certificate(tmp_pa
         broker.wait()
 
 
+@pytest.mark.extended
 def test_agent_connects_to_the_url_printed_by_an_ipv6_broker(tmp_path: Path) -> None:
     broker = EmbeddedMqtt(tmp_path / "broker")
     broker.host = "::1"
@@ -316,6 +320,7 @@ def test_agent_connects_to_the_url_printed_by_an_ipv6_broker(tmp_path: Path) -> 
             agent.kill()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -338,6 +343,7 @@ def test_agent_with_an_invalid_setting_prints_one_line_and_exits_1(
     assert agent.tail().count("\n") == 1
 
 
+@pytest.mark.extended
 def test_second_agent_on_the_same_spool_exits_with_an_error(tmp_path: Path, embedded_mqtt: Any) -> None:
     with Agent(tmp_path, url(embedded_mqtt), "--drain-timeout-s", "0") as agent:
         agent.ready()
@@ -347,6 +353,7 @@ def test_second_agent_on_the_same_spool_exits_with_an_error(tmp_path: Path, embe
         assert "in use by another process" in second.tail()
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("executed")
 def test_connected_agent_with_tls_loads_no_native_package_except_msgspec(
     tmp_path: Path, embedded_mqtt: Any, record_property

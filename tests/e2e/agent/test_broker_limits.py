@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from edgewater.protocol.wire import decode_header
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.wait import DEADLINE_S, until
 
 LARGE = """
 import random
@@ -27,7 +25,6 @@ def small():
 """
 
 
-@pytest.mark.real
 def test_agent_splits_large_batches_to_fit_the_limits_that_an_mqtt_5_broker_announces(tmp_path: Path) -> None:
     requires("mosquitto")
     (tmp_path / "functions.py").write_text(LARGE)

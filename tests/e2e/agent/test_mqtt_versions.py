@@ -24,11 +24,11 @@ from edgewater.protocol.topics import ack_topic, batch_topic
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, until
 
 VERSIONS = ("3.1.1", "5")
 
@@ -180,7 +180,6 @@ def authority(directory: Path) -> dict[str, Path]:
     return found
 
 
-@pytest.mark.real
 @pytest.mark.parametrize("version", VERSIONS)
 def test_mosquitto_with_passwords_and_acl_rejects_bad_logins_and_foreign_topics(tmp_path: Path, version: str) -> None:
     requires("mosquitto")
@@ -209,8 +208,6 @@ def test_mosquitto_with_passwords_and_acl_rejects_bad_logins_and_foreign_topics(
             assert ("Not authorized" in agent.connection.refused) == (version == "5")
 
 
-@pytest.mark.story
-@pytest.mark.real
 @pytest.mark.parametrize("version", VERSIONS)
 def test_tls_connection_fails_with_unknown_ca_or_missing_client_certificate(
     tmp_path: Path, version: str, monkeypatch: pytest.MonkeyPatch
@@ -238,7 +235,6 @@ def test_tls_connection_fails_with_unknown_ca_or_missing_client_certificate(
             assert isinstance(agent.event(), Connected)
 
 
-@pytest.mark.real
 @pytest.mark.parametrize("version", VERSIONS)
 def test_oversized_message_disconnects_the_agent_and_mqtt_5_names_the_limit(tmp_path: Path, version: str) -> None:
     requires("mosquitto")

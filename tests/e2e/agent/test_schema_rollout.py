@@ -15,10 +15,10 @@ import pytest
 
 import lake
 from lake.stores.paths import table_folder
-from tests.kit.plain_readers import READERS, counted
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import Services, embedded_services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.plain_readers import READERS, counted
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import Services, embedded_services
+from tests.support.wait import DEADLINE_S, until
 
 OLD_ROWS, NEW_ROWS = 40, 10
 
@@ -122,7 +122,7 @@ def _plant(directory: Path) -> Iterator[Plant]:
         yield Plant(services, directory, stack)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_old_and_new_function_versions_share_a_table_and_conflicts_become_dead_letters(tmp_path: Path) -> None:
     old, new = FUNCTION.format(rows=OLD_ROWS, row=OLD), FUNCTION.format(rows=NEW_ROWS, row=NEW)
     with _plant(tmp_path) as plant:

@@ -20,14 +20,12 @@ from edge_agent.uplink import broker_failover
 from edgewater.limits import KIB
 from edgewater.protocol import columns, wire
 from edgewater.system.clock import SystemClock
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.slow_link import SlowLink
-from tests.kit.spooled import body
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.support.data.spooled import body
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.faults.slow_link import SlowLink
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, until
 
 
 def make_readings(rows: int) -> NewBatch:
@@ -100,7 +98,6 @@ def site(tmp_path: Path, embedded_mqtt: EmbeddedMqtt, mosquitto: Mosquitto) -> I
         yield Site(tmp_path / "spools", stack, {"embedded_mqtt": embedded_mqtt.port, "mosquitto": mosquitto.port})
 
 
-@pytest.mark.story
 def test_row_that_outlasts_the_keepalive_arrives_on_one_connection(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(broker_failover, "KEEPALIVE_S", 5)
     for broker in BROKERS:
@@ -109,6 +106,7 @@ def test_row_that_outlasts_the_keepalive_arrives_on_one_connection(site: Site, m
     site.assert_delivered_about_once()
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(6 * DEADLINE_S)
 def test_rows_arrive_about_once_at_12_32_and_256_kbit(site: Site) -> None:
     for broker in BROKERS:

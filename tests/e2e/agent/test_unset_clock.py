@@ -1,7 +1,7 @@
 """Test agents that start with a clock at 1970, which is set later or too late.
 
-`tests/kit/chaos_clock` shifts `time.time` in the agent and in functions that import it. `datetime.now` stays correct,
-and the function returns it as the reading's value.
+`tests/support/faults/chaos_clock` shifts `time.time` in the agent and in functions that import it. `datetime.now` stays
+correct, and the function returns it as the reading's value.
 """
 
 from __future__ import annotations
@@ -16,15 +16,13 @@ import pytest
 
 import lake
 from edge_agent.spool.spool import read_ledger
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.services import Server, embedded_services
-from tests.kit.unset_clock import fates
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.faults.unset_clock import fates
+from tests.support.processes import ROOT, Product, edgewater
+from tests.support.services.servers import Server, embedded_services
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
-
-CLOCK = ROOT / "tests" / "kit" / "chaos_clock"
+CLOCK = ROOT / "tests" / "support" / "faults" / "chaos_clock"
 FUNCTION = """
 import sys
 from datetime import datetime
@@ -84,8 +82,6 @@ class Device(Product):
         return until(there, 2 * DEADLINE_S, f"{wanted} of {self.name}")
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_rows_from_an_unset_clock_are_corrected_or_flagged_and_correctable_by_join(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services, ExitStack() as stack:
         log = ("--bootstrap-servers", services.bootstrap_servers, "--run-dir", tmp_path / "run")
@@ -137,6 +133,7 @@ def test_rows_from_an_unset_clock_are_corrected_or_flagged_and_correctable_by_jo
             ]
 
 
+@pytest.mark.extended
 def test_agent_killed_during_clock_correction_sends_each_row_once_with_correct_time(
     tmp_path: Path, embedded_mqtt: Server
 ) -> None:

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 import lake
-from tests.kit.forked import run
-from tests.kit.processes import Product, edgewater
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 BOILER = 'from edgewater import every\n\n@every(1)\ndef boiler():\n    return {"temperature": 95.0}\n'
 FUNCTION = """

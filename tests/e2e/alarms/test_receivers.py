@@ -12,16 +12,16 @@ import pytest
 from edgewater.errors import EdgewaterError
 from edgewater_server.alarms.config_types import Receiver
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaConsumer
-from tests.kit.certificates import Authority
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.pages import blocks_of
-from tests.kit.ports import free_port
-from tests.kit.postgres import Postgres
-from tests.kit.processes import ROOT
-from tests.kit.receivers import load_receiver, message, send, trial
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.certificates import Authority
+from tests.support.pages import blocks_of
+from tests.support.ports import free_port
+from tests.support.processes import ROOT
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.postgres import Postgres
+from tests.support.services.receivers import load_receiver, message, send, trial
+from tests.support.wait import DEADLINE_S, until
 
 
 def fenced(title: str) -> str:
@@ -36,7 +36,6 @@ def sent(receiver: Receiver, *events: str) -> list[str]:
     return [outcome.answer for outcome in send(receiver, *messages)]
 
 
-@pytest.mark.story
 def test_mqtt_receiver_publishes_json_or_retained_state_text(mosquitto: Any, tmp_path: Path) -> None:
     with MqttClient(mosquitto.host, mosquitto.port, "home") as client:
         client.subscribe("plant/#")
@@ -56,7 +55,6 @@ def test_mqtt_receiver_publishes_json_or_retained_state_text(mosquitto: Any, tmp
         assert late.received == [("plant/hall-2/lamp", b"OFF")]
 
 
-@pytest.mark.story
 def test_kafka_receiver_sends_device_as_key_and_message_id_as_header(embedded_log: Any, tmp_path: Path) -> None:
     servers = embedded_log.bootstrap_servers
     admin = KafkaAdminClient(bootstrap_servers=servers)
@@ -74,7 +72,6 @@ def test_kafka_receiver_sends_device_as_key_and_message_id_as_header(embedded_lo
     ]  # fmt: skip
 
 
-@pytest.mark.story
 def test_mqtt_receiver_logs_in_over_tls_and_reports_each_refusal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -110,8 +107,6 @@ def test_delivery_to_an_unreachable_server_raises(tmp_path: Path, receiver: str)
         sent(found, "raised")
 
 
-@pytest.mark.long
-@pytest.mark.story
 def test_documented_postgresql_receiver_stores_a_repeated_message_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

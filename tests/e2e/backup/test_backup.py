@@ -13,13 +13,13 @@ from edgewater.system.status_file import StatusFile
 from edgewater_server.backup.folder import backups_in
 from edgewater_server.demo.verify import LedgerComparison, compare_with_ledgers
 from lake.commits import open_commits
-from tests.kit.forked import run
-from tests.kit.lake_rows import landed_rows, readings
-from tests.kit.moto_server import Moto
-from tests.kit.processes import edgewater
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.support.data.lake_rows import landed_rows, readings
+from tests.support.forked import run
+from tests.support.processes import edgewater
+from tests.support.required import requires
+from tests.support.services.moto_server import Moto
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 FUNCTION = """
 from edgewater import every
@@ -39,8 +39,6 @@ def compared(directory: Path) -> LedgerComparison:
     return compare_with_ledgers(sorted((directory / "agent").glob("*/spool.sqlite")), directory / "lake")
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,8 +88,6 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     assert (found.missing, found.doubled) == (0, 0), found
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_backup_and_restore_leave_no_partial_copy_on_a_full_disk(tmp_path: Path) -> None:
     requires("small-disk")
     with lake.open(tmp_path / "data" / "lake", create=True) as here, here.transaction() as transaction:
@@ -119,7 +115,6 @@ def test_backup_and_restore_leave_no_partial_copy_on_a_full_disk(tmp_path: Path)
         subprocess.run(["umount", "--lazy", disk], check=True)
 
 
-@pytest.mark.story
 def test_backup_copies_a_lake_from_one_bucket_and_restores_it_to_another(
     tmp_path: Path, moto: Moto, monkeypatch: pytest.MonkeyPatch
 ) -> None:

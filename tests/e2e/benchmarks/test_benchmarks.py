@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.forked import run
-from tests.kit.processes import ROOT
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S
+from tests.support.forked import run
+from tests.support.processes import ROOT
+from tests.support.required import requires
+from tests.support.wait import DEADLINE_S
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("script", "options", "said"),
     [
@@ -25,8 +25,8 @@ from tests.kit.wait import DEADLINE_S
         ("small_devices.py", [], "each is there once"),
         ("job_memory.py", [], "each key has remembered its rows"),
         ("derived_tables.py", [], "each table equals its query"),
-        pytest.param("gateway.py", [], "each answer is the function's", marks=pytest.mark.real),
-        pytest.param("deployments.py", [], "every device runs the last revision", marks=pytest.mark.real),
+        ("gateway.py", [], "each answer is the function's"),
+        ("deployments.py", [], "every device runs the last revision"),
         ("soak.py", [], "the jobs' results are right, and no service restarted"),
         ("device_state.py", [], "every component has every device"),
         ("shared_status.py", [], "the reader has every device as the bridge has it"),

@@ -19,10 +19,10 @@ from edgewater.protocol.wire import GapReason, Kind
 from stream_jobs.checkpoints.records import decode_checkpoint
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogClient
-from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import Services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.bridge_device import ScriptedDevice
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import Services
+from tests.support.wait import DEADLINE_S, until
 
 PARTITIONS = 2
 
@@ -90,8 +90,6 @@ def _check(services: Services, devices: list[ScriptedDevice]) -> None:
             assert deduplicated[device.name, device.epoch, seq] == [(Kind.BATCH, bytes(body))], (device.name, seq)
 
 
-@pytest.mark.long
-@pytest.mark.story
 def test_bridge_appends_each_batch_once_and_writes_a_checkpoint_on_sigterm(services: Services) -> None:
     devices = [ScriptedDevice(services.mqtt_url, f"pump-{n}") for n in range(3)]
     with _bridge(services) as bridge:
@@ -124,7 +122,7 @@ CRASHES = [
 OFTEN = ("--checkpoint-records", "50", "--checkpoint-interval-s", "0.1")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_bridge_loses_and_duplicates_nothing_when_killed_at_each_crash_point(services: Services) -> None:
     with ScriptedDevice(services.mqtt_url, "valve") as device:
         for crash in CRASHES:
@@ -144,7 +142,7 @@ def _crashed(bridge: Product, device: ScriptedDevice) -> bool:
     return not bridge.alive
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_two_bridges_deliver_each_batch_once_when_bridges_broker_and_log_are_killed(
     services: Services, seed: int
 ) -> None:
@@ -177,7 +175,7 @@ def test_two_bridges_deliver_each_batch_once_when_bridges_broker_and_log_are_kil
     _check(services, devices)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_bridge_records_a_misaddressed_batch_as_a_dead_letter_and_missing_seqs_as_lost(services: Services) -> None:
     device = ScriptedDevice(services.mqtt_url, "gauge")
     device.first_seq = 5
@@ -206,7 +204,7 @@ def test_bridge_records_a_misaddressed_batch_as_a_dead_letter_and_missing_seqs_a
     assert GapReason.LOST == 3
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_bridge_reports_an_unreachable_log_or_broker_and_resumes_when_it_returns(services: Services) -> None:
     services.log.kill()
     device = ScriptedDevice(services.mqtt_url, "fan")

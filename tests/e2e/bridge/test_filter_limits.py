@@ -11,16 +11,16 @@ from edgewater import limits
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import shard_filters
-from tests.integration.test_many_bridges import OPTIONS, all_progress, settled
-from tests.kit.limiting_proxy import LimitingProxy
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.services import Services
-from tests.kit.shards_chain import ShardsChain
-from tests.kit.wait import until
+from tests.e2e.bridge.test_many_bridges import OPTIONS, all_progress, settled
+from tests.support.faults.limiting_proxy import LimitingProxy
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import Services
+from tests.support.services.shards_chain import ShardsChain
+from tests.support.wait import until
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("services", ["embedded"], indirect=True)]
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("services", ["embedded"], indirect=True)]
 
 LIMITS = ("--mqtt-subscribe-filters-max", "8", "--mqtt-connection-filters-max", "50")
 ALL_FILTERS = sorted(shard_filters(range(limits.SHARDS)))

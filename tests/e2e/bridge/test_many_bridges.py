@@ -18,10 +18,10 @@ from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.jobs.default_job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.worker.log_trimming import get_consumer_group
-from tests.kit.processes import Product
-from tests.kit.services import Services
-from tests.kit.shards_chain import ShardsChain
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.processes import Product
+from tests.support.services.servers import Services
+from tests.support.services.shards_chain import ShardsChain
+from tests.support.wait import DEADLINE_S, until
 
 SESSION_S = 2.0
 STEPS = 10
@@ -82,7 +82,7 @@ def _deleted(admin: KafkaAdminClient, group: str) -> bool:
     return True
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         bridges = [chain.bridge]
@@ -111,7 +111,7 @@ def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Serv
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
-@pytest.mark.long
+@pytest.mark.extended
 def test_bridges_get_shards_in_proportion_to_their_weights(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--weight", "3")) as chain:
         others = [chain.beside(chain.bridge_named(f"light-{n}", *OPTIONS, "--weight", "1")) for n in range(2)]
@@ -126,7 +126,7 @@ def test_bridges_get_shards_in_proportion_to_their_weights(services: Services, t
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
-@pytest.mark.long
+@pytest.mark.extended
 def test_bridge_paused_beyond_its_session_resumes_without_duplicating_rows(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         second = chain.beside(chain.bridge_named("bridge-2", *OPTIONS))
@@ -147,7 +147,7 @@ def test_bridge_paused_beyond_its_session_resumes_without_duplicating_rows(servi
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
-@pytest.mark.long
+@pytest.mark.extended
 def test_older_bridge_exits_when_another_joins_with_the_same_name(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         twin = chain.bridge_named(chain.bridge.name, *OPTIONS, run_dir=tmp_path / "twin")
@@ -168,7 +168,7 @@ def consumed(chain: ShardsChain) -> list[int]:
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
-@pytest.mark.long
+@pytest.mark.extended
 def test_device_offline_beyond_log_retention_is_deduplicated_by_a_new_bridge(
     services: Services, tmp_path: Path
 ) -> None:
@@ -200,7 +200,7 @@ def test_device_offline_beyond_log_retention_is_deduplicated_by_a_new_bridge(
 
 
 @pytest.mark.parametrize("services", ["embedded"], indirect=True)
-@pytest.mark.long
+@pytest.mark.extended
 def test_worker_writes_no_duplicates_after_its_group_offsets_are_deleted(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=8, options=OPTIONS) as chain:
         flows(chain)
@@ -221,7 +221,7 @@ def test_worker_writes_no_duplicates_after_its_group_offsets_are_deleted(service
     print(f"figure: {services.kind}: {rows} rows once")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_random_restarts_of_bridges_and_workers_write_each_row_once(
     services: Services, tmp_path: Path, seed: int
 ) -> None:

@@ -18,10 +18,10 @@ from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import encode_close
 from stream_jobs.kafka_client import LogProducer
-from tests.kit.processes import Product
-from tests.kit.services import EmbeddedLog, embedded_services
-from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.processes import Product
+from tests.support.services.servers import EmbeddedLog, embedded_services
+from tests.support.services.shards_chain import PARTITIONS, ROWS, ShardsChain
+from tests.support.wait import DEADLINE_S, until
 
 DEVICES = 6
 Seqs = set[tuple[str, int]]
@@ -99,7 +99,7 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
     return len(wanted)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("stopped", [True, False], ids=["processes-stopped", "processes-running"])
 def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as_lost(
     stopped: bool, tmp_path: Path
@@ -140,7 +140,7 @@ def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as
     print(f"figure: {had} rows before, {len(lost)} batches lost, {rows} rows in all; partitions had reached {reached}")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_restarted_bridge_rebuilds_rewound_shard_tables_from_markers(tmp_path: Path) -> None:
     """`test_bridge_mover` covers bridges that still have the tables in memory."""
     with _chain(tmp_path) as (log, chain):

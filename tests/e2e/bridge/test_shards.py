@@ -11,11 +11,11 @@ import pytest
 
 import lake
 from edgewater import limits
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import Services, embedded_services
-from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
-from tests.kit.wait import DEADLINE_S, until
-from tests.kit.worker_world import COUNTING_JOB
+from tests.support.fakes.worker_world import COUNTING_JOB
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import Services, embedded_services
+from tests.support.services.shards_chain import PARTITIONS, ROWS, ShardsChain
+from tests.support.wait import DEADLINE_S, until
 
 CRASHES = {
     "embedded": ("bridge.move.out.before:3", "bridge.move.in.before:5"),
@@ -24,8 +24,6 @@ CRASHES = {
 """Crash points before and after the OUT and IN markers of a shard move."""
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_add_partitions_with_killed_bridge_and_worker_writes_each_row_once(services: Services, tmp_path: Path) -> None:
     crashes = CRASHES[services.kind]
     with ShardsChain(services, tmp_path) as chain:
@@ -58,7 +56,7 @@ def test_add_partitions_with_killed_bridge_and_worker_writes_each_row_once(servi
     print(f"figure: {services.kind}: {moved} of {limits.SHARDS} shards moved ({share:.3f}), {rows} rows, {crashes}")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_move_with_paused_bridge_then_balance_evens_the_load_and_processes_each_row_once(tmp_path: Path) -> None:
     (job := tmp_path / "counting.py").write_text(COUNTING_JOB)
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=12) as chain:

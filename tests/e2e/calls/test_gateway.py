@@ -14,17 +14,15 @@ from edgewater.protocol.call_messages import BODY_BYTES_MAX
 from edgewater.system.status_file import read_status
 from edgewater.tls.identity import client_context
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from tests.kit.browser import Browser
-from tests.kit.called_fleet import gateway, port_of
-from tests.kit.certificates import Authority
-from tests.kit.forked import run
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.support.data.certificates import Authority
+from tests.support.fakes.called_fleet import gateway, port_of
+from tests.support.forked import run
+from tests.support.processes import ROOT, Product, edgewater
+from tests.support.required import requires
+from tests.support.services.browser import Browser
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
 ECHO = """
 from flask import Flask, request
@@ -85,7 +83,6 @@ def up(tmp_path_factory):
         stack.interrupt()
 
 
-@pytest.mark.story
 def test_gateway_passes_flask_responses_through_unchanged_on_every_route(up) -> None:
     assert up.do("devices", "set", "boiler-7", "site=Süd 1", "--new").returncode == 0
     assert up.do("devices", "set", "other", "site=north", "--new").returncode == 0
@@ -104,6 +101,7 @@ def test_gateway_passes_flask_responses_through_unchanged_on_every_route(up) -> 
     assert ask(up.port, "/f/echo/a?times=1", body + b"x")[0] == 413
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("path", "headers", "status", "words"),
     [
@@ -125,6 +123,7 @@ def test_gateway_refuses_a_call_with_its_reason_and_sets_retry_after_on_503(up, 
     assert words in json.loads(body)["error"]
 
 
+@pytest.mark.extended
 def test_expired_call_is_not_run_and_a_crashed_call_has_an_unknown_outcome(up) -> None:
     folder = up.directory.parent
     with ThreadPoolExecutor() as pool:
@@ -138,6 +137,7 @@ def test_expired_call_is_not_run_and_a_crashed_call_has_an_unknown_outcome(up) -
     until(lambda: ask(up.port, "/f/valve", "again")[0] == 200, what="the next process")
 
 
+@pytest.mark.extended
 def test_trace_follows_the_callers_trace_id_from_the_request_to_the_row(up) -> None:
     trace = "4bf92f3577b34da6a3ce929d0e0e4736"
     _, headers, body = ask(up.port, "/f/valve", "x", {"traceparent": f"00-{trace}-00f067aa0ba902b7-01"})
@@ -147,6 +147,7 @@ def test_trace_follows_the_callers_trace_id_from_the_request_to_the_row(up) -> N
     assert up.do("trace", "1" * 32).returncode == 1
 
 
+@pytest.mark.extended
 def test_followed_logs_repeat_no_line_and_logs_and_support_bundle_hide_secrets(up, tmp_path) -> None:
     with Product(tmp_path, "logs", edgewater("logs", "boiler-7", "-f", "--dir", up.directory)) as following:
         until(lambda: "function valve" in following.tail(), what="the lines so far")
@@ -160,6 +161,7 @@ def test_followed_logs_repeat_no_line_and_logs_and_support_bundle_hide_secrets(u
     assert "hunter" not in bundle + following.tail()
 
 
+@pytest.mark.extended
 def test_console_lists_calls_with_their_device_and_escapes_the_path(up, tmp_path) -> None:
     requires("chromium")
     ask(up.port, "/f/calculator/%3Cb%3Ebold")
@@ -171,8 +173,6 @@ def test_console_lists_calls_with_their_device_and_escapes_the_path(up, tmp_path
             assert browser.errors == []
 
 
-@pytest.mark.story
-@pytest.mark.real
 def test_gateway_applies_call_rules_and_revocations_and_agent_reloads_only_the_changed_file(tmp_path) -> None:
     requires("mosquitto")
     authority, one, other = Authority(), tmp_path / "one.py", tmp_path / "other.py"

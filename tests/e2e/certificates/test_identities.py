@@ -16,13 +16,13 @@ from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.ports import free_port, listens
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import mosquitto_binary, requires
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.ports import free_port, listens
+from tests.support.processes import Product, edgewater
+from tests.support.required import mosquitto_binary, requires
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 LIFE_S = 20
 """The certificate lifetime. Renewal starts after 13 s, which leaves 7 s for a slow machine."""
@@ -87,8 +87,7 @@ def let_in(identity: Path, port: int) -> bool:
             return False
 
 
-@pytest.mark.real
-@pytest.mark.long
+@pytest.mark.extended
 def test_agent_stays_connected_through_renewal_and_ca_rotation_and_a_revoked_device_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -11,14 +11,12 @@ from pathlib import Path
 import pytest
 
 import lake
-from tests.kit.pages import blocks_of
-from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.two_machines import Machine, two_machines
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.support.pages import blocks_of
+from tests.support.processes import ROOT, Product, edgewater
+from tests.support.required import requires
+from tests.support.services.running_stack import Running
+from tests.support.services.two_machines import Machine, two_machines
+from tests.support.wait import DEADLINE_S, until
 
 PAGE = {block.title: block.text for block in blocks_of((ROOT / "docs" / "devices.md").read_text("utf-8"))}
 """The example files of docs/devices.md, by file name."""
@@ -33,7 +31,6 @@ def machines() -> Iterator[tuple[Machine, Machine]]:
         yield found
 
 
-@pytest.mark.story
 def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_explained(
     machines: tuple[Machine, Machine], tmp_path: Path
 ) -> None:
@@ -95,6 +92,7 @@ def test_second_machine_joins_with_the_printed_command_and_bad_credentials_are_e
         up.product.kill()
 
 
+@pytest.mark.extended
 def test_enrolled_machine_reconnects_with_the_new_join_command_after_the_server_address_changes(
     machines: tuple[Machine, Machine], tmp_path: Path
 ) -> None:

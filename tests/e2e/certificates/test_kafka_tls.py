@@ -13,13 +13,13 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.tls.identity import client_context
 from stream_jobs.kafka_client import LogClient, LogProducer
 from stream_jobs.kafka_connection import KafkaConnection
-from tests.kit.certificates import Authority
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.required import requires
-from tests.kit.services import Kafka
-from tests.kit.tls_chain import identities, join_step_group, landed
+from tests.support.data.certificates import Authority
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import Kafka
+from tests.support.services.tls_chain import identities, join_step_group, landed
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
 def refused(what: str, act: Callable[[], object]) -> None:
@@ -28,7 +28,6 @@ def refused(what: str, act: Callable[[], object]) -> None:
         print(what, act())
 
 
-@pytest.mark.story
 def test_rows_land_over_mutual_tls_and_kafka_denies_operations_outside_each_role(tmp_path: Path) -> None:
     requires("kafka")
     requires("mosquitto")

@@ -15,14 +15,14 @@ from edgewater.tls.identity import client_context
 from edgewater.tls.sockets import start_tls
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.kafka_connection import KafkaConnection
-from tests.kit.certificates import Authority
-from tests.kit.mistakes import mistake
-from tests.kit.processes import Product
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt
-from tests.kit.tls_chain import identities, join_step_group, landed
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.certificates import Authority
+from tests.support.mistakes import mistake
+from tests.support.processes import Product
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
+from tests.support.services.tls_chain import identities, join_step_group, landed
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 IDLE = 200
 

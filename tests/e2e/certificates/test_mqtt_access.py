@@ -19,15 +19,13 @@ from edgewater.tls.identity import client_context
 from edgewater_server.ca.sensor_passwords import add_sensor, read_sensors, render_mosquitto_passwords
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules, parse_grants
 from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
-from tests.kit.certificates import Authority
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.ports import free_port, listens
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.support.data.certificates import Authority
+from tests.support.ports import free_port, listens
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, until
 
 MAPPED = ["home/#"]
 GRANTS = "watcher read #; writer write #; lamp readwrite home/lamp/#; lamp deny home/lamp/secret; %u read plant/%u/set"
@@ -81,7 +79,7 @@ class Site:
         return MqttClient(self.broker.host, self.broker.port, client_id, tls=tls, **options)  # type: ignore[arg-type]
 
 
-@pytest.fixture(scope="module", params=["embedded", pytest.param("mosquitto", marks=pytest.mark.real)])
+@pytest.fixture(scope="module", params=["embedded", "mosquitto"])
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """Yield one broker of each kind for the whole module."""
     if request.param == "mosquitto":
@@ -92,6 +90,7 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         yield found
 
 
+@pytest.mark.extended
 def test_broker_accepts_client_without_certificate_only_with_a_valid_password(site: Site) -> None:
     tls = ssl.create_default_context(cafile=site.server / "authorities.pem")
     port = site.broker.port if site.kind == "embedded" else site.secure_port
@@ -127,7 +126,6 @@ def topics_to_try(random_: random.Random) -> list[str]:
     return sorted(set(found))
 
 
-@pytest.mark.story
 def test_broker_delivers_exactly_what_the_access_rules_grant(site: Site, seed: int) -> None:
     random_ = random.Random(seed)
     topics = topics_to_try(random_)
@@ -158,7 +156,6 @@ def has_received(client: MqttClient, messages: set[tuple[str, bytes]]) -> bool:
     return messages <= set(client.received)
 
 
-@pytest.mark.story
 def test_device_cannot_publish_to_or_read_the_topics_of_another_device(site: Site) -> None:
     own, foreign = b"own", b"foreign"
     with site.client("service:bridge") as bridge, site.client("boiler") as boiler, site.client("pump") as pump:
@@ -217,6 +214,7 @@ def reported_and_apart(site: Site, broker: EmbeddedMqtt, boiler: MqttClient, pum
         assert pump.disconnects == 0
 
 
+@pytest.mark.extended
 def test_broker_rejects_missing_foreign_and_revoked_certificates(site: Site, tmp_path: Path) -> None:
     nobody = ssl.create_default_context(cafile=str(site.server / "authorities.pem"))
     other = Authority("another").identity(tmp_path / "boiler", "boiler", trusts=site.authority)
@@ -225,6 +223,7 @@ def test_broker_rejects_missing_foreign_and_revoked_certificates(site: Site, tmp
     assert comes_in(site, client_context(site.identities["boiler"]))
 
 
+@pytest.mark.extended
 def test_user_certificate_reaches_no_topic_of_a_device(site: Site) -> None:
     if site.kind == "embedded":
         assert not comes_in(site, client_context(site.identities["user:anna"]))
@@ -255,6 +254,7 @@ def comes_in(site: Site, tls: ssl.SSLContext) -> bool:
             return False
 
 
+@pytest.mark.extended
 def test_running_broker_rejects_a_newly_revoked_certificate(site: Site) -> None:
     """Mosquitto needs SIGHUP and keeps existing connections. The embedded broker reloads by itself and closes them."""
     with site.client("retired") as retired:
@@ -269,6 +269,7 @@ def test_running_broker_rejects_a_newly_revoked_certificate(site: Site) -> None:
             until(lambda: retired.disconnects > 0, what="the end of the connection")
 
 
+@pytest.mark.extended
 def test_local_port_reaches_edgewater_topics_only_on_the_embedded_broker(site: Site) -> None:
     """The embedded broker's local port serves the stack's own services. Mosquitto's allows only third-party topics."""
     with MqttClient("127.0.0.1", site.local_port, "local") as local, site.client("service:bridge") as bridge:

@@ -13,13 +13,13 @@ from edge_agent.agent import AgentConnectionFactory
 from edge_agent.settings import AgentSettings
 from edge_agent.uplink.mqtt_connection import Connected, ConnectionEvent, Disconnected
 from edgewater_server.ca.sensor_passwords import add_sensor, remove_sensor
-from tests.kit.identities import DAY_S, TestedAuthority
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.ports import free_port
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.identities import DAY_S, TestedAuthority
+from tests.support.ports import free_port
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 
 class Place:

@@ -11,12 +11,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.kit.mistakes import mistake
-from tests.kit.ports import free_port
-from tests.kit.processes import Product, edgewater
-from tests.kit.wait import until
-
-pytestmark = pytest.mark.long
+from tests.support.mistakes import mistake
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.wait import until
 
 SECRET = "Xq7Secret9vLp"  # noqa: S105 - what the test looks for
 FUNCTION = """
@@ -65,7 +63,6 @@ def forbidding() -> Iterator[int]:
         yield port
 
 
-@pytest.mark.story
 def test_rejected_mqtt_password_is_absent_from_output_files_and_child_processes(tmp_path: Path, refusing: int) -> None:
     run = tmp_path / "run"
     url = f"mqtt://me:{SECRET}@127.0.0.1:{refusing}"
@@ -104,6 +101,7 @@ def test_rejected_mqtt_password_is_absent_from_output_files_and_child_processes(
     assert "sees []" in agent.stderr_path.read_text("utf-8", "replace")
 
 
+@pytest.mark.extended
 def test_object_store_keys_are_absent_from_errors_and_debug_tracebacks(tmp_path: Path, forbidding: int) -> None:
     keys = {
         "AWS_ACCESS_KEY_ID": "AKIAEXAMPLE", "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_SESSION_TOKEN": SECRET,

@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 from python_calamine import CalamineWorkbook
 
-from tests.kit.browser import Browser
-from tests.kit.forked import run
-from tests.kit.processes import edgewater
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.forked import run
+from tests.support.processes import edgewater
+from tests.support.required import requires
+from tests.support.services.browser import Browser
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
 FUNCTION = """\
 from edgewater import every
@@ -69,7 +69,7 @@ def _read(url: str) -> Any:
         return json.load(answer)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_console_api_and_event_stream_report_running_services_and_readings(console: str) -> None:
     found = until(lambda: (now := _read(f"{console}/api/overview"))["lake"]["rows_per_s"] and now, what="a rate")
     assert found["needs"] == []
@@ -89,8 +89,6 @@ def test_console_api_and_event_stream_report_running_services_and_readings(conso
             assert events.readline() == b"\n"
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_console_of_a_stack_downloads_a_workbook_in_the_zone_of_its_settings(console: str) -> None:
     sql = "SELECT TIMESTAMPTZ '2026-03-01 20:10:00Z' AS noted, value FROM latest WHERE name = 'pressure'"
     with urllib.request.urlopen(f"{console}/api/xlsx", json.dumps({"sql": sql}).encode(), DEADLINE_S) as answer:  # noqa: S310 - of the console
@@ -98,8 +96,6 @@ def test_console_of_a_stack_downloads_a_workbook_in_the_zone_of_its_settings(con
     assert rows == [["noted", "value"], [datetime.fromisoformat("2026-03-02 01:40"), 1.8]]
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_file_imported_in_the_browser_is_recognized_by_the_import_command(console: str, tmp_path: Path) -> None:
     requires("chromium")
     file = tmp_path / "attic.csv"
@@ -121,8 +117,6 @@ def test_file_imported_in_the_browser_is_recognized_by_the_import_command(consol
     assert "all 50 rows are already imported, device attic" in again.stdout
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_console_acknowledges_and_closes_an_alarm_and_saves_valid_device_attributes(
     console: str, tmp_path: Path
 ) -> None:
@@ -146,7 +140,7 @@ def test_console_acknowledges_and_closes_an_alarm_and_saves_valid_device_attribu
         browser.until("$('h1').textContent === 'Keller' && $('.now')?.textContent === '1.80 bar'")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_alarms_page_shows_a_failing_receiver_until_it_works(tmp_path: Path) -> None:
     requires("chromium")
     (tmp_path / "boiler.py").write_text(FUNCTION)
@@ -169,7 +163,6 @@ def test_alarms_page_shows_a_failing_receiver_until_it_works(tmp_path: Path) -> 
         up.product.kill()
 
 
-@pytest.mark.slow
 def test_standalone_console_reports_that_nothing_runs_and_exits_0_on_sigterm(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     command = edgewater("console", "--dir", tmp_path, "--port", "0")
@@ -186,8 +179,6 @@ def test_standalone_console_reports_that_nothing_runs_and_exits_0_on_sigterm(tmp
         assert process.stdout.read() == ""
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_every_page_fits_a_phone_without_script_errors_or_injected_markup(console: str, tmp_path: Path) -> None:
     requires("chromium")
     with Browser(tmp_path) as browser:
@@ -199,7 +190,7 @@ def test_every_page_fits_a_phone_without_script_errors_or_injected_markup(consol
             assert browser.value("document.querySelector('main b')") is None, page
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_dragging_over_a_chart_zooms_in_and_escape_restores_the_range(console: str, tmp_path: Path) -> None:
     requires("chromium")
     with Browser(tmp_path) as browser:

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.console.users import set_password
-from tests.kit.browser import Browser
-from tests.kit.processes import edgewater
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S
+from tests.support.processes import edgewater
+from tests.support.required import requires
+from tests.support.services.browser import Browser
+from tests.support.wait import DEADLINE_S
 
 WORDS = "plum kettle north"
 
@@ -53,7 +53,6 @@ def sign_in(browser: Browser, password: str) -> None:
     press(browser, "Enter", 13, "\r")
 
 
-@pytest.mark.slow
 def test_https_console_has_a_certificate_from_the_stack_ca_and_requires_sign_in(tmp_path: Path, port: str) -> None:
     trusted = ssl.create_default_context(cafile=tmp_path / "console" / "authorities.pem")
     connection = http.client.HTTPSConnection("127.0.0.1", int(port), timeout=DEADLINE_S, context=trusted)
@@ -62,8 +61,6 @@ def test_https_console_has_a_certificate_from_the_stack_ca_and_requires_sign_in(
     connection.close()
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_sign_in_returns_to_the_requested_page_and_never_redirects_to_another_site(tmp_path: Path, port: str) -> None:
     """Changing the password also ends the session immediately."""
     requires("chromium")

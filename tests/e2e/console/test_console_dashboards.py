@@ -21,19 +21,17 @@ from edgewater_server.console.dashboards import pacing
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
-from tests.integration.test_console_nginx import run_console, run_nginx
-from tests.integration.test_console_requests import FAILURE, Gate
-from tests.integration.test_console_states import click, sign_in, wait_for_text
-from tests.kit.browser import Browser
-from tests.kit.lake_rows import readings
-from tests.kit.pages import blocks_of
-from tests.kit.played_stack import PlayedStack
-from tests.kit.ports import free_port
-from tests.kit.processes import ROOT
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.e2e.console.test_console_nginx import run_console, run_nginx
+from tests.e2e.console.test_console_requests import FAILURE, Gate
+from tests.e2e.console.test_console_states import click, sign_in, wait_for_text
+from tests.support.data.lake_rows import readings
+from tests.support.fakes.fake_stack import FakeStack
+from tests.support.pages import blocks_of
+from tests.support.ports import free_port
+from tests.support.processes import ROOT
+from tests.support.required import requires
+from tests.support.services.browser import Browser
+from tests.support.wait import DEADLINE_S, until
 
 LAPTOP, PHONE, WALL = (1440, 900), (390, 844), (1920, 1080)
 MARKUP = "<b>bold</b><img src=x>"
@@ -51,7 +49,7 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 
 
 @pytest.fixture
-def stack(tmp_path: Path, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> Iterator[PlayedStack]:
+def stack(tmp_path: Path, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeStack]:
     """Serve a lake in which the boiler is within its limits, and the attic is above its limit."""
     monkeypatch.setattr(pacing, "PAUSE_MAX_S", 0.2)
     write_temperatures(tmp_path, "boiler", [60.0, 65.0, 71.5])
@@ -60,8 +58,8 @@ def stack(tmp_path: Path, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> 
     attic = {"name": MARKUP, "site": "<i>south", "temperature.unit": "<b>", "temperature.high": "35"}
     with open_commits(tmp_path / "lake") as commits:
         update_registry(commits, {"boiler": boiler | {"temperature.high": "90"}, "attic": attic}, datetime.now(UTC))
-    with PlayedStack(tmp_path) as played:
-        yield played
+    with FakeStack(tmp_path) as fake_stack:
+        yield fake_stack
         browser.value("original = null")  # After a failure, unsaved changes would keep the next test from navigating.
 
 
@@ -74,14 +72,14 @@ def write_temperatures(directory: Path, device: str, values: list[float]) -> Non
         here.commit({"readings": rows, "readings_1m": partials_from(rows)})
 
 
-def call(stack: PlayedStack, path: str, body: object = None) -> Any:
+def call(stack: FakeStack, path: str, body: object = None) -> Any:
     payload = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"{stack.url}/api/{path}", payload, {"origin": stack.url})  # noqa: S310 - loopback
     with urllib.request.urlopen(request, timeout=DEADLINE_S) as answer:  # noqa: S310 - loopback
         return json.load(answer)
 
 
-def create(stack: PlayedStack, *panels: dict[str, Any], name: str = "Plant") -> str:
+def create(stack: FakeStack, *panels: dict[str, Any], name: str = "Plant") -> str:
     document = {"version": 1, "name": name, "panels": panels}
     return str(call(stack, "do/save-dashboard", {"dashboard": document})["id"])
 
@@ -90,18 +88,18 @@ def value_panel(title: str, **more: Any) -> dict[str, Any]:
     return {"kind": "value", "title": title, "reading": "temperature", "width": 3, "height": 1, **more}
 
 
-def open_dashboard(browser: Browser, stack: PlayedStack, query: str, size: tuple[int, int] = LAPTOP) -> None:
+def open_dashboard(browser: Browser, stack: FakeStack, query: str, size: tuple[int, int] = LAPTOP) -> None:
     browser.open(f"{stack.url}/dashboard.html?id={query}", width=size[0], height=size[1])
     browser.until(IS_DRAWN)
 
 
-def open_editor(browser: Browser, stack: PlayedStack, identifier: str, size: tuple[int, int] = LAPTOP) -> None:
+def open_editor(browser: Browser, stack: FakeStack, identifier: str, size: tuple[int, int] = LAPTOP) -> None:
     open_dashboard(browser, stack, identifier, size)
     click(browser, "#edit:not([hidden])")
     browser.until(IS_DRAWN)
 
 
-def save(browser: Browser, stack: PlayedStack) -> Any:
+def save(browser: Browser, stack: FakeStack) -> Any:
     """Save, and return the stored document."""
     click(browser, "#save")
     browser.until(f"$('#editing').hidden && {IS_DRAWN}")
@@ -145,8 +143,7 @@ def list_layout(document: Any) -> list[tuple[str, int, int]]:
     return [(panel["title"], panel["width"], panel["height"]) for panel in document["panels"]]
 
 
-@pytest.mark.story
-def test_dashboard_built_in_the_editor_is_saved_and_updates_live(browser: Browser, stack: PlayedStack) -> None:
+def test_dashboard_built_in_the_editor_is_saved_and_updates_live(browser: Browser, stack: FakeStack) -> None:
     browser.open(f"{stack.url}/dashboard.html", width=1440, height=900)
     browser.until("document.activeElement.id === 'name'")
     browser.ask("Input.insertText", text="Boiler house")
@@ -172,7 +169,8 @@ def test_dashboard_built_in_the_editor_is_saved_and_updates_live(browser: Browse
     assert browser.errors == []
 
 
-def test_panels_are_arranged_by_keyboard_and_a_removal_is_undone(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_panels_are_arranged_by_keyboard_and_a_removal_is_undone(browser: Browser, stack: FakeStack) -> None:
     open_editor(browser, stack, create(stack, *map(value_panel, "abc")))
     browser.value("$('.grip').focus()")
     for key, modifiers in (("ArrowLeft", 0), ("ArrowRight", 0), ("ArrowRight", SHIFT), ("ArrowDown", SHIFT)):
@@ -185,7 +183,8 @@ def test_panels_are_arranged_by_keyboard_and_a_removal_is_undone(browser: Browse
     assert browser.errors == []
 
 
-def test_panels_are_arranged_by_touch_on_a_phone(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_panels_are_arranged_by_touch_on_a_phone(browser: Browser, stack: FakeStack) -> None:
     open_editor(browser, stack, create(stack, *(value_panel(title, device="boiler") for title in "abc")), PHONE)
     touch(browser, "$('[aria-label=a]')")
     browser.until("!$('#arrange').hidden")
@@ -197,16 +196,16 @@ def test_panels_are_arranged_by_touch_on_a_phone(browser: Browser, stack: Played
     assert list_layout(save(browser, stack)) == [("c", 3, 1), ("a", 4, 1), ("b", 3, 1)]
 
 
-def test_dragging_a_corner_resizes_the_panel(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_dragging_a_corner_resizes_the_panel(browser: Browser, stack: FakeStack) -> None:
     open_editor(browser, stack, create(stack, *map(value_panel, "ab")))
     first, second = (find_centre(browser, f"$('[aria-label={title}] .corner')") for title in "ab")
     browser.drag(int(first["x"]), int(second["x"]), int(first["y"]))
     assert list_layout(save(browser, stack)) == [("a", 6, 1), ("b", 3, 1)]
 
 
-def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(
-    browser: Browser, stack: PlayedStack
-) -> None:
+@pytest.mark.extended
+def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(browser: Browser, stack: FakeStack) -> None:
     query = {"kind": "sql", "sql": "SELECT DISTINCT device FROM readings WHERE device IN $devices"}
     open_dashboard(
         browser, stack, create(stack, {"kind": "chart", "readings": ["temperature"]}, value_panel(""), query)
@@ -228,7 +227,8 @@ def test_selection_and_zoom_apply_to_all_panels_and_are_in_the_shared_link(
     assert list_texts(browser, ".about a") == ["Boiler"]
 
 
-def test_save_after_another_editor_keeps_both_versions(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_save_after_another_editor_keeps_both_versions(browser: Browser, stack: FakeStack) -> None:
     identifier = create(stack, value_panel("mine"))
     open_editor(browser, stack, identifier)
     theirs = {"version": 1, "name": "Theirs"}
@@ -240,8 +240,9 @@ def test_save_after_another_editor_keeps_both_versions(browser: Browser, stack: 
     assert [(item["name"], item["panels"]) for item in listed] == [("Plant (copy)", 1), ("Theirs", 0)]
 
 
+@pytest.mark.extended
 def test_list_imports_an_exported_file_duplicates_and_deletes(
-    browser: Browser, stack: PlayedStack, tmp_path: Path
+    browser: Browser, stack: FakeStack, tmp_path: Path
 ) -> None:
     create(stack, value_panel("a"), name=MARKUP)
     browser.open(f"{stack.url}/dashboards.html", width=1440, height=900)
@@ -261,7 +262,8 @@ def test_list_imports_an_exported_file_duplicates_and_deletes(
     assert list_texts(browser, "h1") == [MARKUP]
 
 
-def test_viewer_can_look_but_gets_no_controls_that_change_anything(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_viewer_can_look_but_gets_no_controls_that_change_anything(browser: Browser, stack: FakeStack) -> None:
     create(stack, value_panel("a"))
     users.set_password(stack.directory, "anna", "three plain words", "look")
     stack.console.app.access = Authenticator(users.ConsoleUsers(stack.directory))
@@ -274,8 +276,9 @@ def test_viewer_can_look_but_gets_no_controls_that_change_anything(browser: Brow
     assert browser.value("$('#viewing').innerText.split('\\n')") == ["Wall display", "Share"]
 
 
+@pytest.mark.extended
 def test_text_stays_text_and_a_failing_panel_leaves_the_others_on_every_screen(
-    browser: Browser, stack: PlayedStack
+    browser: Browser, stack: FakeStack
 ) -> None:
     now = datetime.now(UTC)
     alarm = {"alarm": 1, "changed_at": now, "since": now, "state": "raised", "text": MARKUP, "confirmed_by": MARKUP}
@@ -298,8 +301,9 @@ def test_text_stays_text_and_a_failing_panel_leaves_the_others_on_every_screen(
         assert browser.errors == []
 
 
+@pytest.mark.extended
 def test_wall_display_fills_the_screen_follows_edits_and_says_when_it_is_stale(
-    browser: Browser, stack: PlayedStack
+    browser: Browser, stack: FakeStack
 ) -> None:
     identifier = create(stack, value_panel("a"), {"kind": "sql", "sql": "FROM range(500)"})
     open_dashboard(browser, stack, f"{identifier}&wall", WALL)
@@ -320,7 +324,8 @@ def test_wall_display_fills_the_screen_follows_edits_and_says_when_it_is_stale(
     browser.until("$('.side').checkVisibility()")
 
 
-def test_failed_requests_are_shown_and_a_failed_save_keeps_the_changes(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_failed_requests_are_shown_and_a_failed_save_keeps_the_changes(browser: Browser, stack: FakeStack) -> None:
     identifier = create(stack, *map(value_panel, "ab"))
     stack.console.app.access = gate = Gate()
     for page in ("dashboards.html", f"dashboard.html?id={identifier}"):
@@ -340,7 +345,8 @@ def test_failed_requests_are_shown_and_a_failed_save_keeps_the_changes(browser: 
     assert list_layout(save(browser, stack)) == [("b", 3, 1)]
 
 
-def test_discarding_changes_to_a_deleted_dashboard_leaves_only_a_way_back(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_discarding_changes_to_a_deleted_dashboard_leaves_only_a_way_back(browser: Browser, stack: FakeStack) -> None:
     identifier = create(stack, value_panel("a"))
     open_editor(browser, stack, identifier)
     call(stack, "do/delete-dashboard", {"id": identifier, "revision": 1})
@@ -352,7 +358,8 @@ def test_discarding_changes_to_a_deleted_dashboard_leaves_only_a_way_back(browse
     )
 
 
-def test_wall_display_resumes_after_a_restart_of_the_console(browser: Browser, stack: PlayedStack) -> None:
+@pytest.mark.extended
+def test_wall_display_resumes_after_a_restart_of_the_console(browser: Browser, stack: FakeStack) -> None:
     identifier = create(stack, value_panel("a", device="boiler"))
     with run_console(stack.directory) as port:
         browser.open(f"http://127.0.0.1:{port}/dashboard.html?id={identifier}&wall", width=WALL[0], height=WALL[1])
@@ -363,6 +370,7 @@ def test_wall_display_resumes_after_a_restart_of_the_console(browser: Browser, s
         wait_for_text(browser, "#freshness", "Live")
 
 
+@pytest.mark.extended
 def test_first_dashboard_is_built_and_shared_below_a_sub_path_and_a_restart_asks_to_sign_in(
     browser: Browser, tmp_path: Path
 ) -> None:

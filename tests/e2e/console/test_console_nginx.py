@@ -19,17 +19,17 @@ from edgewater.errors import RejectError, RetryError, StopError
 from edgewater_server.console.auth import FAILURES_MAX
 from edgewater_server.console.remote_access import RemoteAccess
 from edgewater_server.console.users import set_password
-from tests.kit.browser import Browser
-from tests.kit.ports import free_port
-from tests.kit.processes import edgewater
-from tests.kit.required import nginx_binary, requires
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.processes import edgewater
+from tests.support.required import nginx_binary, requires
+from tests.support.services.browser import Browser
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 WORDS = "plum kettle north"
-SNIPPET = Path(__file__).parents[2] / "deploy" / "nginx" / "edgewater.conf"
+SNIPPET = Path(__file__).parents[3] / "deploy" / "nginx" / "edgewater.conf"
 FUNCTION = 'from edgewater import every\n\n@every(0.5)\ndef boiler():\n    return {"pressure": 1.8}\n'
 NGINX_CONF = """\
 daemon off;

@@ -14,13 +14,13 @@ from edgewater.system.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.auth import Authenticator
 from lake.commits import open_commits
-from tests.kit.browser import Browser
-from tests.kit.landed_lake import landed_lake
-from tests.kit.played_stack import PlayedStack
-from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.support.data.landed_lake import landed_lake
+from tests.support.fakes.fake_stack import FakeStack
+from tests.support.required import requires
+from tests.support.services.browser import Browser
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 PAGES = ["", "devices", "device", "alarms", "charts", "ask", "deployments", "jobs", "calls", "import"]
 ALARM = {"alarm": 1, "changed_at": datetime(2026, 1, 1, tzinfo=UTC), "state": "raised", "device": "cellar"}
@@ -61,10 +61,10 @@ def stack(tmp_path_factory):
     landed_lake(directory / "lake")
     with open_commits(directory / "lake") as commits:
         commits.write({ALARMS: pa.Table.from_pylist([ALARM | {"state": "ended"}], SCHEMA)})
-    with PlayedStack(directory) as played:
-        played.devices = [played.device("cellar")]
-        played.write()
-        yield played
+    with FakeStack(directory) as fake_stack:
+        fake_stack.devices = [fake_stack.device("cellar")]
+        fake_stack.write()
+        yield fake_stack
 
 
 @pytest.fixture
@@ -203,9 +203,9 @@ def test_overview_counts_a_device_with_an_open_alarm_as_needing_attention(browse
     with open_commits(tmp_path / "lake") as commits:
         commits.write({ALARMS: pa.Table.from_pylist([ALARM], SCHEMA)})
     StatusFile(tmp_path / "run", "alarms").write(alarms_open=1)
-    with PlayedStack(tmp_path) as played:
-        played.devices = [played.device("cellar"), played.device("attic")]
-        played.write()
-        open_page(browser, played, "")
+    with FakeStack(tmp_path) as fake_stack:
+        fake_stack.devices = [fake_stack.device("cellar"), fake_stack.device("attic")]
+        fake_stack.write()
+        open_page(browser, fake_stack, "")
         browser.until(shows("1 of 2 devices needs attention"))
         browser.open("about:blank", width=1280, height=720)

@@ -26,12 +26,12 @@ from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from tests.kit.browser import Browser
-from tests.kit.fake_controller import install_fake_controller
-from tests.kit.played_stack import PlayedStack
-from tests.kit.required import requires
+from tests.support.fakes.fake_controller import install_fake_controller
+from tests.support.fakes.fake_stack import FakeStack
+from tests.support.required import requires
+from tests.support.services.browser import Browser
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 DESK, PHONE = (1440, 900), (390, 844)
 UGLY = [
@@ -64,7 +64,7 @@ def shown(browser: Browser, url: str, selector: str, words: str, size: tuple[int
 
 def test_pages_show_the_next_step_when_no_device_has_sent_anything(browser: Browser, tmp_path: Path) -> None:
     lake.open(tmp_path / "lake", create=True).close()
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         for size, theme in ((DESK, "dark"), (PHONE, "light")):
             shown(browser, f"{stack.url}/", "#start", "edgewater agent run boiler.py --device cellar", size, theme)
             for page, selector in (("devices", "#start"), ("charts", "#lines"), ("ask", "#answer")):
@@ -73,7 +73,7 @@ def test_pages_show_the_next_step_when_no_device_has_sent_anything(browser: Brow
 
 def test_overview_shows_a_warning_until_it_clears(browser: Browser, tmp_path: Path) -> None:
     warning = UnmatchedName("alarm 'too hot'", "reading", UGLY[4] + UGLY[0], "no device has sent yet", "temperature")
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         stack.devices, stack.warnings = [stack.device("cellar")], [asdict(warning)]
         stack.write()
         for size in (PHONE, DESK):
@@ -87,7 +87,7 @@ def test_overview_shows_a_warning_until_it_clears(browser: Browser, tmp_path: Pa
 def test_overview_reports_health_a_silent_device_a_full_disk_and_a_lost_connection(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         stack.devices = [stack.device("cellar"), stack.device("attic")]
         stack.write()
         for size, theme in ((PHONE, "dark"), (DESK, "light")):
@@ -108,7 +108,7 @@ def test_overview_reports_health_a_silent_device_a_full_disk_and_a_lost_connecti
 def test_devices_page_says_that_an_old_list_is_not_live_until_it_is_rebuilt(browser, tmp_path, monkeypatch):
     _many(tmp_path, ["cellar"])
     search = DeviceListCache.search
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         with monkeypatch.context() as patch:
             patch.setattr(DeviceListCache, "search", lambda *arguments: search(*arguments) | {"age_s": 720.0})
             shown(browser, f"{stack.url}/devices.html", "#main", "This list is not live. It is 12 min old", DESK)
@@ -133,7 +133,7 @@ def test_jobs_page_shows_the_plan_lag_and_problem_of_each_table_as_text(browser:
         engine = SqlEngine(commits, SystemClock())
         while engine.step():
             pass
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         for size in (PHONE, DESK):
             shown(browser, f"{stack.url}/jobs.html", "#problems", "'<b>temperature</b>'", size)
         assert browser.value("document.querySelector('#title').textContent") == "1 job is failing"
@@ -151,7 +151,7 @@ def test_import_page_shows_a_read_only_user_the_command_instead_of_the_upload_bu
     browser: Browser, tmp_path: Path
 ) -> None:
     users.set_password(tmp_path, "anna", "three plain words", "look")
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         stack.console.app.access = Authenticator(users.ConsoleUsers(tmp_path))
         sign_in(browser, f"{stack.url}/import.html")
         browser.until("document.querySelector('#choose code')?.textContent.startsWith('edgewater import FILE')")
@@ -173,7 +173,7 @@ def wait_for_text(browser: Browser, selector: str, text: str) -> None:
 def test_deployments_page_shows_the_next_step_without_a_controller_or_a_deployment(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         shown(browser, f"{stack.url}/deployments.html", "#start", "edgewater up --host 0.0.0.0", PHONE)
         (tmp_path / "identities" / "console").mkdir(parents=True)
         wait_for_text(browser, "#title", "The controller is not running")
@@ -188,7 +188,7 @@ def test_deployments_page_and_device_page_show_states_and_text_from_devices_as_t
     error = UGLY[4] + UGLY[0]
     install_fake_controller(monkeypatch, error)
     _many(tmp_path, ["pump-1"])
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         for size in (PHONE, DESK):
             shown(browser, f"{stack.url}/deployments.html", "#title", "2 deployments need attention", size)
             browser.value("document.querySelectorAll('main details').forEach((details) => { details.open = true; })")
@@ -212,7 +212,7 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     controller = install_fake_controller(monkeypatch)
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         shown(browser, f"{stack.url}/deployments.html", "#deployments", "boiler", DESK)
         labels = browser.value("[...document.querySelectorAll('.deployment button')].map((button) => button.ariaLabel)")
         assert labels == ["Pause boiler", "Roll back boiler", "Resume door", "Roll back door", "Roll back weather"]
@@ -237,7 +237,7 @@ def test_deployments_page_shows_a_viewer_no_buttons(
 ) -> None:
     install_fake_controller(monkeypatch)
     users.set_password(tmp_path, "anna", "three plain words", "look")
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         stack.console.app.access = Authenticator(users.ConsoleUsers(tmp_path))
         sign_in(browser, f"{stack.url}/deployments.html")
         wait_for_text(browser, "#deployments", "Rolling out revision 4")
@@ -275,7 +275,7 @@ def test_pages_fit_and_work_by_keyboard_with_ten_thousand_devices_and_unusual_na
 ) -> None:
     names = UGLY + [f"machine-{number:05}" for number in range(10_000 - len(UGLY))]
     _many(tmp_path, names)
-    with PlayedStack(tmp_path) as stack:
+    with FakeStack(tmp_path) as stack:
         stack.devices = [stack.device(name, silent=name in UGLY) for name in names]
         stack.write()
         lines = "&".join(f"d={quote(name)}&r=pressure" for name in UGLY)

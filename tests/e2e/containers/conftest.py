@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.kit.containers import Podman
-from tests.kit.required import requires
+from tests.support.required import requires
+from tests.support.services.containers import Podman
 
 
 @pytest.fixture

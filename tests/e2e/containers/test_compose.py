@@ -17,11 +17,11 @@ import pytest
 
 from edgewater.tls.identity import client_context
 from edgewater_server.demo.verify import ledger_rows
-from tests.kit.compose_project import COMPOSE_FOLDER, ComposeProject, run_compose_project
-from tests.kit.required import docker_compose_binary, requires
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.required import docker_compose_binary, requires
+from tests.support.services.compose_project import COMPOSE_FOLDER, ComposeProject, run_compose_project
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(30 * DEADLINE_S)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(30 * DEADLINE_S)]
 
 DEVICES = ["boiler-1", "boiler-2", "boiler-3"]
 SERVICES = {"alarms", "bridge-1", "bridge-2", "ca", "console", "controller", "gateway", "worker-1", "worker-2"}

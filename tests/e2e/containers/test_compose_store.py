@@ -14,14 +14,14 @@ import edgewater
 from edgewater.limits import MIB
 from lake.stores.object_store import ObjectStorage
 from lake.stores.object_store_url import StoreAddress
-from tests.kit.compose_project import COMPOSE_FOLDER
-from tests.kit.lake_rows import readings
-from tests.kit.minio_server import Minio
-from tests.kit.required import requires
-from tests.kit.seaweedfs_server import SeaweedFs
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.lake_rows import readings
+from tests.support.required import requires
+from tests.support.services.compose_project import COMPOSE_FOLDER
+from tests.support.services.minio_server import Minio
+from tests.support.services.seaweedfs_server import SeaweedFs
+from tests.support.wait import DEADLINE_S
 
-pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.timeout(5 * DEADLINE_S)]
+pytestmark = pytest.mark.timeout(5 * DEADLINE_S)
 
 
 def open_lake(server, monkeypatch, *, create=False):
@@ -40,7 +40,6 @@ def copy_lake(source, target):
     return subprocess.run(command, env=keys, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False)
 
 
-@pytest.mark.story
 def test_seaweedfs_refuses_to_start_beside_a_minio_lake_until_that_is_copied(tmp_path, monkeypatch):
     requires("minio")
     requires("seaweedfs")
@@ -78,6 +77,7 @@ def mounted(image):
         subprocess.run(["umount", "--lazy", folder], check=True)
 
 
+@pytest.mark.extended
 def test_seaweedfs_on_ext4_keeps_acknowledged_transactions_in_a_power_cut(tmp_path, monkeypatch):
     """A copy of a mounted disk image lacks whatever is only in the file system's cache."""
     requires("seaweedfs")

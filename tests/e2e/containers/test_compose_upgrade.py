@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kit.compose_project import run_compose_project
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.required import requires
+from tests.support.services.compose_project import run_compose_project
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(30 * DEADLINE_S)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(30 * DEADLINE_S)]
 
 WITH_MINIO = ("-f", "compose.yaml", "-f", "compose.minio.yaml")
 ADD_ROW = """

@@ -17,17 +17,17 @@ import pytest
 from edgewater.cli.dispatch import command_parser
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import SECTIONS, import_settings_class
-from tests.kit.helm_chart import CHART, list_workloads, prepare_container, render
-from tests.kit.kubernetes import attempt, control_plane, run
-from tests.kit.minio_server import Minio
-from tests.kit.ports import free_port
-from tests.kit.probes import OK, TIMEOUT_S, ProbedService
-from tests.kit.processes import ROOT, edgewater
-from tests.kit.required import requires
-from tests.kit.services import embedded_services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.processes import ROOT, edgewater
+from tests.support.required import requires
+from tests.support.services.helm_chart import CHART, list_workloads, prepare_container, render
+from tests.support.services.kubernetes import attempt, control_plane, run
+from tests.support.services.minio_server import Minio
+from tests.support.services.probes import OK, TIMEOUT_S, ProbedService
+from tests.support.services.servers import embedded_services
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
 
 SETTINGS = """\
 # A comment may mention mqtts://name:password@host.
@@ -273,7 +273,6 @@ def start_pod(manifests: list[Any], component: str, secrets: dict[str, dict[str,
     return ProbedService(root, "data", arguments, **variables, **injected, EDGEWATER_CONTAINER="1")
 
 
-@pytest.mark.real
 def test_the_containers_commands_become_ready_ingest_rows_and_outlive_the_bucket(
     tmp_path: Path, secrets: dict[str, dict[str, str]]
 ) -> None:

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.container_images import agent_image, base_image, server_image
-from tests.kit.containers import Container, Podman
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.container_images import agent_image, base_image, server_image
+from tests.support.services.containers import Container, Podman
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(1800)]
 
 CONFINED = ("--read-only", "--read-only-tmpfs=false", "--cap-drop=ALL", "--security-opt=no-new-privileges")
 CONSOLE_PORT = 9000

@@ -13,13 +13,13 @@ from edge_agent.install.bundle import build_bundle
 from edge_agent.install.open_bundle import machine_architecture, unpack_bundle
 from edge_agent.install.program_files import running_program
 from edge_agent.install.upgrade import open_upgrade_source
-from tests.kit.container_images import server_image
-from tests.kit.containers import Container, Podman
-from tests.kit.released import released_program, wheel_of
-from tests.kit.systemd_machine import SystemdMachine, counter_function, read_counted_rows
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.container_images import server_image
+from tests.support.services.containers import Container, Podman
+from tests.support.services.released import released_program, wheel_of
+from tests.support.services.systemd_machine import SystemdMachine, counter_function, read_counted_rows
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(1800)]
 
 UNIT = "edgewater-agent.service"
 EXPOSURE_MAX = 2.0
@@ -52,7 +52,7 @@ def build_versions(folder: Path) -> None:
 
 
 class Device:
-    """The steps of the story, on a device and its server."""
+    """The steps of the scenario, on a device and its server."""
 
     def __init__(self, machine: SystemdMachine, server: Container) -> None:
         self.machine = machine

@@ -6,13 +6,13 @@ import json
 
 import pytest
 
-from tests.kit.container_images import server_image
-from tests.kit.containers import Podman
-from tests.kit.processes import ROOT
-from tests.kit.systemd_machine import SystemdMachine, counter_function, read_counted_rows
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.processes import ROOT
+from tests.support.services.container_images import server_image
+from tests.support.services.containers import Podman
+from tests.support.services.systemd_machine import SystemdMachine, counter_function, read_counted_rows
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(1800)]
 
 EXPOSURE_MAX = 2.0
 EDGEWATER = ("runuser", "-u", "edgewater", "--", "/srv/edgewater/.venv/bin/edgewater")

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.forked import Forked
-from tests.kit.processes import edgewater
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.forked import Forked
+from tests.support.processes import edgewater
+from tests.support.wait import DEADLINE_S, until
 
 
 def _processes_of(directory: Path) -> list[str]:
@@ -33,7 +33,7 @@ def _demo(directory: Path, seconds: str = "5") -> list[str]:
     return edgewater("demo", "--dir", directory, "--seconds", seconds)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_demo_verifies_exactly_once_delivery_twice_in_the_same_directory(tmp_path: Path) -> None:
     """The processes are executed instead of forked, so each must import everything that it needs."""
     for _ in range(2):
@@ -49,7 +49,7 @@ def test_demo_verifies_exactly_once_delivery_twice_in_the_same_directory(tmp_pat
     assert "true" in answer.stdout.lower()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tmp_path: Path, seed: int) -> None:
     generator = random.Random(seed)
     for number, status in enumerate(["mqtt", "bridge", generator.choice(["log", "worker"]), "agent-"]):
@@ -68,7 +68,7 @@ def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tm
         assert _processes_of(directory) == [], f"seed {seed}: interrupted at {status}"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_demo_child_processes_end_when_the_demo_is_killed(tmp_path: Path) -> None:
     process = Forked(_demo(tmp_path / "d", "60"), environment=os.environ, directory=tmp_path, output=Path(os.devnull))
     try:

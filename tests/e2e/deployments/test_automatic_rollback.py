@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.fleet import Fleet, fleet_under_up
-from tests.kit.link_proxy import LinkProxy
-from tests.kit.ports import free_port
-from tests.kit.wait import DEADLINE_S
+from tests.support.faults.link_proxy import LinkProxy
+from tests.support.ports import free_port
+from tests.support.services.fleet import Fleet, fleet_under_up
+from tests.support.wait import DEADLINE_S
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 DEVICES = ("pump-7", "pump-8")
 FUNCTION = """\

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.fleet import fleet_on_mosquitto
-from tests.kit.wheels import build_wheel
+from tests.support.data.wheels import build_wheel
+from tests.support.services.fleet import fleet_on_mosquitto
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 BOILER = """\
 # /// script

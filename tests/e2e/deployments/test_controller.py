@@ -14,12 +14,12 @@ import pytest
 from edgewater.errors import RejectError, RetryError
 from edgewater_server.controller.api_types import ConfigRequest
 from edgewater_server.controller.client import ControllerClient, find_console_client, find_controller
-from tests.kit.fleet import Fleet, fleet_under_up
-from tests.kit.ports import free_port
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.services.fleet import Fleet, fleet_under_up
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 API_KEY = "correct-horse-battery"
 SOURCE = """\

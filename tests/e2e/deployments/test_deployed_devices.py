@@ -20,18 +20,18 @@ from edgewater.protocol.deployments import DESIRED_TOPIC_PREFIX, SignedState, de
 from edgewater.system import status_file
 from edgewater.tls.identity import client_context
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.fleet import Fleet, fleet_on_mosquitto, fleet_under_up
-from tests.kit.identities import TestedAuthority
-from tests.kit.link_proxy import LinkProxy
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.ports import free_port
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.slow_link import SlowLink
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.fakes.identities import TestedAuthority
+from tests.support.faults.link_proxy import LinkProxy
+from tests.support.faults.slow_link import SlowLink
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.fleet import Fleet, fleet_on_mosquitto, fleet_under_up
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 HOST = "127.0.0.1"
 METER = "from edge_agent import every\n\n@every(0.1)\ndef meter():\n    return {'watts': 1.0}\n"

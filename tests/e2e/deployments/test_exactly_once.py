@@ -18,10 +18,10 @@ from typing import Any
 import pytest
 
 from edgewater_server.controller.api_types import ConfigRequest
-from tests.kit.fleet import Fleet, fleet_on_mosquitto
-from tests.kit.wait import DEADLINE_S
+from tests.support.services.fleet import Fleet, fleet_on_mosquitto
+from tests.support.wait import DEADLINE_S
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
 
 SWITCHES = 20
 KILLS = 4

@@ -16,13 +16,13 @@ from edge_agent.functions.deployed_sources import DeployedSource
 from edge_agent.functions.supervisor import STOP_TIMEOUT_S
 from edgewater.protocol import call_messages, wire
 from edgewater.protocol.batch_to_rows import decode_rows
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.processes import Product, python_module
-from tests.kit.services import Server
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.processes import Product, python_module
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import Server
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 SWITCHES = 20
 SLOW_REVISION = 5
@@ -67,7 +67,7 @@ def deploy(folder: Path, revision: int) -> None:
 
 def create_agent(folder: Path, port: int, *options: str) -> Product:
     command = python_module(
-        "tests.kit.switching_agent", folder / "desired.json", "agent", "run", folder / "neighbour.py",
+        "tests.support.services.switching_agent", folder / "desired.json", "agent", "run", folder / "neighbour.py",
         "--device", "pump-7", "--mqtt", f"mqtt://127.0.0.1:{port}", "--dir", folder / "spool",
         "--run-dir", folder / "run", *options,
     )  # fmt: skip

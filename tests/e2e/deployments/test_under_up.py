@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from edgewater_server.controller.api_types import ConfigRequest
-from tests.kit.fleet import Fleet, fleet_under_up
-from tests.kit.http import call
-from tests.kit.processes import ROOT
+from tests.support.processes import ROOT
+from tests.support.services.fleet import Fleet, fleet_under_up
+from tests.support.services.http import call
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(300)]
 
 SECRET = "plum-kettle-4711-north"  # noqa: S105 - test data
 LEAKING = """\

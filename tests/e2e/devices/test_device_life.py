@@ -14,12 +14,12 @@ import pytest
 from edge_agent.install.paths import user_layout
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
-from tests.kit.fleet import Fleet, fleet_under_up
-from tests.kit.played_systemd import PlayedSystemd
-from tests.kit.processes import Product, edgewater
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.fake_systemd import FakeSystemd
+from tests.support.processes import Product, edgewater
+from tests.support.services.fleet import Fleet, fleet_under_up
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 COUNTER = """
 import itertools
@@ -68,7 +68,7 @@ def test_installed_device_runs_its_own_module_and_accepts_deployments_after_the_
             file.write_text(
                 file.read_text().replace(str(layout.run), str(tmp_path / "run")).replace("_s = 10", "_s = 0.2")
             )
-        with PlayedSystemd(layout.unit, tmp_path) as service:
+        with FakeSystemd(layout.unit, tmp_path) as service:
             service.start()
             service.told("READY=1")
             until(lambda: has_rows("address"), what=f"rows of the installed file: {service}")

@@ -8,23 +8,17 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import pytest
-
-from tests.kit.processes import ROOT
-from tests.kit.required import own_network, requires
-from tests.kit.wait import DEADLINE_S
-
-pytestmark = pytest.mark.long
+from tests.support.processes import ROOT
+from tests.support.required import own_network, requires
+from tests.support.wait import DEADLINE_S
 
 
-@pytest.mark.story
-@pytest.mark.real
 def test_doctor_fails_an_open_deployment_and_passes_a_secured_one(tmp_path: Path) -> None:
     """A third deployment has certificates but no broker ACL, so that a device can read every message."""
     requires("mosquitto")
     requires("own-network")
     done = subprocess.run(
-        [*own_network(), sys.executable, "-m", "tests.kit.guarded_world", tmp_path],
+        [*own_network(), sys.executable, "-m", "tests.support.services.guarded_world", tmp_path],
         cwd=ROOT, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr

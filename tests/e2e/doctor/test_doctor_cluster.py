@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.kit.forked import run
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import embedded_services
-from tests.kit.wait import until
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import embedded_services
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 
 def test_doctor_passes_before_a_cluster_starts_and_fails_while_it_has_no_worker(tmp_path: Path) -> None:

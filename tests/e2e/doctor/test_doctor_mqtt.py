@@ -10,16 +10,16 @@ import pytest
 from edgewater.text.doctor_findings import Finding
 from edgewater_server.doctor.mqtt_connection import check_mqtt
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from tests.integration.test_mqtt_versions import passwords
-from tests.kit.certificates import Authority
-from tests.kit.limiting_proxy import LimitingProxy
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.ports import free_port
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.e2e.agent.test_mqtt_versions import passwords
+from tests.support.data.certificates import Authority
+from tests.support.faults.limiting_proxy import LimitingProxy
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 USERS = ("service/bridge", "service/gateway", "service/controller", "service/mapping", "guest")
 WORDS = "plum-kettle"

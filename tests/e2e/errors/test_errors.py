@@ -18,15 +18,15 @@ from pathlib import Path
 import pytest
 
 import lake
-from tests.kit.certificates import Authority
-from tests.kit.forked import Forked, run
-from tests.kit.mistakes import environment_for, mistake
-from tests.kit.ports import free_port
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import EmbeddedLog
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.certificates import Authority
+from tests.support.forked import Forked, run
+from tests.support.mistakes import environment_for, mistake
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 CALM = """
 from edge_agent import every
@@ -75,7 +75,7 @@ class TestSettings:
             1, "option --spool-policy is 'drop'; use one of reject, drop-oldest, drop-lowest-priority"
         )
 
-    @pytest.mark.long
+    @pytest.mark.extended
     @pytest.mark.parametrize(
         ("name", "words"),
         [
@@ -113,7 +113,7 @@ class TestSettings:
         mistake(tmp_path, "agent", "run", "--config", "edge.toml").says(1, "edge.toml does not exist; check the path")
         mistake(tmp_path, "agent", "run", "--config", ".").says(1, "is a directory; give the file in it")
 
-    @pytest.mark.long
+    @pytest.mark.extended
     @pytest.mark.parametrize(
         ("command", "url"),
         [

@@ -9,13 +9,13 @@ import pytest
 import lake
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
-from tests.kit.lake_rows import readings
-from tests.kit.mistakes import mistake
-from tests.kit.ports import free_port
-from tests.kit.processes import Product, edgewater
-from tests.kit.wait import until
+from tests.support.data.lake_rows import readings
+from tests.support.mistakes import mistake
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 CSV = "time,pressure\n2026-01-01T00:00:00Z,1.5\n2026-01-01T00:00:01Z,1.6\n"
 

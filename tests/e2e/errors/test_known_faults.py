@@ -17,12 +17,12 @@ from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from stream_jobs.mappings.config import load_mappings
 from stream_jobs.mappings.decode import MessageDecoder
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import until
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import until
 
 METER = """
 [[mappings]]
@@ -88,7 +88,6 @@ def test_settings_ignore_the_variables_of_a_kubernetes_service_named_like_a_sect
     assert load_settings(settings, section, environment=given) == load_settings(settings, section, environment={})
 
 
-@pytest.mark.real
 @pytest.mark.parametrize(
     ("version", "wide"), [("3.1.1", "hall/#"), ("5", "hall/#"), ("5", "hall/7/+")], ids=["3", "5", "5-neither-holds"]
 )

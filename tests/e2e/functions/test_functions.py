@@ -11,13 +11,11 @@ import pytest
 
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import Server
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.processes import Product, edgewater
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import Server
+from tests.support.wait import DEADLINE_S, until
 
 DEVICE = "shed-3"
 CHAIN = """
@@ -99,7 +97,6 @@ def listening(product: Product, *names: str) -> None:
     until(ready, what=f"{names} to run: {product.tail()}")
 
 
-@pytest.mark.story
 def test_message_flows_through_a_chain_of_on_topic_and_on_stream_functions(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
@@ -122,7 +119,6 @@ def test_message_flows_through_a_chain_of_on_topic_and_on_stream_functions(
     assert states(product)["warm"]["trigger"] == 'on_stream("readings")'
 
 
-@pytest.mark.story
 def test_on_topic_function_receives_messages_again_after_a_broker_restart(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
@@ -141,7 +137,6 @@ def test_on_topic_function_receives_messages_again_after_a_broker_restart(
         assert product.terminate() == 0
 
 
-@pytest.mark.story
 def test_message_that_crashes_a_function_is_counted_as_missed_and_not_redelivered(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
@@ -177,6 +172,7 @@ def worker(message):
         assert product.terminate() == 0
 
 
+@pytest.mark.extended
 def test_queue_of_a_stuck_function_is_bounded_and_other_functions_keep_running(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:
@@ -209,6 +205,7 @@ def alive():
         assert product.terminate() == 0
 
 
+@pytest.mark.extended
 def test_function_that_closes_a_stream_cycle_across_files_is_stopped(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
@@ -221,6 +218,7 @@ def test_function_that_closes_a_stream_cycle_across_files_is_stopped(
         assert product.terminate() == 0
 
 
+@pytest.mark.extended
 def test_device_report_includes_a_function_error_and_its_location(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
@@ -232,6 +230,7 @@ def test_device_report_includes_a_function_error_and_its_location(
     assert "functions_0.py:4" in responder.reports[-1].problem
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -255,6 +254,7 @@ def test_agent_exits_1_with_the_cause_when_its_only_file_cannot_be_loaded(
     assert "Traceback" not in product.tail()
 
 
+@pytest.mark.extended
 def test_agent_keeps_running_when_one_of_two_files_cannot_be_loaded(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
@@ -279,7 +279,6 @@ def record(message):
 """
 
 
-@pytest.mark.story
 def test_reload_keeps_messages_and_repeats_retained_ones(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:

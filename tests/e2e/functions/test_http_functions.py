@@ -14,12 +14,10 @@ from typing import Any
 import pytest
 
 from edgewater_server.status.data_directory import find_free_ports
-from tests.kit.http import HttpCaller, call
-from tests.kit.ports import free_port
-from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.support.ports import free_port
+from tests.support.processes import ROOT, Product, edgewater
+from tests.support.services.http import HttpCaller, call
+from tests.support.wait import DEADLINE_S, until
 
 DEVICE = "pump-7"
 HELLO = ROOT / "examples" / "hello_flask.py"
@@ -109,7 +107,6 @@ def hello(tmp_path: Path) -> Iterator[Agent]:
         yield agent
 
 
-@pytest.mark.story
 def test_agent_serves_the_flask_example_unmodified_and_counts_requests(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     assert call(port, "GET", "/").body == b"Hello, World!"
@@ -125,12 +122,14 @@ def test_agent_serves_the_flask_example_unmodified_and_counts_requests(hello: Ag
     assert "Traceback" not in hello.tail()
 
 
+@pytest.mark.extended
 def test_request_body_over_the_limit_gets_413(hello: Agent) -> None:
     answer = call(hello.port_of("hello_flask"), "POST", "/add", body=bytes((1 << 20) + 1))
     assert answer.status == 413
     assert "http_body_bytes_max of 1048576" in answer.json["error"]
 
 
+@pytest.mark.extended
 def test_killing_the_app_under_load_cuts_only_requests_in_flight(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     stop = threading.Event()
@@ -167,6 +166,7 @@ def test_killing_the_app_under_load_cuts_only_requests_in_flight(hello: Agent) -
     assert all(each <= 3 for each in cut), cut
 
 
+@pytest.mark.extended
 def test_connection_waits_and_is_answered_while_the_app_restarts(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     pid = hello.function("hello_flask")["pid"]
@@ -176,6 +176,7 @@ def test_connection_waits_and_is_answered_while_the_app_restarts(hello: Agent) -
         assert caller.request("GET", "/").body == b"Hello, World!"
 
 
+@pytest.mark.extended
 def test_app_is_served_again_after_its_fork_parent_is_killed(hello: Agent) -> None:
     port = hello.port_of("hello_flask")
     before = hello.function("hello_flask")["pid"]
@@ -189,6 +190,7 @@ def test_app_is_served_again_after_its_fork_parent_is_killed(hello: Agent) -> No
     assert hello.alive
 
 
+@pytest.mark.extended
 def test_hanging_app_ends_and_frees_its_port_when_the_agent_is_killed(tmp_path: Path) -> None:
     (tmp_path / "hang.py").write_text(
         "import time\ndef app(environ, start_response):\n    print('hangs')\n    time.sleep(3600)\n"
@@ -205,6 +207,7 @@ def test_hanging_app_ends_and_frees_its_port_when_the_agent_is_killed(tmp_path: 
     until(lambda: refuses(port), what="the port to be free again")
 
 
+@pytest.mark.extended
 def test_agent_exits_0_on_sigterm_with_an_idle_http_connection_open(hello: Agent, record_property) -> None:
     port = hello.port_of("hello_flask")
     with HttpCaller(port) as idle:
@@ -215,12 +218,14 @@ def test_agent_exits_0_on_sigterm_with_an_idle_http_connection_open(hello: Agent
         assert idle.closed()
 
 
+@pytest.mark.extended
 def test_agent_serves_an_app_that_calls_run_without_a_main_guard(tmp_path: Path) -> None:
     (tmp_path / "unguarded.py").write_text(UNGUARDED)
     with Agent(tmp_path, tmp_path / "unguarded.py") as agent:
         assert call(agent.port_of("unguarded"), "GET", "/").body == b"unguarded"
 
 
+@pytest.mark.extended
 def test_app_error_returns_500_with_a_logged_id_and_a_crashed_app_restarts(tmp_path: Path) -> None:
     (tmp_path / "bugs.py").write_text(BUGS)
     with Agent(tmp_path, tmp_path / "bugs.py") as agent:
@@ -241,6 +246,7 @@ def test_app_error_returns_500_with_a_logged_id_and_a_crashed_app_restarts(tmp_p
         assert call(port, "GET", "/pid").body != before
 
 
+@pytest.mark.extended
 def test_agent_serves_two_apps_on_consecutive_ports_alongside_a_timer_function(tmp_path: Path) -> None:
     (tmp_path / "both.py").write_text(
         "from edge_agent import every\n@every(0.1)\ndef tank():\n    return 1\n"
@@ -254,6 +260,7 @@ def test_agent_serves_two_apps_on_consecutive_ports_alongside_a_timer_function(t
         until(lambda: agent.function("tank")["rows"] > 3, what="rows of the other function")
 
 
+@pytest.mark.extended
 def test_agent_exits_1_and_names_the_http_port_that_is_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
@@ -264,6 +271,7 @@ def test_agent_exits_1_and_names_the_http_port_that_is_in_use(tmp_path: Path) ->
         assert "Traceback" not in agent.tail()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("module", ["flask", "waitress"])
 def test_agent_exits_1_and_names_a_missing_http_library(tmp_path: Path, module: str) -> None:
     hidden = f"import sys; sys.modules[{module!r}] = None\n"

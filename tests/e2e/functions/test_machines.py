@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from edgewater.testing import FunctionKit
-from tests.kit.ports import free_port
-from tests.kit.wait import DEADLINE_S
+from tests.support.ports import free_port
+from tests.support.wait import DEADLINE_S
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[3] / "examples"
 
 
 def example(name: str, machine: str, simulated: str, directory: Path) -> FunctionKit:
@@ -51,7 +51,6 @@ def power_meter(port: int, *values: float) -> Iterator[None]:
         loop.close()
 
 
-@pytest.mark.story
 def test_modbus_example_reads_values_reconnects_and_raises_on_error_response(tmp_path: Path) -> None:
     from pymodbus.exceptions import ConnectionException
 
@@ -68,7 +67,7 @@ def test_modbus_example_reads_values_reconnects_and_raises_on_error_response(tmp
         kit.advance(5)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_opc_ua_example_reads_values_and_reconnects_after_server_restart(tmp_path: Path) -> None:
     from asyncua import ua
     from asyncua.sync import Server, ThreadLoop

@@ -13,7 +13,7 @@ from edgewater_server.console.excel_download import query_to_excel
 from edgewater_server.console.query_api import query_to_csv, stream_query
 from lake.query.output_formats import write_csv, write_json, write_parquet
 from lake.tables.schema import READINGS, READINGS_TEXT
-from tests.kit.seeds import current_seed
+from tests.support.seeds import current_seed
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 DEVICES = ("01061", "1061", "-pump", "true")

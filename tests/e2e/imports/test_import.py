@@ -18,10 +18,10 @@ import lake
 from edgewater.system.status_file import read_status
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.status_poller import StatusPoller
-from tests.kit.forked import run
-from tests.kit.processes import Product, edgewater
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
 ROWS = 180_000
 """Their 300,000 readings reach the backlog in two steps, so that a kill can come between them."""
@@ -65,8 +65,6 @@ def in_lake(up: Running, count: int) -> Counter[Reading]:
     return Counter(zip(*(column.to_pylist() for column in found.columns), strict=True))
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_import_resumes_after_kills_and_ctrl_c_and_imports_only_appended_rows(up: Running, tmp_path: Path) -> None:
     path = tmp_path / "presses.csv"
     expected = write(path, range(ROWS))
@@ -107,8 +105,6 @@ def run_until_killed(up: Running, point: str, *words: str | Path) -> None:
     assert done.returncode == -signal.SIGKILL, done.stderr
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_replace_and_undo_are_completed_by_the_same_command_after_kills(up: Running, tmp_path: Path) -> None:
     def succeed(*words: str | Path) -> str:
         return run(edgewater(*words, "--dir", up.directory), check=True).stdout
@@ -144,8 +140,6 @@ def test_replace_and_undo_are_completed_by_the_same_command_after_kills(up: Runn
     assert in_lake(up, expected.total()) == expected
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_console_asks_about_a_contradicting_upload_and_checks_a_grown_one(up: Running) -> None:
     def post(action: str, identifier: str, **body: Any) -> Any:
         assert page.post(f"/api/do/{action}/{identifier}", **body).status_code == 200

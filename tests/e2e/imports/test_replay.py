@@ -21,14 +21,14 @@ from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_header
 from stream_jobs.kafka_client import LogClient
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.ports import free_port
-from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.replay_world import Reading, columns_of, readings_of
-from tests.kit.services import Services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.fakes.replay_world import Reading, columns_of, readings_of
+from tests.support.ports import free_port
+from tests.support.processes import ROOT, Product, edgewater
+from tests.support.services.servers import Services
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 DEVICE = "pump-7"
 START = datetime(2024, 3, 1, tzinfo=UTC)
@@ -156,7 +156,7 @@ def test_replay_sends_each_row_once_and_repeats_a_file_only_with_again(
     assert responder.closed == [], "a month later the log would refuse what the device itself still holds"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_replay_killed_at_each_crash_point_sends_each_row_once(
     tmp_path: Path, embedded_mqtt: Any, responder: Acknowledger
 ) -> None:

@@ -1,4 +1,4 @@
-"""Install the agent below another root, and for one user. tests/containers has the system-wide installation."""
+"""Install the agent below another root, and for one user. tests/e2e/containers has the system-wide installation."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ import pytest
 
 from edge_agent.install.paths import system_layout, user_layout
 from edge_agent.install.steps import look_up_user
-from tests.kit.acknowledger import Acknowledger
-from tests.kit.played_systemd import PlayedSystemd
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.spooled import accepted, batch, open_spool
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.fakes.acknowledger import Acknowledger
+from tests.support.fakes.fake_systemd import FakeSystemd
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 PYTHON = str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]  # of the environment's origin
 FUNCTION = """
@@ -86,7 +86,7 @@ def test_bundle_installs_a_working_user_agent_offline_with_a_bare_python(tmp_pat
         assert "ok    bridge    it answers with acknowledgements" in done.stdout
         assert "fail  agent     not running" in done.stdout
         layout.run.mkdir()
-        with PlayedSystemd(layout.unit, tmp_path) as service:
+        with FakeSystemd(layout.unit, tmp_path) as service:
             service.start()
             service.told("READY=1")
             until(lambda: bridge.hellos > 1, 2 * DEADLINE_S, f"a hello: {service}")

@@ -12,13 +12,13 @@ import pytest
 import lake
 from edge_agent.install import launch
 from edge_agent.install.paths import user_layout
-from tests.kit.emulated_arm import AARCH64, ARMV7, Board, cross_built_msgspec, emulated_python
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.emulated_arm import AARCH64, ARMV7, Board, cross_built_msgspec, emulated_python
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 # The timestamps are after 2038 and the values above 2**32, so neither fits in 32 bits.
 FUNCTION = """

@@ -15,10 +15,10 @@ from paho.mqtt import publish
 import lake
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import read_status
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(400)]
 
 SETTINGS = """
 [worker]

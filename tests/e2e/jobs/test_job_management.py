@@ -12,12 +12,12 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.system.status_file import read_status
 from lake.commits import open_commits
-from tests.kit.processes import Product, edgewater
-from tests.kit.wait import DEADLINE_S, until
-from tests.kit.worker_chain import Chain
-from tests.kit.worker_world import expected_rows
+from tests.support.fakes.worker_world import expected_rows
+from tests.support.processes import Product, edgewater
+from tests.support.services.worker_chain import Chain
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 BATCH_JOB = """
 from edgewater import Job

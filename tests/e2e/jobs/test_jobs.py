@@ -23,14 +23,12 @@ from edgewater.protocol.columns import (
 from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
-from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import embedded_services
-from tests.kit.wait import until
-from tests.kit.worker_chain import Chain
-from tests.kit.worker_world import NOW_US, epoch, readings_message
-
-pytestmark = pytest.mark.long
+from tests.support.fakes.bridge_device import ScriptedDevice
+from tests.support.fakes.worker_world import NOW_US, epoch, readings_message
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import embedded_services
+from tests.support.services.worker_chain import Chain
+from tests.support.wait import until
 
 HIGH = """
 import pyarrow.compute as pc
@@ -101,7 +99,6 @@ def _until_rows(chain: Chain, table: str, count: int) -> list[dict[str, Any]]:
     return rows()
 
 
-@pytest.mark.story
 def test_job_table_matches_the_raw_rows_after_repeated_worker_kills(chain: Chain, seed: int) -> None:
     rng = random.Random(seed)
     job = _job(chain)
@@ -137,6 +134,7 @@ def test_job_table_matches_the_raw_rows_after_repeated_worker_kills(chain: Chain
         assert chain.query("SELECT count(*) AS n FROM dead_letters") == [{"n": 0}]
 
 
+@pytest.mark.extended
 def test_unreadable_mqtt_payloads_land_in_dead_letters_with_topic_and_reason(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         run_dir = services.directory / "run"
@@ -178,6 +176,7 @@ def _ended(chain: Chain, worker: Product, rng: random.Random) -> bool:
     return not worker.alive
 
 
+@pytest.mark.extended
 def test_undeclared_stream_lands_and_invalid_batches_become_dead_letters(chain: Chain) -> None:
     big = (1 << 53) + 1
     job = _job(chain)
@@ -234,6 +233,7 @@ def test_undeclared_stream_lands_and_invalid_batches_become_dead_letters(chain: 
     assert openings == {"a", "", "b", "c", "d", "e"}
 
 
+@pytest.mark.extended
 def test_jobs_run_finds_the_stack_from_its_directory_and_exits_0_on_sigterm(chain: Chain) -> None:
     lake.open(chain.directory / "lake", create=True).close()
     chain.send(readings_message("pi", 1, rows=30), "pi")

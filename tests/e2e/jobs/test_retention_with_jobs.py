@@ -7,15 +7,12 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
-import pytest
 
 import edgewater
-from tests.kit import processes
-from tests.kit.forked import run
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
-
-pytestmark = [pytest.mark.long, pytest.mark.story]
+from tests.support import processes
+from tests.support.forked import run
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 JOB = """
 import os, time

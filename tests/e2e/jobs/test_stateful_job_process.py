@@ -10,12 +10,12 @@ import pytest
 import lake
 from lake.commits import open_commits
 from stream_jobs.jobs.loader import load_job
-from tests.kit.keyed_steps import FIRST, expected, parts, result, rows_of, table_of
-from tests.kit.ports import free_port
-from tests.kit.processes import Product, edgewater
-from tests.kit.wait import until
+from tests.support.data.keyed_steps import FIRST, expected, parts, result, rows_of, table_of
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 JOB = """
 from edgewater import Job

@@ -15,10 +15,8 @@ from lake.derived.progress import SLOTS
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.worker.hosting.step_group import StepGroup
 from stream_jobs.worker.settings import WorkerSettings
-from tests.kit.wait import until
-from tests.kit.worker_chain import SESSION_TIMEOUT_S, Chain
-
-pytestmark = pytest.mark.slow
+from tests.support.services.worker_chain import SESSION_TIMEOUT_S, Chain
+from tests.support.wait import until
 
 ALL_SLOTS = frozenset(range(SLOTS))
 

@@ -13,13 +13,13 @@ import pytest
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.commits import open_commits
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
-from tests.kit.keyed_steps import FIRST, table_of
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.services import Kafka
-from tests.kit.wait import until
+from tests.support.data.keyed_steps import FIRST, table_of
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.servers import Kafka
+from tests.support.wait import until
 
-pytestmark = [pytest.mark.long, pytest.mark.real]
+pytestmark = pytest.mark.extended
 
 DEVICES = 40
 PARTITIONS = 4

@@ -23,18 +23,18 @@ from stream_jobs.checkpoints.parts import PartJoiner, split_checkpoint
 from stream_jobs.kafka_client import LogClient, LogProducer, MessageTooLargeError
 from stream_jobs.kafka_client.acls import KafkaAclRule, _to_kafka_acl
 from stream_jobs.kafka_connection import KafkaConnection
-from tests.integration.test_log_topics import changed
-from tests.integration.test_mapping_kafka import CONFIG, TOPIC, Plant
-from tests.kit.forked import run
-from tests.kit.processes import Product, edgewater
-from tests.kit.receivers import trial
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.secured_kafka import PASSWORD, REQUEST_BYTES_MAX, SESSION_S, SecuredKafka
-from tests.kit.tls_chain import KEYED_JOB
-from tests.kit.wait import DEADLINE_S, until
+from tests.e2e.kafka.test_log_topics import changed
+from tests.e2e.mappings.test_mapping_kafka import CONFIG, TOPIC, Plant
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.receivers import trial
+from tests.support.services.running_stack import Running
+from tests.support.services.secured_kafka import PASSWORD, REQUEST_BYTES_MAX, SESSION_S, SecuredKafka
+from tests.support.services.tls_chain import KEYED_JOB
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 PREFIX = "EDGEWATER_KAFKA_CLIENT__"
 WITHHELD = {

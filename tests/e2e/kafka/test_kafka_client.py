@@ -28,11 +28,9 @@ from stream_jobs.kafka_client import (
     membership,
 )
 from stream_jobs.kafka_client.kafka_python import create_client
-from tests.kit.ports import free_port
-from tests.kit.services import EmbeddedLog, Kafka
-from tests.kit.wait import DEADLINE_S, PATIENCE, until
-
-pytestmark = pytest.mark.long
+from tests.support.ports import free_port
+from tests.support.services.servers import EmbeddedLog, Kafka
+from tests.support.wait import DEADLINE_S, PATIENCE, until
 
 PARTITIONS = 2
 
@@ -63,7 +61,6 @@ def producer(bootstrap: str) -> Iterator[LogProducer]:
         yield found
 
 
-@pytest.mark.story
 def test_ensure_topics_keeps_existing_topics_and_their_partition_count(bootstrap: str, client: LogClient) -> None:
     before = client.topic_id(LOG_BATCHES)
     client.ensure_topics(PARTITIONS)
@@ -74,6 +71,7 @@ def test_ensure_topics_keeps_existing_topics_and_their_partition_count(bootstrap
     assert client.partition_count(LOG_BATCHES) == PARTITIONS
 
 
+@pytest.mark.extended
 def test_partitions_are_added_to_both_topics_even_after_an_interrupted_attempt(client: LogClient) -> None:
     client.add_partitions(PARTITIONS)
     assert client.partition_count(LOG_BATCHES) == PARTITIONS
@@ -84,6 +82,7 @@ def test_partitions_are_added_to_both_topics_even_after_an_interrupted_attempt(c
     assert [client.partition_count(topic) for topic in (LOG_BATCHES, LOG_CHECKPOINTS)] == [4, 4]
 
 
+@pytest.mark.extended
 def test_ensure_tables_writes_the_first_shard_table_only_once(client: LogClient, producer: LogProducer) -> None:
     first = client.ensure_tables(PARTITIONS, producer)
     assert client.ensure_tables(PARTITIONS, producer) == first
@@ -91,7 +90,6 @@ def test_ensure_tables_writes_the_first_shard_table_only_once(client: LogClient,
     assert client.offsets(LOG_TABLES, 0) == (0, 1)
 
 
-@pytest.mark.story
 def test_producer_acknowledges_appends_in_order_and_client_reads_them_back(
     client: LogClient, producer: LogProducer
 ) -> None:
@@ -117,6 +115,7 @@ def test_producer_acknowledges_appends_in_order_and_client_reads_them_back(
     assert [record.offset for record in client.read(LOG_BATCHES, 0, start + 7, start + 9)] == [start + 7, start + 8]
 
 
+@pytest.mark.extended
 def test_producer_splits_an_oversized_batch_and_fails_only_the_oversized_record(
     bootstrap: str, client: LogClient
 ) -> None:
@@ -133,6 +132,7 @@ def test_producer_splits_an_oversized_batch_and_fails_only_the_oversized_record(
     assert answers == {record.value: (record.offset, answers[record.value][1], None) for record in records}
 
 
+@pytest.mark.extended
 def test_backlogged_producer_holds_its_records_until_the_backlog_ends(
     bootstrap: str, client: LogClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,6 +151,7 @@ def test_backlogged_producer_holds_its_records_until_the_backlog_ends(
     assert [record.value for record in client.read(LOG_BATCHES, 0, first, first + 3)] == [b"first", b"later", b"held"]
 
 
+@pytest.mark.extended
 def test_producer_fails_each_packed_record_once_when_the_log_is_down(embedded_log: EmbeddedLog) -> None:
     ensure_topics(embedded_log.bootstrap_servers, 1)
     answers = []
@@ -165,6 +166,7 @@ def test_producer_fails_each_packed_record_once_when_the_log_is_down(embedded_lo
     assert send.call_count < 5
 
 
+@pytest.mark.extended
 def test_reading_deleted_records_or_past_the_end_raises_log_changed_error(
     client: LogClient, producer: LogProducer
 ) -> None:
@@ -178,6 +180,7 @@ def test_reading_deleted_records_or_past_the_end_raises_log_changed_error(
         list(hasty.read(LOG_BATCHES, 1, offset + 5, offset + 12))
 
 
+@pytest.mark.extended
 def test_client_and_producer_raise_retry_error_when_the_log_is_unreachable() -> None:
     nowhere = f"127.0.0.1:{free_port()}"
     with pytest.raises(RetryError):
@@ -186,6 +189,7 @@ def test_client_and_producer_raise_retry_error_when_the_log_is_unreachable() -> 
         LogProducer(nowhere)
 
 
+@pytest.mark.extended
 def test_connection_count_of_producer_and_client_rises_only_when_the_log_restarts(tmp_path: Path) -> None:
     """Callers compare the count to tell a response of the restarted log from one sent before the restart."""
     answers: list[tuple[int, int]] = []
@@ -233,7 +237,7 @@ def test_connection_count_of_producer_and_client_rises_only_when_the_log_restart
     assert others[2] == others[3] > first
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins(
     embedded_log: EmbeddedLog, record_property
 ) -> None:
@@ -262,6 +266,7 @@ def test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins(
         member.close()
 
 
+@pytest.mark.extended
 def test_group_member_completes_a_join_that_takes_longer_than_a_poll(embedded_log: EmbeddedLog, monkeypatch) -> None:
     """A rejoin is caused first by the leader learning the topic's partitions late, and then by a second member."""
     ensure_topics(embedded_log.bootstrap_servers, 1)

@@ -19,11 +19,11 @@ from kafka.admin import ConfigResource, ConfigResourceType
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from stream_jobs.kafka_client import LogClient, ensure_topics
-from tests.kit.kafka_nodes import KafkaNodes, kafka_nodes
-from tests.kit.shards_chain import PARTITIONS, ShardsChain
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.kafka_nodes import KafkaNodes, kafka_nodes
+from tests.support.services.shards_chain import PARTITIONS, ShardsChain
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
 
 DEVICES = 12
 KILLS = int(os.environ.get("EDGEWATER_KILLS", "1"))

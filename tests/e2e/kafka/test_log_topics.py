@@ -25,11 +25,11 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
 from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
-from tests.kit.forked import run
-from tests.kit.processes import edgewater
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedLog
-from tests.kit.wait import until
+from tests.support.forked import run
+from tests.support.processes import edgewater
+from tests.support.required import requires
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import until
 
 _CLUSTER = "kafka-cluster"
 # Controllers talk to each other before they have read the ACLs, so they need their own super user. Clients and brokers
@@ -66,7 +66,6 @@ def changed(admin: Any, topic: str, key: str, value: str) -> Iterator[None]:
             yield
 
 
-@pytest.mark.slow
 def test_topic_check_names_an_unsafe_setting_and_passes_once_it_is_restored(tmp_path: Path) -> None:
     with EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:
         ensure_topics(log.bootstrap_servers, 2)
@@ -128,8 +127,7 @@ def _may_make_topics(servers: str) -> bool:
     return True
 
 
-@pytest.mark.real
-@pytest.mark.long
+@pytest.mark.extended
 def test_missing_acl_raises_an_error_that_names_topic_and_operation(rights: tuple[str, Any], tmp_path: Path) -> None:
     servers, admin = rights
     # CREATE on the cluster allows creating any topic.

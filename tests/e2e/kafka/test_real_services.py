@@ -1,4 +1,4 @@
-"""Test Apache Kafka and Mosquitto as started by the test kit and `edgewater kafka run`."""
+"""Test Apache Kafka and Mosquitto as started by the fixtures and `edgewater kafka run`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from kafka.errors import KafkaError
 
 from edgewater.system.status_file import read_status
 from edgewater_server.kafka import cluster
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.required import requires
-from tests.kit.services import Kafka
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import Kafka
+from tests.support.wait import DEADLINE_S, until
 
 
 def create_topic(servers: str, name: str, replicas: int = 1) -> None:
@@ -87,7 +87,6 @@ def test_kafka_does_not_auto_create_an_unknown_topic(kafka_session: Kafka) -> No
     admin.close()
 
 
-@pytest.mark.real
 def test_kafka_starts_with_a_cluster_id_that_begins_with_a_dash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -100,8 +99,7 @@ def test_kafka_starts_with_a_cluster_id_that_begins_with_a_dash(
     made.stop()
 
 
-@pytest.mark.long
-@pytest.mark.real
+@pytest.mark.extended
 def test_three_node_kafka_keeps_and_accepts_records_after_one_node_is_killed(tmp_path: Path) -> None:
     requires("kafka")
     with Kafka(tmp_path / "kafka", tmp_path / "run", "--nodes", "3", "--heap-mib", "256") as cluster:

@@ -17,11 +17,11 @@ from pathlib import Path
 import pyarrow.parquet as pq
 import pytest
 
-from tests.kit.forked import Forked, run_bytes
-from tests.kit.landed_lake import landed_lake
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.landed_lake import landed_lake
+from tests.support.forked import Forked, run_bytes
+from tests.support.wait import DEADLINE_S, until
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 _ENDLESS = "SELECT count(*) FROM range(1000000) a, range(1000000) b WHERE hash(a.range) % 7 = hash(b.range) % 11 + 1"
 
 
@@ -72,7 +72,7 @@ def _on_terminal(*words: str, columns: int = 80, **environment: str) -> tuple[st
     return got.decode(errors="replace").replace("\r\n", "\n"), process.wait(DEADLINE_S)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "words",
     [
@@ -94,7 +94,6 @@ def test_lake_command_with_no_color_prints_plain_tables_that_fit_the_terminal(di
     assert all(len(line) <= 80 for line in tables), text
 
 
-@pytest.mark.slow
 def test_query_on_narrow_terminal_omits_columns_and_names_them(directory: str) -> None:
     text, status = _on_terminal("lake", "query", "FROM readings LIMIT 2", "--dir", directory, columns=50)
     assert status == 0
@@ -104,7 +103,7 @@ def test_query_on_narrow_terminal_omits_columns_and_names_them(directory: str) -
     assert lines[-1].endswith("; --format csv or json gives all)")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_query_on_terminal_without_utf_8_prints_only_ascii(directory: str) -> None:
     plain = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "PYTHONIOENCODING": "ascii"}
     text, status = _on_terminal(
@@ -121,7 +120,7 @@ def test_query_on_terminal_without_utf_8_prints_only_ascii(directory: str) -> No
     assert "a~\n" in text
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_csv_and_json_escape_control_characters_on_a_terminal_but_not_in_a_pipe(directory: str) -> None:
     sql = "SELECT E'\\x1b[2J' AS s"
     for form in ("csv", "json"):
@@ -130,7 +129,7 @@ def test_csv_and_json_escape_control_characters_on_a_terminal_but_not_in_a_pipe(
     assert b"\x1b[2J" in _run("lake", "query", sql, "--format", "csv", "--dir", directory).stdout
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_binary_output_is_rejected_on_a_terminal_and_written_to_a_pipe(directory: str) -> None:
     text, status = _on_terminal("lake", "query", "FROM readings", "--format", "parquet", "--dir", directory)
     assert (status, text) == (
@@ -146,7 +145,6 @@ def test_binary_output_is_rejected_on_a_terminal_and_written_to_a_pipe(directory
     assert found.stdout == b"\xed\x47\x00\x1b[2J" * 1000
 
 
-@pytest.mark.slow
 def test_query_writes_utf_8_to_a_pipe_in_the_c_locale(directory: str) -> None:
     found = _run(
         "lake", "query", "SELECT 'grün' AS s", "--format", "json", "--dir", directory,
@@ -160,7 +158,6 @@ def test_query_writes_utf_8_to_a_pipe_in_the_c_locale(directory: str) -> None:
     assert found.stdout == '"s"\n"grün"\n'.encode()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["csv", "table"])
 def test_ctrl_c_during_query_exits_130_and_leaves_no_files(directory: str, tmp_path: Path, form: str) -> None:
     output = tmp_path / "out"
@@ -194,7 +191,7 @@ def test_ctrl_c_while_query_writes_rows_exits_130(directory: str) -> None:
     assert (process.returncode, err) == (130, b"")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("form", ["csv", "parquet"])
 def test_query_exits_0_silently_when_its_pipe_is_closed(directory: str, form: str) -> None:
     command = _command("lake", "query", "FROM range(100000000)", "--format", form, "--dir", directory)
@@ -207,7 +204,7 @@ def test_query_exits_0_silently_when_its_pipe_is_closed(directory: str, form: st
         assert process.wait(DEADLINE_S) == 0
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_lake_command_with_invalid_input_exits_1_without_traceback(directory: str, tmp_path: Path) -> None:
     for words, text in (
         (["lake", "query", "SELECT valeu FROM readings"], "no column valeu; did you mean value?\n\n  LINE 1: "),

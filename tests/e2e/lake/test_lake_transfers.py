@@ -16,11 +16,11 @@ import pyarrow as pa
 import pytest
 
 import lake
-from tests.kit.lake_transfers import ACCOUNTS, AMOUNT, APPENDS, accounts
-from tests.kit.processes import ROOT, python_module
-from tests.kit.wait import until
+from tests.support.faults.lake_transfers import ACCOUNTS, AMOUNT, APPENDS, accounts
+from tests.support.processes import ROOT, python_module
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 MOVES = 4
 KILLED_AT = [
@@ -40,7 +40,7 @@ _STATE = (
 def _process(*arguments: str | Path, point: str = "") -> Iterator[subprocess.Popen[str]]:
     environment = os.environ | ({"EDGEWATER_CRASH_POINT": point} if point else {})
     process = subprocess.Popen(
-        python_module("tests.kit.lake_transfers", *arguments),
+        python_module("tests.support.faults.lake_transfers", *arguments),
         cwd=ROOT, env=environment, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
     )  # fmt: skip
     try:

@@ -22,17 +22,15 @@ from edgewater.protocol.wire import GapReason, SkippedBatch
 from lake.maintenance.scheduler import Maintenance
 from lake.stores.paths import table_folder
 from lake.tables.delta import DeltaLog
-from tests.kit.lake_keeper import keep
-from tests.kit.lake_rows import landed_rows
-from tests.kit.plain_readers import READERS, counted, files_of
-from tests.kit.processes import edgewater
-from tests.kit.required import requires
-from tests.kit.spark import read_with_spark
-from tests.kit.wait import DEADLINE_S, until
-from tests.kit.worker_chain import Chain
-from tests.kit.worker_world import NOW_US, epoch, readings_message
-
-pytestmark = pytest.mark.long
+from tests.support.data.lake_rows import landed_rows
+from tests.support.data.plain_readers import READERS, counted, files_of
+from tests.support.fakes.worker_world import NOW_US, epoch, readings_message
+from tests.support.faults.lake_keeper import keep
+from tests.support.processes import edgewater
+from tests.support.required import requires
+from tests.support.services.spark import read_with_spark
+from tests.support.services.worker_chain import Chain
+from tests.support.wait import DEADLINE_S, until
 
 TABLES = ("readings", "readings_1m", "dead_letters", "skipped", "motors", "kinds")
 DEVICES = ("dev-0", "dev-1", "dev-2")
@@ -157,7 +155,7 @@ def _expected(made: Made, table: str, at: int | None = None) -> list[dict[str, A
         return rows
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_fixture_lake_contains_every_kind_of_change_and_all_rows(made: Made) -> None:
     with lake.open(made.folder) as here:
         found = here.snapshot()
@@ -188,8 +186,6 @@ def chain_rows(made: Made) -> list[tuple[str, int, float | None]]:
     return sorted(((row["device"], row["seq"], row["load"]) for row in _expected(made, "motors")), key=repr)
 
 
-@pytest.mark.story
-@pytest.mark.long
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize("reader", READERS)
 def test_delta_reader_returns_the_same_rows_as_edgewater(made: Made, reader: str, table: str) -> None:
@@ -197,7 +193,7 @@ def test_delta_reader_returns_the_same_rows_as_edgewater(made: Made, reader: str
     assert found == counted(_expected(made, table))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("reader", READERS)
 def test_delta_reader_at_snapshot_versions_returns_the_rows_of_that_snapshot(made: Made, reader: str) -> None:
     rows = {
@@ -208,12 +204,13 @@ def test_delta_reader_at_snapshot_versions_returns_the_rows_of_that_snapshot(mad
         assert rows[table] == counted(_expected(made, table, made.before))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_table_folder_keeps_replaced_parquet_files_after_changes(made: Made) -> None:
     folder = made.folder / table_folder("kinds")
     assert len(list(folder.glob("*.parquet"))) > len(files_of(folder, None))
 
 
+@pytest.mark.extended
 def test_half_applied_transaction_is_visible_to_delta_readers_but_not_to_edgewater(tmp_path: Path) -> None:
     with lake.open(tmp_path, create=True) as here:
         here.commit({"a": pa.table({"n": [1]}), "b": pa.table({"n": [1]})})
@@ -239,8 +236,7 @@ SPARK_TYPES = {
 }  # fmt: skip
 
 
-@pytest.mark.long
-@pytest.mark.real
+@pytest.mark.extended
 @pytest.mark.timeout(1000)
 def test_spark_reads_current_and_earlier_rows_without_changing_the_lake(made: Made, tmp_path: Path) -> None:
     requires("spark")

@@ -18,16 +18,16 @@ from edge_agent.uplink.mqtt_connection import Connected, ConnectionEvent, Discon
 from edge_agent.uplink.reconnect import ReconnectPolicy
 from edgewater.protocol.load_balancing import STRATEGIES, parse_endpoints
 from edgewater.protocol.topics import ack_topic
-from tests.integration.test_bridge import _bridge, _check, _drained, _ready, _status
-from tests.integration.test_mapping import deduplicated, mapping, ready, status
-from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.brokers import Brokers
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.processes import Product
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services, embedded_services
-from tests.kit.wait import DEADLINE_S, until
+from tests.e2e.bridge.test_bridge import _bridge, _check, _drained, _ready, _status
+from tests.e2e.mappings.test_mapping import deduplicated, mapping, ready, status
+from tests.support.fakes.bridge_device import ScriptedDevice
+from tests.support.processes import Product
+from tests.support.required import requires
+from tests.support.services.brokers import Brokers
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services, embedded_services
+from tests.support.wait import DEADLINE_S, until
 
 AGENTS = 30
 
@@ -78,7 +78,6 @@ class Agents:
             connection.close()
 
 
-@pytest.mark.real
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_agents_spread_over_brokers_by_weight_and_fail_over_when_one_dies(
     brokers: Brokers, strategy: str, seed: int
@@ -114,7 +113,6 @@ def _over(brokers: Any, log: EmbeddedLog, directory: Path) -> Services:
     return Services(kind="real", directory=directory, mqtt=brokers, log=log)
 
 
-@pytest.mark.real
 def test_bridge_serves_the_third_broker_while_one_is_paused_and_one_is_dead(
     brokers: Brokers, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
@@ -143,7 +141,6 @@ def test_bridge_serves_the_third_broker_while_one_is_paused_and_one_is_dead(
     _check(services, devices)
 
 
-@pytest.mark.real
 def test_mapping_receives_from_every_broker_and_continues_while_one_is_down(
     brokers: Brokers, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
@@ -216,8 +213,6 @@ def _killed_with_everything(services: Services, version: str, body_bytes: int) -
     return found
 
 
-@pytest.mark.story
-@pytest.mark.real
 @pytest.mark.parametrize("version", ["3.1.1", "5"])
 def test_each_batch_is_accepted_once_after_mosquitto_is_killed_with_full_queues(
     embedded_log: EmbeddedLog, tmp_path: Path, version: str
@@ -231,14 +226,13 @@ def test_each_batch_is_accepted_once_after_mosquitto_is_killed_with_full_queues(
     )
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_each_batch_is_accepted_once_after_embedded_broker_is_killed_under_load(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         assert isinstance(services.mqtt, EmbeddedMqtt)
         _killed_with_everything(services, "3.1.1", 100)
 
 
-@pytest.mark.real
 def test_batches_dropped_by_a_full_mosquitto_queue_are_resent(embedded_log: EmbeddedLog, tmp_path: Path) -> None:
     requires("mosquitto")
     with Mosquitto(tmp_path / "mosquitto", queue_messages_max=10, in_flight_max=10) as broker:

@@ -14,11 +14,8 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 from kafka.errors import KafkaError, MessageSizeTooLargeError, TopicAlreadyExistsError
 
-from tests.kit.wait import DEADLINE_S, until
-
-from .log_server import LogServer
-
-pytestmark = pytest.mark.long
+from tests.support.services.log_server import LogServer
+from tests.support.wait import DEADLINE_S, until
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +69,7 @@ def read(log: LogServer, topic: str, count: int, start: int | None = None) -> li
         consumer.close()
 
 
+@pytest.mark.extended
 def test_admin_client_creates_lists_describes_grows_and_deletes_topics(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "made", 3, cleanup_policy="compact", max_message_bytes="12345")
     assert "made" in admin.list_topics()
@@ -88,7 +86,6 @@ def test_admin_client_creates_lists_describes_grows_and_deletes_topics(log: LogS
     assert "made" not in admin.list_topics()
 
 
-@pytest.mark.story
 def test_plain_and_gzip_records_of_idempotent_producer_are_read_in_order(
     log: LogServer, admin: KafkaAdminClient
 ) -> None:
@@ -100,6 +97,7 @@ def test_plain_and_gzip_records_of_idempotent_producer_are_read_in_order(
     assert read(log, "plain", 100, start=400) == values[400:]
 
 
+@pytest.mark.extended
 def test_topic_with_log_append_time_replaces_the_producer_timestamp(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "timed", message_timestamp_type="LogAppendTime")
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, acks="all")
@@ -118,6 +116,7 @@ def test_topic_with_log_append_time_replaces_the_producer_timestamp(log: LogServ
     consumer.close()
 
 
+@pytest.mark.extended
 def test_oversized_message_is_rejected_and_takes_no_offset(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "small", max_message_bytes="1000")
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, acks="all", retries=0)
@@ -127,6 +126,7 @@ def test_oversized_message_is_rejected_and_takes_no_offset(log: LogServer, admin
     assert send(log, "small", [b"x"]) == [0]
 
 
+@pytest.mark.extended
 def test_delete_records_removes_segments_and_keeps_start_offset_after_restart(
     log: LogServer, admin: KafkaAdminClient
 ) -> None:
@@ -149,6 +149,7 @@ def test_delete_records_removes_segments_and_keeps_start_offset_after_restart(
     assert send(log, "deleted", [b"next"]) == [40]
 
 
+@pytest.mark.extended
 def test_alter_configs_applies_valid_values_and_rejects_invalid_ones(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "configured")
     changed = ConfigResource(ConfigResourceType.TOPIC, "configured", configs={"retention.ms": "1234"})
@@ -159,6 +160,7 @@ def test_alter_configs_applies_valid_values_and_rejects_invalid_ones(log: LogSer
     assert "'soon' is not a whole number" in str(admin.alter_configs([wrong]))
 
 
+@pytest.mark.extended
 def test_transactional_producer_fails_to_initialize(log: LogServer) -> None:
     producer = KafkaProducer(bootstrap_servers=log.bootstrap, transactional_id="t")
     with pytest.raises(KafkaError):
@@ -166,10 +168,11 @@ def test_transactional_producer_fails_to_initialize(log: LogServer) -> None:
     producer.close(timeout=1)
 
 
+@pytest.mark.extended
 def test_aiokafka_produces_consumes_and_commits_offsets(log: LogServer, admin: KafkaAdminClient) -> None:
     create(admin, "aio", 2)
 
-    async def story() -> list[bytes]:
+    async def scenario() -> list[bytes]:
         async with AIOKafkaProducer(bootstrap_servers=log.bootstrap, enable_idempotence=True) as producer:
             for number in range(100):
                 await producer.send_and_wait("aio", b"%d" % number, partition=number % 2)
@@ -183,10 +186,11 @@ def test_aiokafka_produces_consumes_and_commits_offsets(log: LogServer, admin: K
             await consumer.commit()
         return values
 
-    assert sorted(map(int, asyncio.run(story()))) == list(range(100))
+    assert sorted(map(int, asyncio.run(scenario()))) == list(range(100))
     assert {each.offset for each in admin.list_group_offsets("aio")["aio"].values()} == {50}
 
 
+@pytest.mark.extended
 def test_log_closes_and_counts_malformed_connections_and_serves_the_others(
     log: LogServer, admin: KafkaAdminClient
 ) -> None:
@@ -202,6 +206,7 @@ def test_log_closes_and_counts_malformed_connections_and_serves_the_others(
     until(lambda: log.status()["requests_malformed"] >= 3, what="the counter")
 
 
+@pytest.mark.extended
 def test_second_log_on_the_same_directory_exits_and_names_the_owner(log: LogServer) -> None:
     second = LogServer(log.directory)
     second.run_dir = log.directory / "run2"
@@ -209,7 +214,7 @@ def test_second_log_on_the_same_directory_exits_and_names_the_owner(log: LogServ
         second.start()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_log_at_bytes_max_raises_alarm_and_rejects_appends_until_records_are_deleted(tmp_path: Path) -> None:
     with LogServer(tmp_path, bytes_max=100_000, segment_bytes=20_000) as full:
         admin = KafkaAdminClient(bootstrap_servers=full.bootstrap)

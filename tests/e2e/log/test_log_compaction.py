@@ -14,9 +14,8 @@ from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 
 from edgewater_server.log_server.segment import PREALLOCATE_BYTES
-from tests.kit.wait import DEADLINE_S, until
-
-from .log_server import LogServer
+from tests.support.services.log_server import LogServer
+from tests.support.wait import DEADLINE_S, until
 
 POINTS = [
     "log.compaction.written",
@@ -75,7 +74,7 @@ def read_all(log: LogServer) -> dict[int, tuple[bytes, bytes | None]]:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("point", POINTS)
 def test_log_killed_during_compaction_keeps_the_last_value_of_each_key_at_its_offset(
     tmp_path: Path, point: str
@@ -119,7 +118,7 @@ def test_log_killed_during_compaction_keeps_the_last_value_of_each_key_at_its_of
         until(counted, what="the bytes of all files in the status")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_delete_records_frees_disk_survives_sigkill_and_rejects_invalid_offsets(tmp_path: Path) -> None:
     with LogServer(tmp_path, segment_bytes=65536) as log:
         make_topic(log, {})
@@ -156,7 +155,7 @@ def test_delete_records_frees_disk_survives_sigkill_and_rejects_invalid_offsets(
         admin.close()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_retention_deletes_and_counts_segments_only_in_topics_that_set_it(tmp_path: Path) -> None:
     with LogServer(tmp_path, segment_bytes=65536, upkeep_interval_ms=100) as log:
         make_topic(log, {"retention.bytes": "200000"})

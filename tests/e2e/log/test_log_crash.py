@@ -13,9 +13,8 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 from kafka.errors import KafkaError
 
-from tests.kit.wait import DEADLINE_S, until
-
-from .log_server import LogServer
+from tests.support.services.log_server import LogServer
+from tests.support.wait import DEADLINE_S, until
 
 PARTITIONS = 3
 KILLS = 5
@@ -51,8 +50,6 @@ def read_all(log: LogServer) -> list[list[bytes]]:
     return values
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_log_killed_under_load_with_torn_writes_keeps_each_record_once_in_order(log: LogServer, seed: int) -> None:
     chance = random.Random(seed)
     producer = KafkaProducer(
@@ -116,7 +113,6 @@ def test_log_killed_under_load_with_torn_writes_keeps_each_record_once_in_order(
         assert values[partition] == sent[partition], f"seed {seed}: not once, or not in order"
 
 
-@pytest.mark.slow
 def test_open_consumer_receives_new_records_after_log_restart(log: LogServer) -> None:
     consumer = KafkaConsumer(bootstrap_servers=log.bootstrap, reconnect_backoff_ms=50, reconnect_backoff_max_ms=200)
     consumer.assign([TopicPartition("t", 0)])

@@ -10,10 +10,9 @@ import pytest
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
-
-from .log_server import LogServer
+from tests.support.required import requires
+from tests.support.services.log_server import LogServer
+from tests.support.wait import DEADLINE_S, until
 
 PARTITION = TopicPartition("t", 0)
 RECORDS = 4000
@@ -34,7 +33,7 @@ def small(tmp_path: Path) -> Iterator[LogServer]:
         subprocess.run(["umount", "--lazy", disk], check=True)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_log_on_full_disk_raises_alarm_loses_nothing_and_resumes_after_deletion(small: LogServer) -> None:
     admin = KafkaAdminClient(bootstrap_servers=small.bootstrap)
     admin.create_topics([NewTopic("t", 1, 1)])

@@ -9,10 +9,9 @@ import pytest
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 
-from tests.kit.processes import Product
-from tests.kit.wait import until
-
-from .log_server import LogServer
+from tests.support.processes import Product
+from tests.support.services.log_server import LogServer
+from tests.support.wait import until
 
 APP = """
 import sys
@@ -34,7 +33,7 @@ app.main()
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_faust_worker_on_embedded_log_consumes_produces_commits_and_creates_changelog(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(APP)
     with LogServer(tmp_path / "server") as log:

@@ -16,13 +16,12 @@ from kafka.admin import NewTopic
 from kafka.protocol.consumer import FetchResponse
 from kafka.protocol.metadata import MetadataRequest
 
-from tests.kit.processes import ROOT
-from tests.kit.wait import DEADLINE_S, PATIENCE, until
+from tests.support.processes import ROOT
+from tests.support.services.log_server import LogServer
+from tests.support.services.log_wire import Wire, cpu_s, fetch, frame, hello, open_sockets, produce, rss_bytes
+from tests.support.wait import DEADLINE_S, PATIENCE, until
 
-from .log_server import LogServer
-from .log_wire import Wire, cpu_s, fetch, frame, hello, open_sockets, produce, rss_bytes
-
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 MIB = 1 << 20
 STALL_S = 1.5 * PATIENCE
@@ -83,7 +82,7 @@ def counted(log: LogServer, name: str, more: int, since: dict[str, Any]) -> None
 # --- many connections, long polls -------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_500_long_polls_each_receive_their_record_and_leave_no_sockets(log: LogServer, record_property) -> None:
     pid = log.product.pid
     until(lambda: log.status()["connections"] == 0)
@@ -188,7 +187,7 @@ def test_every_log_status_field_is_documented(log: LogServer) -> None:
 # --- slow clients -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_slow_readers_use_bounded_memory_and_are_closed(log: LogServer, healthy: Any, record_property) -> None:
     pid, before, base = log.product.pid, log.fresh_status(), rss_bytes(log.product.pid)
     request = fetch("big", bytes_max=8 * MIB)
@@ -216,7 +215,7 @@ def test_slow_readers_use_bounded_memory_and_are_closed(log: LogServer, healthy:
     assert any("stalled connection" in alarm for alarm in log.status()["alarms"])
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_slow_and_silent_writers_are_closed_after_the_stall_timeout(log: LogServer, healthy: Any) -> None:
     before = log.fresh_status()
     large = produce("other", [b"y" * 900_000])
@@ -294,7 +293,7 @@ def test_malformed_request_closes_only_its_connection_and_is_counted_once(
     counted(log, "requests_malformed", 1, before)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_500_malformed_requests_raise_one_alarm_and_log_five_warnings(tmp_path: Path) -> None:
     with LogServer(tmp_path) as server:
         for number in range(500):

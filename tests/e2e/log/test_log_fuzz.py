@@ -23,13 +23,12 @@ from kafka.protocol.producer import ProduceResponse
 
 from edgewater_server.log_server import codec
 from edgewater_server.log_server.codec import SUPPORTED
-from tests.kit.wait import DEADLINE_S, PATIENCE, until
+from tests.support.services.log_server import LogServer
+from tests.support.services.log_wire import Wire, fetch, frame, hello, produce, rss_bytes
+from tests.support.wait import DEADLINE_S, PATIENCE, until
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
-from .log_server import LogServer
-from .log_wire import Wire, fetch, frame, hello, produce, rss_bytes
-
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 MIB = 1 << 20
 SEED = 20261125
@@ -307,7 +306,7 @@ def test_unadvertised_request_or_version_closes_the_connection_and_is_counted(lo
     assert log.fresh_status()["requests_unsupported"] == before["requests_unsupported"] + len(others)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_fetch_with_extreme_sizes_offsets_and_waits_gets_a_response(log: LogServer) -> None:
     with Wire(log.port) as wire:
         offset = wire.append("well", [b"x" * 1000])

@@ -10,12 +10,11 @@ import pytest
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 from kafka.admin import NewTopic
 
-from tests.kit.group_members import polled, shares
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.group_members import polled, shares
+from tests.support.services.log_server import LogServer
+from tests.support.wait import DEADLINE_S, until
 
-from .log_server import LogServer
-
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 PARTITIONS = 4
 MEMBER = """

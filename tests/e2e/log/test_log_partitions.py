@@ -14,10 +14,9 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 from kafka.errors import PolicyViolationError
 
-from tests.kit.wait import DEADLINE_S, until
-
-from .log_server import LogServer
-from .log_wire import Wire, open_files, rss_bytes
+from tests.support.services.log_server import LogServer
+from tests.support.services.log_wire import Wire, open_files, rss_bytes
+from tests.support.wait import DEADLINE_S, until
 
 TOPICS, PARTITIONS = 4, 250
 
@@ -78,7 +77,7 @@ def limit_of(pid: int) -> tuple[int, int]:
     return int(line.split()[3]), int(line.split()[4])
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_log_with_1000_partitions_serves_every_record_before_and_after_sigkill(tmp_path: Path, record_property) -> None:
     names = [f"wide-{number}" for number in range(TOPICS)]
     everywhere = [TopicPartition(name, number) for name in names for number in range(PARTITIONS)]
@@ -144,7 +143,7 @@ def read_all(log: LogServer, everywhere: list[TopicPartition]) -> dict[TopicPart
     return found
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_log_with_low_open_file_limit_lowers_its_limits_or_fails_to_start(tmp_path: Path) -> None:
     with LimitedLog(tmp_path, files=200, soft=100) as log, contextlib.ExitStack() as stack:
         (alarm,) = log.status()["alarms"]

@@ -14,9 +14,9 @@ from kafka.admin import ConfigResource, ConfigResourceType, KafkaAdminClient
 import lake
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services, embedded_services
-from tests.kit.shards_chain import PARTITIONS, ROWS, ShardsChain
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services, embedded_services
+from tests.support.services.shards_chain import PARTITIONS, ROWS, ShardsChain
+from tests.support.wait import DEADLINE_S, until
 
 FULL_BYTES = 500_000
 TRIMS_SOON = {"EDGEWATER_WORKER__LOG_KEPT_S": "0", "EDGEWATER_WORKER__UPKEEP_SHARE": "0.9"}
@@ -28,7 +28,7 @@ def starts(servers: str) -> list[int]:
         return [client.offsets(LOG_BATCHES, n)[0] for n in range(PARTITIONS)]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_bridge_and_worker_killed_on_a_trimmed_log_write_each_row_once(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         options = ("--checkpoint-interval-s", "0.1", "--checkpoint-records", "20")
@@ -70,7 +70,7 @@ def small_log(directory: Path, bytes_max: int) -> Iterator[tuple[EmbeddedLog, Sh
             yield log, chain
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_full_log_without_worker_deletes_nothing_and_drains_when_the_worker_returns(tmp_path: Path) -> None:
     with small_log(tmp_path, FULL_BYTES) as (log, chain):
         chain.worker.terminate()
@@ -89,7 +89,7 @@ def test_full_log_without_worker_deletes_nothing_and_drains_when_the_worker_retu
     print(f"figure: a log of {FULL_BYTES} bytes was full without a worker: nothing deleted, {rows} rows once")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_batches_deleted_by_user_retention_are_counted_in_worker_alarms(tmp_path: Path) -> None:
     with small_log(tmp_path, 0) as (log, chain):
         chain.worker.signal(signal.SIGSTOP)

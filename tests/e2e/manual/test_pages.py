@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.pages import Block, blocks_of, run_page
-from tests.kit.processes import ROOT
-from tests.kit.required import requires
-from tests.kit.wheels import offline_pip_variables, pack_installed_package
+from tests.support.data.wheels import offline_pip_variables, pack_installed_package
+from tests.support.pages import Block, blocks_of, run_page
+from tests.support.processes import ROOT
+from tests.support.required import requires
 
 PAGES = sorted(
     path
@@ -18,23 +18,12 @@ PAGES = sorted(
 )
 
 KAFKA = "$ edgewater kafka up"
-DEPLOYING = {"tutorial.md": "## 6. Deploy"}
-"""The heading at which a page starts to wait for trials, which takes too long for CI."""
-SLOWEST = {"device-life.md", "jobs.md", "scale.md"}
-"""The pages that only `make test-all` has time for."""
+DEPLOYMENT_PAGES = [("deploy.md", 4, 3), ("tutorial.md", 2, 1)]
+"""Each page that deploys, with the number of its broken revision and of the good one before it."""
+OTHER_PAGES = [page for page in PAGES if page.name not in {name for name, _, _ in DEPLOYMENT_PAGES}]
 
 
-def _list_marks(page: Path) -> list[pytest.MarkDecorator]:
-    story = [] if page.name in SLOWEST else [pytest.mark.story]
-    return [*story, *([pytest.mark.real] if KAFKA in page.read_text("utf-8") else [])]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "page",
-    [pytest.param(page, marks=_list_marks(page)) for page in PAGES if page.name != "deploy.md"],
-    ids=lambda page: str(page.relative_to(ROOT)),
-)
+@pytest.mark.parametrize("page", OTHER_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_documentation_page_runs_as_written(page: Path, tmp_path: Path) -> None:
     if "curl " in page.read_text("utf-8"):
         requires("curl")
@@ -42,11 +31,10 @@ def test_documentation_page_runs_as_written(page: Path, tmp_path: Path) -> None:
         requires("openssl")
     if KAFKA in page.read_text("utf-8"):
         requires("kafka")
-    assert run_page(page, tmp_path, executed=page.name == "README.md", before=DEPLOYING.get(page.name, "")) > 0
+    assert run_page(page, tmp_path, executed=page.name == "README.md") > 0
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("name", "broken", "good"), [("deploy.md", 4, 3), ("tutorial.md", 2, 1)])
+@pytest.mark.parametrize(("name", "broken", "good"), DEPLOYMENT_PAGES)
 def test_page_that_deploys_runs_as_written_and_its_broken_version_rolls_back(
     name: str, broken: int, good: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
@@ -73,7 +61,6 @@ def test_code_blocks_are_parsed_with_titles_commands_and_line_numbers() -> None:
     assert second.commands() == [("echo 3", 0), ("false", 1)]
 
 
-@pytest.mark.slow
 def test_run_page_fails_with_page_and_line_on_unexpected_exit_status(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("```sh\n$ exit 3\n```\n")

@@ -23,13 +23,13 @@ from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient, LogProducer
 from stream_jobs.mappings.sessions import SharedProducerNames
 from stream_jobs.mappings.shard_placement import compute_placements
-from tests.kit.forked import run
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient, RawClient
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient, RawClient
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services
+from tests.support.wait import DEADLINE_S, until
 
 PARTITIONS = 2
 CONFIG = """
@@ -99,8 +99,6 @@ def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list
     return rows, letters, len(sessions)
 
 
-@pytest.mark.long
-@pytest.mark.story
 def test_mapping_turns_valid_messages_into_rows_and_invalid_ones_into_dead_letters(services: Services) -> None:
     process = mapping(services.directory, services.mqtt_url, services.log)
     with process, MqttClient(services.mqtt.host, services.mqtt.port, "devices") as devices:
@@ -132,7 +130,7 @@ def test_mapping_turns_valid_messages_into_rows_and_invalid_ones_into_dead_lette
     assert left_open == 0
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_mapping_appends_each_row_once_after_a_log_outage(
     embedded_mqtt: EmbeddedMqtt, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
@@ -187,7 +185,7 @@ def test_mapping_killed_at_crash_point_loses_no_message_of_a_persistent_session(
     assert max(rows.values()) <= 2
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_mapping_does_not_stall_behind_the_default_window_of_mosquitto(
     embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
@@ -211,7 +209,7 @@ def test_mapping_does_not_stall_behind_the_default_window_of_mosquitto(
     assert rows == Counter(("a", "readings", "mapping.numbers", "v", float(number)) for number in range(messages))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_mapping_appends_each_row_once_while_its_shard_moves(
     embedded_mqtt: EmbeddedMqtt, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:

@@ -14,13 +14,11 @@ from confluent_kafka import Producer
 from edgewater.tls.identity import client_context
 from stream_jobs.kafka_client import TopicReader
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
-from tests.integration.test_mapping import PARTITIONS, deduplicated, ready, status
-from tests.kit.certificates import Authority
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import EmbeddedLog, Services
-from tests.kit.wait import DEADLINE_S, until
-
-pytestmark = pytest.mark.long
+from tests.e2e.mappings.test_mapping import PARTITIONS, deduplicated, ready, status
+from tests.support.data.certificates import Authority
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import EmbeddedLog, Services
+from tests.support.wait import DEADLINE_S, until
 
 TOPIC = "plant.readings"
 CONFIG = f"""
@@ -81,7 +79,6 @@ def plant(servers: str, **tls: Any) -> Iterator[Plant]:
         yield found
 
 
-@pytest.mark.story
 def test_kafka_mapping_waits_for_its_topic_and_maps_each_record_once_across_restart(services: Services) -> None:
     servers = services.bootstrap_servers
     process = mapping(services.directory, servers)
@@ -105,6 +102,7 @@ def test_kafka_mapping_waits_for_its_topic_and_maps_each_record_once_across_rest
     assert left_open == 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("crash", ["mapping.append.after:1", "mapping.append.after:2"])
 def test_kafka_mapping_killed_after_an_append_maps_each_record_once(
     embedded_log: EmbeddedLog, tmp_path: Path, crash: str
@@ -124,6 +122,7 @@ def test_kafka_mapping_killed_after_an_append_maps_each_record_once(
     assert deduplicated(embedded_log)[0] == devices.rows
 
 
+@pytest.mark.extended
 def test_kafka_mapping_reads_a_separate_tls_cluster_with_its_own_certificate(
     embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:
@@ -142,7 +141,7 @@ def test_kafka_mapping_reads_a_separate_tls_cluster_with_its_own_certificate(
         assert deduplicated(embedded_log)[0] == devices.rows
 
 
-@pytest.mark.real
+@pytest.mark.extended
 def test_topic_reader_skips_aborted_transactions(kafka, monkeypatch):
     """The read starts inside a batch, and its chunks end inside batches, both compressed and uncompressed."""
     monkeypatch.setattr("stream_jobs.kafka_client.topic_reader.RECORDS_MAX", 7)

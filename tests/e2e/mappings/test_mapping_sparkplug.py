@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from stream_jobs.kafka_client.kafka_python import KafkaProducer
-from tests.integration import test_mapping_kafka
-from tests.integration.test_mapping import deduplicated, mapping, ready, status
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedLog
-from tests.kit.sparkplug import NODE_SCRIPT, aiospb_folder, encode_metric, encode_payload
-from tests.kit.wait import DEADLINE_S, until
+from tests.e2e.mappings import test_mapping_kafka
+from tests.e2e.mappings.test_mapping import deduplicated, mapping, ready, status
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import EmbeddedLog
+from tests.support.services.sparkplug import NODE_SCRIPT, aiospb_folder, encode_metric, encode_payload
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 
 def read_rows(log: EmbeddedLog) -> tuple[Counter[tuple[str, str, float]], list[str]]:

@@ -15,15 +15,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.kit.breakable_plant import Plant, suspend
-from tests.kit.chaos_disk import small_disk
-from tests.kit.fleet import fleet_under_up
-from tests.kit.health_surfaces import SURFACES
-from tests.kit.processes import ROOT
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, PATIENCE
+from tests.support.faults.breakable_plant import Plant, suspend
+from tests.support.faults.chaos_disk import small_disk
+from tests.support.processes import ROOT
+from tests.support.required import requires
+from tests.support.services.fleet import fleet_under_up
+from tests.support.services.health_surfaces import SURFACES
+from tests.support.wait import DEADLINE_S, PATIENCE
 
-pytestmark = [pytest.mark.story, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 _PAGE = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
 STATED_S = {

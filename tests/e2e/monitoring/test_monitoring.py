@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.kit.pages import blocks_of
-from tests.kit.processes import ROOT
-from tests.kit.required import requires
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.pages import blocks_of
+from tests.support.processes import ROOT
+from tests.support.required import requires
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
 PAGE = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
 ADDRESS = "127.0.0.1:8088"
@@ -62,8 +62,6 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         up.product.kill()
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_documented_prometheus_configuration_is_valid_and_names_the_fetched_rules(folder: Path) -> None:
     configuration = yaml.safe_load((folder / "prometheus.yml").read_text())
     (rules,) = configuration["rule_files"]
@@ -80,8 +78,6 @@ def test_documented_prometheus_configuration_is_valid_and_names_the_fetched_rule
             assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_documented_grafana_data_source_matches_the_dashboard_panels(folder: Path) -> None:
     (source,) = yaml.safe_load((folder / "edgewater-datasource.yml").read_text())["datasources"]
     dashboard = json.loads((folder / "edgewater-dashboard.json").read_text())

@@ -14,13 +14,13 @@ import pytest
 
 from edgewater.cli.dispatch import SERVICES
 from edgewater.system.status_file import read_status
-from tests.kit.ports import free_port
-from tests.kit.probes import OK, TIMEOUT_S, ProbedService
-from tests.kit.processes import edgewater
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.processes import edgewater
+from tests.support.required import requires
+from tests.support.services.probes import OK, TIMEOUT_S, ProbedService
+from tests.support.wait import DEADLINE_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
 
 FUNCTION = """
 import os
@@ -226,7 +226,6 @@ def test_up_answers_for_the_stack_and_forwards_the_logs_of_its_services(tmp_path
     assert not (tmp_path / "data" / "run" / "log.log").read_text().startswith("{"), "`edgewater logs` reads text"
 
 
-@pytest.mark.real
 def test_kafka_run_is_ready_once_its_node_serves(tmp_path: Path) -> None:
     requires("kafka")
     with ProbedService(tmp_path, "kafka", ["kafka", "run", "--dir", tmp_path / "data", "--port", free_port()]) as kafka:

@@ -26,16 +26,16 @@ from stream_jobs.kafka_client.status_topic import STATUS_TOPIC_SPEC, StatusReade
 from stream_jobs.kafka_client.topic_checks import TopicSpec
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.shared_status.records import LIVE, LIVE_WINDOW_S
-from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.certificates import Authority
-from tests.kit.forked import run
-from tests.kit.http import call
-from tests.kit.log_thread import log_thread
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.processes import Product, edgewater
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedMqtt, Kafka, embedded_services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.certificates import Authority
+from tests.support.fakes.bridge_device import ScriptedDevice
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.http import call
+from tests.support.services.log_thread import log_thread
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.servers import EmbeddedMqtt, Kafka, embedded_services
+from tests.support.wait import DEADLINE_S, until
 
 SILENT_S = 8
 RULES = f"""
@@ -114,7 +114,7 @@ def sending_reports(port: int) -> Iterator[None]:
             thread.join()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 def test_readers_follow_services_and_devices_through_a_killed_bridge_and_a_killed_log(tmp_path: Path) -> None:
     with ExitStack() as exits:
@@ -190,7 +190,7 @@ def test_readers_follow_services_and_devices_through_a_killed_bridge_and_a_kille
         }
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 def test_engine_job_mapping_and_gateway_are_listed_and_a_clean_stop_is_no_failure(tmp_path: Path) -> None:
     (tmp_path / "mappings.toml").write_text(MAPPINGS)
@@ -228,7 +228,7 @@ def test_engine_job_mapping_and_gateway_are_listed_and_a_clean_stop_is_no_failur
         until(lambda: get_states() == dict.fromkeys(names, "stopped"))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_import_warns_about_rows_that_a_worker_on_another_machine_will_expire(tmp_path: Path) -> None:
     (tmp_path / "old.csv").write_text("time,temperature\n2020-01-01T00:00:00Z,21\n")
     with ExitStack() as exits:
@@ -240,8 +240,7 @@ def test_import_warns_about_rows_that_a_worker_on_another_machine_will_expire(tm
         assert "1 of them is older than 30 days" in output
 
 
-@pytest.mark.long
-@pytest.mark.real
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 def test_kafkas_acls_admit_each_role_and_a_bridge_without_them_warns_once_and_ingests(tmp_path: Path) -> None:
     requires("kafka")
@@ -274,7 +273,7 @@ def test_kafkas_acls_admit_each_role_and_a_bridge_without_them_warns_once_and_in
         assert "not authorized to Read" in machines.run("status", "--identity", identities["worker"])
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_backup_leaves_out_the_status_and_the_restored_topic_works(tmp_path: Path) -> None:
     def append_and_read(folder: Path, value: bytes) -> list[bytes]:
         with log_thread(folder) as log:

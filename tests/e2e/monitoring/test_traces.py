@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 import lake
-from tests.kit.running_stack import Running
-from tests.kit.trace_receiver import TraceReceiver
-from tests.kit.wait import until
+from tests.support.fakes.trace_receiver import TraceReceiver
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 FUNCTION = """\
 from edgewater import every
@@ -24,8 +22,6 @@ HOPS = [
 ]  # fmt: skip
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_sampled_batch_has_ordered_spans_from_agent_to_lake_and_a_derivable_trace_id(
     tmp_path: Path, executed: None
 ) -> None:

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
-
-pytestmark = pytest.mark.long
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 FUNCTION = """
 from edgewater import every
@@ -53,7 +49,6 @@ file = "results.jsonl"
 """
 
 
-@pytest.mark.story
 def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Path) -> None:
     texts = {"boiler.py": FUNCTION, "house.py": STEPS, "means.sql": "FROM readings WHERE name = 'pressure'"}
     for name, text in {**texts, "edgewater.toml": SETTINGS.replace("results.jsonl", str(tmp_path / "out"))}.items():

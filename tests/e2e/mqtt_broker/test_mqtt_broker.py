@@ -14,18 +14,16 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.mqtt_client import MqttClient, RawClient
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import DEADLINE_S, PATIENCE, until
-
-pytestmark = pytest.mark.long
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient, RawClient
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, PATIENCE, until
 
 Broker = EmbeddedMqtt | Mosquitto
 
 
-@pytest.fixture(params=["embedded", pytest.param("mosquitto", marks=pytest.mark.real)])
+@pytest.fixture(params=["embedded", "mosquitto"])
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Broker]:
     """Yield a fresh embedded broker or Mosquitto."""
     if request.param == "embedded":
@@ -41,7 +39,6 @@ def client(broker: Broker, name: str, **options: object) -> MqttClient:
     return MqttClient(broker.host, broker.port, name, **options)  # type: ignore[arg-type]
 
 
-@pytest.mark.story
 def test_qos_1_messages_arrive_once_and_intact_in_each_publishers_order(broker: Broker) -> None:
     sizes = [1, 100, 127, 128, 16_383, 16_384, 17_000, 200_000]
     with client(broker, "bridge") as subscriber:
@@ -64,6 +61,7 @@ def test_qos_1_messages_arrive_once_and_intact_in_each_publishers_order(broker: 
         assert all(body[8:] == bytes([at]) * sizes[at % len(sizes)] for at, body in enumerate(mine))
 
 
+@pytest.mark.extended
 def test_second_client_with_the_same_id_takes_over_and_closes_the_first(broker: Broker) -> None:
     with RawClient(broker.host, broker.port, "device") as first:
         first.subscribe("edgewater/ack/device")
@@ -75,6 +73,7 @@ def test_second_client_with_the_same_id_takes_over_and_closes_the_first(broker: 
             assert second.disconnects == 0
 
 
+@pytest.mark.extended
 def test_client_reconnecting_with_clean_session_loses_its_subscriptions(broker: Broker) -> None:
     with RawClient(broker.host, broker.port, "device") as first:
         first.subscribe("edgewater/ack/device")
@@ -85,6 +84,7 @@ def test_client_reconnecting_with_clean_session_loses_its_subscriptions(broker: 
         assert again.wait_received(1) == [("marker", b"end")]
 
 
+@pytest.mark.extended
 def test_retained_message_reaches_new_matching_subscribers_until_cleared(broker: Broker) -> None:
     with client(broker, "publisher") as publisher, client(broker, "other") as other:
         publisher.publish("home/lamp", b"on", retain=True)
@@ -101,6 +101,7 @@ def test_retained_message_reaches_new_matching_subscribers_until_cleared(broker:
             assert other.wait_received(1) == [("home/door", b"shut")]
 
 
+@pytest.mark.extended
 def test_will_is_published_on_broken_connection_but_not_on_disconnect(broker: Broker) -> None:
     with client(broker, "watcher") as watcher:
         watcher.subscribe("gone/+")
@@ -109,11 +110,13 @@ def test_will_is_published_on_broken_connection_but_not_on_disconnect(broker: Br
         assert watcher.wait_received(1) == [("gone/crashed", b"y")]
 
 
+@pytest.mark.extended
 def test_idle_client_is_closed_after_its_keep_alive(broker: Broker) -> None:
     with RawClient(broker.host, broker.port, "silent", keep_alive_s=1) as silent:
         assert silent.closed()
 
 
+@pytest.mark.extended
 def test_wildcard_subscriptions_receive_only_matching_topics_at_every_qos(broker: Broker) -> None:
     with client(broker, "subscriber") as subscriber, client(broker, "publisher") as publisher:
         subscriber.subscribe("a/+/c")
@@ -125,6 +128,7 @@ def test_wildcard_subscriptions_receive_only_matching_topics_at_every_qos(broker
     assert sorted(topic for topic, _ in received) == ["a//c", "a/x/c", "b", "b/1/2", "b/end"]
 
 
+@pytest.mark.extended
 def test_messages_sent_one_at_a_time_each_arrive_once(broker: Broker, record_property) -> None:
     with client(broker, "echo") as echo:
         echo.subscribe("edgewater/ack/echo")
@@ -138,6 +142,7 @@ def test_messages_sent_one_at_a_time_each_arrive_once(broker: Broker, record_pro
     record_property("broker, a lone QoS 1 message, median, ms", 1000 * statistics.median(times))
 
 
+@pytest.mark.extended
 def test_oversized_packet_closes_only_its_senders_connection(broker: Broker) -> None:
     with client(broker, "good") as good, RawClient(broker.host, broker.port, "huge") as huge:
         good.subscribe("t")
@@ -147,6 +152,7 @@ def test_oversized_packet_closes_only_its_senders_connection(broker: Broker) -> 
         assert good.wait_received(1) == [("t", b"still here")]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "data",
     [
@@ -166,6 +172,7 @@ def test_bytes_other_than_connect_close_only_their_connection(embedded_mqtt: Emb
         good.publish("t", b"x")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("first", "body"),
     [
@@ -191,6 +198,7 @@ def test_packet_that_violates_the_protocol_closes_the_connection(
         good.publish("t", b"x")
 
 
+@pytest.mark.extended
 def test_slow_subscriber_applies_backpressure_and_loses_no_message(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--queue-bytes-max", str(256 * 1024)) as broker:
         slow = RawClient(broker.host, broker.port, "slow")
@@ -209,6 +217,7 @@ def test_slow_subscriber_applies_backpressure_and_loses_no_message(tmp_path: Pat
         slow.close()
 
 
+@pytest.mark.extended
 def test_stalled_subscriber_is_closed_and_others_receive_every_message(tmp_path: Path) -> None:
     options = ["--queue-bytes-max", str(256 * 1024), "--stall-timeout-s", str(2 * PATIENCE)]
     with EmbeddedMqtt(tmp_path / "run", *options) as broker, client(broker, "awake") as awake:
@@ -224,6 +233,7 @@ def test_stalled_subscriber_is_closed_and_others_receive_every_message(tmp_path:
         asleep.close()
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("executed")
 def test_queue_stays_bounded_with_many_publishers_and_a_stalled_subscriber(tmp_path: Path, record_property) -> None:
     queue_bytes_max = MqttSettings().queue_bytes_max
@@ -259,6 +269,7 @@ def test_queue_stays_bounded_with_many_publishers_and_a_stalled_subscriber(tmp_p
     record_property("broker, 20 publishers and nobody reading, peak, MiB", peak_kib / 1024)
 
 
+@pytest.mark.extended
 def test_retained_bytes_max_counts_topic_names_and_clearing_frees_space(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--retained-bytes-max", "5000") as broker, client(broker, "one") as one:
         topics = [f"{number}/{'x' * 1000}" for number in range(10)]
@@ -271,6 +282,7 @@ def test_retained_bytes_max_counts_topic_names_and_clearing_frees_space(tmp_path
             assert [topic for topic, _ in late.wait_received(3)] == [topics[1], topics[2], "end"]
 
 
+@pytest.mark.extended
 def test_broker_at_connections_max_rejects_clients_until_one_leaves(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--connections-max", "2") as broker:
         first, second = (RawClient(broker.host, broker.port, name) for name in ("a", "b"))
@@ -282,6 +294,7 @@ def test_broker_at_connections_max_rejects_clients_until_one_leaves(tmp_path: Pa
         second.close()
 
 
+@pytest.mark.extended
 def test_broker_with_stalled_clients_exits_0_on_sigterm(tmp_path: Path, record_property) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--queue-bytes-max", "65536", "--stall-timeout-s", "3600") as broker:
         asleep = RawClient(broker.host, broker.port, "asleep")
@@ -298,6 +311,7 @@ def test_broker_with_stalled_clients_exits_0_on_sigterm(tmp_path: Path, record_p
         publisher.close()
 
 
+@pytest.mark.extended
 def test_broker_restarted_after_sigkill_serves_on_the_same_port(embedded_mqtt: EmbeddedMqtt) -> None:
     for round_number in range(3):
         with client(embedded_mqtt, "client") as one:
@@ -308,6 +322,7 @@ def test_broker_restarted_after_sigkill_serves_on_the_same_port(embedded_mqtt: E
         embedded_mqtt.start()
 
 
+@pytest.mark.extended
 def test_200_dropped_clients_leave_no_connections_or_queued_bytes(embedded_mqtt: EmbeddedMqtt) -> None:
     for number in range(200):
         one = RawClient(embedded_mqtt.host, embedded_mqtt.port, f"client-{number % 7}")

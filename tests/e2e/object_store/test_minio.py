@@ -25,16 +25,16 @@ from lake.stores.object_store import ObjectStorage
 from lake.stores.object_store_url import StoreAddress
 from lake.stores.polling import INTERVAL_MAX_S
 from lake.tables.staging import PositionUpdate
-from tests.kit import processes
-from tests.kit.fault_proxy import FaultProxy, Faults
-from tests.kit.forked import run
-from tests.kit.lake_keeper import keep
-from tests.kit.lake_rows import readings
-from tests.kit.minio_server import Minio
-from tests.kit.moto_server import KEY_ID, SECRET
-from tests.kit.ports import free_port
+from tests.support import processes
+from tests.support.data.lake_rows import readings
+from tests.support.faults.fault_proxy import FaultProxy, Faults
+from tests.support.faults.lake_keeper import keep
+from tests.support.forked import run
+from tests.support.ports import free_port
+from tests.support.services.minio_server import Minio
+from tests.support.services.moto_server import KEY_ID, SECRET
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture

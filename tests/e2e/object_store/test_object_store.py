@@ -31,18 +31,18 @@ from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
 from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
 from lake.transaction_log.log_state import LakeParameters
-from tests.kit.fault_proxy import FaultProxy, Faults
-from tests.kit.forked import Forked
-from tests.kit.lake_keeper import keep
-from tests.kit.lake_rows import readings
-from tests.kit.moto_server import KEY_ID, SECRET, Moto, environment
-from tests.kit.ports import free_port
-from tests.kit.processes import ROOT, python_module
-from tests.kit.required import requires
-from tests.kit.seaweedfs_server import SeaweedFs
-from tests.kit.store_writer import ROWS, STATE_BYTES, fill, whole
-from tests.kit.wait import DEADLINE_S, until
-from tests.kit.worker_chain import Chain
+from tests.support.data.lake_rows import readings
+from tests.support.faults.fault_proxy import FaultProxy, Faults
+from tests.support.faults.lake_keeper import keep
+from tests.support.faults.store_writer import ROWS, STATE_BYTES, fill, whole
+from tests.support.forked import Forked
+from tests.support.ports import free_port
+from tests.support.processes import ROOT, python_module
+from tests.support.required import requires
+from tests.support.services.moto_server import KEY_ID, SECRET, Moto, environment
+from tests.support.services.seaweedfs_server import SeaweedFs
+from tests.support.services.worker_chain import Chain
+from tests.support.wait import DEADLINE_S, until
 
 if TYPE_CHECKING:
     from lake.stores.object_store import ObjectStorage
@@ -51,10 +51,7 @@ WRITERS = 4
 TRANSACTIONS = 3
 
 
-on_both_stores = pytest.mark.parametrize(
-    "store", ["moto", pytest.param("seaweedfs", marks=pytest.mark.story)], indirect=True
-)
-pytestmark = pytest.mark.real
+on_both_stores = pytest.mark.parametrize("store", ["moto", "seaweedfs"], indirect=True)
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +93,7 @@ def proxy(store: Moto, seed: int, monkeypatch: pytest.MonkeyPatch) -> Iterator[F
 def _writers(place: str, endpoint: str, logs: Path) -> list[Forked]:
     return [
         Forked(
-            python_module("tests.kit.store_writer", place, str(partition), str(TRANSACTIONS)),
+            python_module("tests.support.faults.store_writer", place, str(partition), str(TRANSACTIONS)),
             environment=os.environ | environment(endpoint),
             directory=ROOT,
             output=logs / f"writer-{partition}.log",
@@ -159,7 +156,6 @@ def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) 
         storage.lock_exclusively("t")  # An object store is never repaired by deleting later records.
 
 
-@pytest.mark.story
 @pytest.mark.parametrize("store", ["seaweedfs"], indirect=True)
 def test_one_of_eight_racing_puts_wins_and_is_read_and_listed(place: str) -> None:
     storage = _storage(place)
@@ -295,7 +291,7 @@ def test_kill_during_multipart_upload_leaves_no_object_and_a_usable_lake(
 ) -> None:
     fill(place, 0, 1)
     code = (
-        "import sys; from tests.integration.test_object_store import _storage\n"
+        "import sys; from tests.e2e.object_store.test_object_store import _storage\n"
         "with _storage(sys.argv[1]).open_output('tables/readings/half.parquet') as output:\n"
         "    output.write(bytes(40 << 20))"
     )
@@ -345,7 +341,6 @@ def _command(*arguments: str) -> int:
     return int(parsed.run(parsed))
 
 
-@pytest.mark.story
 def test_lake_commands_accept_an_s3_url_as_dir(place: str, capfd: pytest.CaptureFixture[str]) -> None:
     with lake.open(place, create=True) as here:
         rows = readings(6)
@@ -362,8 +357,6 @@ def test_lake_commands_accept_an_s3_url_as_dir(place: str, capfd: pytest.Capture
     assert "pi4" in told("status")
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_killed_worker_writes_each_row_once_to_s3(place: str, tmp_path: Path, seed: int) -> None:
     chain = Chain(tmp_path, place)
     try:
@@ -400,7 +393,7 @@ def _opened(place: str) -> lake.Lake | None:
     return None
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @on_both_stores
 def test_concurrent_writers_commit_each_transaction_once_and_atomically(
     store: Moto, place: str, tmp_path: Path
@@ -413,7 +406,7 @@ def test_concurrent_writers_commit_each_transaction_once_and_atomically(
     print(f"figure: {WRITERS * TRANSACTIONS} transactions by {WRITERS} processes, {looks} snapshots, none torn")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @on_both_stores
 def test_writers_under_injected_faults_commit_each_transaction_once(
     proxy: FaultProxy, store: Moto, place: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -454,7 +447,6 @@ def test_maintenance_merges_small_objects_and_later_deletes_old_ones(place: str)
         assert len([name for name in names if name.endswith(".parquet")]) == 1
 
 
-@pytest.mark.story
 @pytest.mark.usefixtures("store")
 @on_both_stores
 def test_multi_table_transactions_and_time_travel_work_in_a_store(place: str) -> None:

@@ -18,16 +18,14 @@ import lake
 from edgewater_server.postgres.types import TYPES
 from lake.derived.dropping import drop_table
 from stream_jobs.engine.registration import register_job
-from tests.kit import postgres_clients
-from tests.kit.catalog_lake import ORDER_COLUMNS, TABLES, VIEWS, fill_catalog_lake
-from tests.kit.lake_rows import readings
-from tests.kit.postgres import Postgres
-from tests.kit.postgres_port import PostgresPort, serve_postgres
-from tests.kit.registered_jobs import build_job
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S
-
-pytestmark = pytest.mark.long
+from tests.support.data.catalog_lake import ORDER_COLUMNS, TABLES, VIEWS, fill_catalog_lake
+from tests.support.data.lake_rows import readings
+from tests.support.data.registered_jobs import build_job
+from tests.support.required import requires
+from tests.support.services import postgres_clients
+from tests.support.services.postgres import Postgres
+from tests.support.services.postgres_port import PostgresPort, serve_postgres
+from tests.support.wait import DEADLINE_S
 
 ORDER_TYPES = ["int8", "int4", "int2", "float8", "float4", "bool", "text", "bytea", "date", "timestamptz"]
 ODD_NAMES = ["Flow Rate", "UPPER", 'say "hi"', "o'clock", "Température", "温度", "a.b", "50%", "a\\b", "select"]
@@ -49,7 +47,7 @@ def run(*command: str | Path) -> list[str]:
     return done.stdout.splitlines()
 
 
-@pytest.mark.parametrize("driver", [pytest.param("psycopg", marks=pytest.mark.story), "psycopg2"])
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 def test_sqlalchemy_reflects_tables_and_views_and_queries_them(port: PostgresPort, driver: str) -> None:
     engine = sqlalchemy.create_engine(
         port.uri.replace("postgresql:", f"postgresql+{driver}:"), poolclass=sqlalchemy.NullPool
@@ -69,6 +67,7 @@ def test_sqlalchemy_reflects_tables_and_views_and_queries_them(port: PostgresPor
         assert connection.scalar(sqlalchemy.select(sqlalchemy.func.max(wide.c["Flow Rate"]))) == 3.0
 
 
+@pytest.mark.extended
 def test_open_connection_sees_tables_views_and_columns_come_and_go(tmp_path: Path) -> None:
     sql = "SELECT table_name, list(column_name ORDER BY ordinal_position) FROM information_schema.columns "
     sql += "WHERE table_name IN ('wide', 'orders', 'counts', 'sums') GROUP BY 1"
@@ -96,6 +95,7 @@ def test_open_connection_sees_tables_views_and_columns_come_and_go(tmp_path: Pat
         assert list_columns() == wide | {"sums": ["renamed"]}
 
 
+@pytest.mark.extended
 def test_names_that_need_quotes_are_listed_unchanged_and_can_be_queried(tmp_path: Path) -> None:
     row = {name: float(number) for number, name in enumerate(ODD_NAMES)}
     with lake.open(tmp_path, create=True) as here:
@@ -116,6 +116,7 @@ def test_names_that_need_quotes_are_listed_unchanged_and_can_be_queried(tmp_path
             assert found.fetchall() == [row]
 
 
+@pytest.mark.extended
 def test_psql_lists_tables_views_schemas_and_databases(port: PostgresPort) -> None:
     requires("psql")
     psql = ["psql", port.uri, "--no-psqlrc", "--no-align", "--tuples-only", "--command"]
@@ -128,6 +129,7 @@ def test_psql_lists_tables_views_schemas_and_databases(port: PostgresPort) -> No
     assert [line.split("|")[0] for line in run(*psql, "DESCRIBE pg_orders")] == list(ORDER_COLUMNS)
 
 
+@pytest.mark.extended
 def test_jdbc_driver_reads_metadata(port: PostgresPort) -> None:
     requires("jdbc")
     java = ["java", "-XX:TieredStopAtLevel=1", "-cp", postgres_clients.jdbc_class_path()]
@@ -153,6 +155,7 @@ def test_jdbc_driver_reads_metadata(port: PostgresPort) -> None:
     }
 
 
+@pytest.mark.extended
 def test_odbc_driver_reads_metadata(port: PostgresPort) -> None:
     requires("odbc")
     import pyodbc
@@ -171,6 +174,7 @@ def test_odbc_driver_reads_metadata(port: PostgresPort) -> None:
         assert cursor.rowIdColumns("readings").fetchall() == []
 
 
+@pytest.mark.extended
 def test_columns_and_types_are_described_as_real_postgresql_describes_them(port: PostgresPort) -> None:
     requires("postgresql")
     names = ", ".join(f"'{name}'" for name in TYPES)
@@ -201,6 +205,7 @@ def test_columns_and_types_are_described_as_real_postgresql_describes_them(port:
 
 
 # The forms that BI tools use. These are not their exact queries, and the tools themselves do not run here.
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("sql", "expected"),
     [

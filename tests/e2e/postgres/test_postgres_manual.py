@@ -15,15 +15,15 @@ import pytest
 
 import lake
 from edgewater_server.stack.settings_check import load_sections
-from tests.kit.lake_rows import readings
-from tests.kit.pages import blocks_of
-from tests.kit.postgres import Postgres
-from tests.kit.postgres_port import PostgresPort, serve_postgres
-from tests.kit.processes import ROOT
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.lake_rows import readings
+from tests.support.pages import blocks_of
+from tests.support.processes import ROOT
+from tests.support.required import requires
+from tests.support.services.postgres import Postgres
+from tests.support.services.postgres_port import PostgresPort, serve_postgres
+from tests.support.wait import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 SECTION = (ROOT / "docs" / "remote.md").read_text("utf-8").partition("## BI tools")[2].partition("## Notebooks")[0]
 
@@ -75,7 +75,6 @@ def test_notes_on_connectorx_and_adbc_hold(port: PostgresPort) -> None:
     assert pl.read_database_uri("SELECT sum(seq) FROM readings", port.uri, engine="adbc").rows() == [("3",)]
 
 
-@pytest.mark.real
 def test_each_difference_is_real_and_its_replacement_gives_postgresqls_result(port: PostgresPort) -> None:
     def select(connection: psycopg.Connection, expression: str) -> tuple[str, str]:
         """Return the value as text, and the column's name."""

@@ -14,13 +14,13 @@ import pyarrow as pa
 import pytest
 from psycopg.adapt import Loader
 
-from tests.kit.oracle import checks
-from tests.kit.oracle.answers import Answer, to_answer
-from tests.kit.oracle.mirrored_lake import MirroredLake
-from tests.kit.oracle.queries import TABLES, QueryGenerator
-from tests.kit.oracle.rows import RowGenerator
-from tests.kit.oracle.states import STATES
-from tests.kit.postgres_port import serve_postgres
+from tests.support.oracle import checks
+from tests.support.oracle.answers import Answer, to_answer
+from tests.support.oracle.mirrored_lake import MirroredLake
+from tests.support.oracle.queries import TABLES, QueryGenerator
+from tests.support.oracle.rows import RowGenerator
+from tests.support.oracle.states import STATES
+from tests.support.services.postgres_port import serve_postgres
 
 _TIME = re.compile(r"(\d+)(-\d\d-\d\d)(?: ([\d:.]+)(?:([+-])([\d:]+))?)?( BC)?")
 
@@ -54,7 +54,7 @@ def query_copy(connection, sql: str) -> Answer:
     return to_answer(table)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("state", "timezone"),
     [("nan_and_infinity", "UTC"), ("nulls_and_extreme_values", "Asia/Kolkata"), ("held_rows", "Asia/Kolkata")],

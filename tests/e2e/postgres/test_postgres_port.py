@@ -24,13 +24,13 @@ from edgewater.tls.identity_files import CERTIFICATE
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S, CertificateFolders
 from edgewater_server.console.users import set_password
-from tests.kit.lake_rows import readings
-from tests.kit.ports import free_port
-from tests.kit.postgres_port import PostgresPort, serve_postgres
-from tests.kit.postgres_wire import SYNC, WireClient, bind, execute, message, parse, query, startup
-from tests.kit.processes import edgewater
-from tests.kit.running_stack import Running
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.lake_rows import readings
+from tests.support.ports import free_port
+from tests.support.processes import edgewater
+from tests.support.services.postgres_port import PostgresPort, serve_postgres
+from tests.support.services.postgres_wire import SYNC, WireClient, bind, execute, message, parse, query, startup
+from tests.support.services.running_stack import Running
+from tests.support.wait import DEADLINE_S, until
 
 FUNCTION = 'from edgewater import every\n\n@every(0.5)\ndef boiler():\n    return {"temperature": 60.0}\n'
 
@@ -74,11 +74,10 @@ def read_certificate(port: PostgresPort) -> bytes | None:
         return client.socket.getpeercert(binary_form=True)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "options",
     [
-        pytest.param((), marks=pytest.mark.story, id="loopback"),
+        pytest.param((), id="loopback"),
         pytest.param(("--url", "https://example.com/", "--trusted-proxies", "127.0.0.1"), id="behind a proxy"),
     ],
 )
@@ -95,7 +94,7 @@ def test_console_serves_its_users_over_tls_while_its_pages_stay_plain(tmp_path, 
             assert console.stop() == ""
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_console_answers_without_numpy_as_this_process_does_with_it(tmp_path):
     values = (
         "SELECT *, sum(1) OVER (), ts::date, TIME '1:02', ts::timestamp, INTERVAL 3 DAY, 1.25, 'NaN'::float, true, "
@@ -121,7 +120,7 @@ def test_console_answers_without_numpy_as_this_process_does_with_it(tmp_path):
         assert answers == ask(port)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_console_stops_cleanly_with_clients_in_every_state(tmp_path):
     with start_console(tmp_path) as console, contextlib.ExitStack() as stack:
         idle, busy, reading, stalled = (stack.enter_context(WireClient.sign_in(console.port)) for _ in range(4))
@@ -137,7 +136,7 @@ def test_console_stops_cleanly_with_clients_in_every_state(tmp_path):
         assert [client.read_until_ready()[-1] for client in (idle, busy, reading, silent)] == ["closed"] * 4
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_console_renews_its_certificate_and_keeps_its_sessions(tmp_path):
     with start_console(tmp_path) as console, WireClient.sign_in(console.port) as client:
         first, folder = read_certificate(console.port), tmp_path / "console"
@@ -150,7 +149,7 @@ def test_console_renews_its_certificate_and_keeps_its_sessions(tmp_path):
         assert client.ask(query("BEGIN")) == ["C BEGIN", "Z T"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("command", [("console", "--port", "0"), ("up", "--mqtt-port", "0")], ids=["console", "up"])
 def test_port_in_use_stops_the_start_and_names_the_setting(tmp_path, command):
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -163,7 +162,7 @@ def test_port_in_use_stops_the_start_and_names_the_setting(tmp_path, command):
     assert "PostgreSQL at" not in done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_up_opens_the_port_without_a_visit_to_the_console_and_follows_its_users(tmp_path):
     def manage_user(what: str, password: str = "") -> None:
         command = edgewater("console", what, port.user, "--dir", data)
@@ -199,7 +198,7 @@ def test_up_opens_the_port_without_a_visit_to_the_console_and_follows_its_users(
         up.product.kill()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_asyncpg_pools_cancels_and_prepares_again_after_a_new_column(tmp_path):
     async def check(port: PostgresPort, here: lake.Lake) -> None:
         tls = ssl.create_default_context(cafile=port.ca)

@@ -18,12 +18,12 @@ import pyarrow as pa
 import pytest
 
 import lake
-from tests.kit import postgres_clients
-from tests.kit.postgres_port import serve_postgres
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S
+from tests.support.required import requires
+from tests.support.services import postgres_clients
+from tests.support.services.postgres_port import serve_postgres
+from tests.support.wait import DEADLINE_S
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 # Berlin's clocks change between these two times.
 WINTER = datetime(2026, 3, 28, 20, 0, 0, 1, UTC)

@@ -32,11 +32,11 @@ from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError
 from lake.tables.aggregate import partials_from
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.pages import blocks_of
-from tests.kit.processes import ROOT
-from tests.kit.served_console import PASSWORD, USER, ServedConsole, serve_console
-from tests.kit.wait import until
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.pages import blocks_of
+from tests.support.processes import ROOT
+from tests.support.services.served_console import PASSWORD, USER, ServedConsole, serve_console
+from tests.support.wait import until
 
 START = datetime.fromtimestamp(START_US / 1e6, UTC)
 ORDERED = "SELECT ts, device, name, value FROM readings ORDER BY ALL"
@@ -110,8 +110,6 @@ def scan_sorted(here: lake.Lake, *arguments: Any, **keywords: Any) -> pa.Table:
     )
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_viewer_gets_the_local_results_over_tls_and_cannot_write(local: lake.Lake, remote: lake.Lake) -> None:
     assert remote.lake_id == local.lake_id
     assert len(remote.query(ORDERED)) == 120
@@ -183,14 +181,14 @@ ERRORS: dict[str, Callable[[Any], Any]] = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("case", RESULTS)
 def test_result_is_the_local_one(local: lake.Lake, remote: lake.Lake, case: str) -> None:
     expected = RESULTS[case](local)
     assert observe(lambda: RESULTS[case](remote)) == observe(lambda: expected)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("case", ERRORS)
 def test_error_has_the_local_class_and_message(local: lake.Lake, remote: lake.Lake, case: str) -> None:
     with pytest.raises(EdgewaterError) as expected:
@@ -198,7 +196,7 @@ def test_error_has_the_local_class_and_message(local: lake.Lake, remote: lake.La
     assert observe(lambda: ERRORS[case](remote)) == (expected.type, str(expected.value))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_parameters_keep_their_types_and_values(local: lake.Lake, remote: lake.Lake) -> None:
     sql = "SELECT typeof($1), $1::VARCHAR"
     for value in PARAMETERS:
@@ -209,7 +207,7 @@ def test_parameters_keep_their_types_and_values(local: lake.Lake, remote: lake.L
                 here.query(sql, [value])
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("sql", "kind"),
     [("SELECT list(range) FROM range(100000000)", QueryTooLargeError), ("FROM range(10000000)", LimitError)],
@@ -220,7 +218,7 @@ def test_memory_limit_gives_the_local_class(local: lake.Lake, remote: lake.Lake,
             here.query(sql, memory_bytes=64_000_000)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_zone_of_open_applies_to_queries_snapshots_and_scans(console: ServedConsole) -> None:
     local, remote = lake.open(console.directory, timezone="Asia/Kolkata"), console.open(timezone="Asia/Kolkata")
     for call in (lambda here: here.query(ORDERED).arrow(), lambda here: read_stream(here, ORDERED), scan_sorted):
@@ -228,7 +226,7 @@ def test_zone_of_open_applies_to_queries_snapshots_and_scans(console: ServedCons
         assert call(remote) == call(local)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "options",
     [
@@ -267,7 +265,7 @@ def take_file(file: Path) -> object:
     return content
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_query_command_keeps_the_old_file_after_a_late_error(
     console: ServedConsole, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
@@ -279,7 +277,7 @@ def test_query_command_keeps_the_old_file_after_a_late_error(
     assert (tmp_path / "out.parquet").read_text() == "old"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_notebook_section_of_the_manual_runs(
     console: ServedConsole, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
@@ -297,20 +295,20 @@ def test_notebook_section_of_the_manual_runs(
     assert pq.read_table("readings.parquet").num_rows == 120
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_stream_has_batches_of_at_most_the_given_size(remote: lake.Lake) -> None:
     with remote.snapshot().stream(ORDERED, batch_rows=50) as result:
         assert [batch.num_rows for batch in result] == [50, 50, 20]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_snapshot_and_table_do_not_see_later_transactions(local: lake.Lake, remote: lake.Lake) -> None:
     snapshot, table = remote.snapshot(), remote.table("notes")
     local.commit({"notes": pa.table({"text": ["new"]})})
     assert (len(snapshot.query("FROM notes")), len(table.scan()), len(remote.query("FROM notes"))) == (1, 1, 2)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_stream_keeps_its_snapshot_until_it_is_read(remote: lake.Lake) -> None:
     streams = [remote.snapshot().stream("SELECT ? AS n", [number]) for number in range(3)]
     for number, stream in enumerate(streams):
@@ -318,7 +316,7 @@ def test_stream_keeps_its_snapshot_until_it_is_read(remote: lake.Lake) -> None:
             assert [batch.to_pylist() for batch in result] == [[{"n": number}]]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_snapshot_survives_compaction_and_says_when_its_files_are_gone(tmp_path: Path) -> None:
     with lake.open(tmp_path / "lake", create=True) as local, serve_console(tmp_path, secured=False) as console:
         for number in range(12):
@@ -336,7 +334,7 @@ def test_snapshot_survives_compaction_and_says_when_its_files_are_gone(tmp_path:
                 snapshot.scan("readings")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_snapshot_in_use_survives_many_discarded_ones_but_not_many_kept_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -354,7 +352,7 @@ def test_snapshot_in_use_survives_many_discarded_ones_but_not_many_kept_ones(
         assert len(kept[0].query("SELECT 1")) == 1
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_consoles_limits_apply_whatever_the_client_allows(remote: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(LimitError, match="the query's length of 100008") as raised:
         remote.query("SELECT 1" + " " * 100_000)
@@ -393,7 +391,7 @@ def running(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     return commands
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_leaving_a_stream_early_stops_its_query(remote: lake.Lake, running: list[object]) -> None:
     with remote.snapshot().stream(ENDLESS_ROWS) as result:
         assert next(iter(result)).num_rows == arrow_commands.BATCH_ROWS
@@ -401,7 +399,7 @@ def test_leaving_a_stream_early_stops_its_query(remote: lake.Lake, running: list
     until(lambda: not running, what="the end of the query")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_cancel_stops_a_query_that_has_sent_nothing_yet(remote: lake.Lake, running: list[object]) -> None:
     snapshot, cancel = remote.snapshot(), threading.Event()
     until(lambda: not running, what="the end of the first command")
@@ -415,7 +413,7 @@ def test_cancel_stops_a_query_that_has_sent_nothing_yet(remote: lake.Lake, runni
     until(lambda: not running, what="the end of the query")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_client_that_stops_reading_frees_its_slot_at_the_time_limit(remote: lake.Lake, running: list[object]) -> None:
     with remote.snapshot().stream(ENDLESS_ROWS, timeout_s=1) as result:
         until(lambda: not running, what="the end of the query")
@@ -423,7 +421,7 @@ def test_client_that_stops_reading_frees_its_slot_at_the_time_limit(remote: lake
             list(result)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_third_query_is_told_to_retry(remote: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     snapshot = remote.snapshot()
     with snapshot.stream(ENDLESS_ROWS), snapshot.stream(ENDLESS_ROWS), monkeypatch.context() as patch:
@@ -433,7 +431,7 @@ def test_third_query_is_told_to_retry(remote: lake.Lake, monkeypatch: pytest.Mon
     assert len(remote.query("SELECT 1")) == 1
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_bug_in_the_console_gives_an_error_and_frees_the_slot(
     remote: lake.Lake, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -446,7 +444,7 @@ def test_bug_in_the_console_gives_an_error_and_frees_the_slot(
     assert len(remote.query("SELECT 1")) == 1
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_signing_in_needs_a_trusted_certificate_and_a_current_password(console: ServedConsole) -> None:
     with pytest.raises(StopError, match=r"certificate of .* is not trusted.*authorities\.pem"):
         console.open(ca=None)
@@ -463,7 +461,7 @@ def test_signing_in_needs_a_trusted_certificate_and_a_current_password(console: 
         snapshot.query("SELECT 1")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_console_without_users_serves_this_machine_and_says_when_it_has_no_lake(tmp_path: Path) -> None:
     with serve_console(tmp_path, secured=False) as console:
         with pytest.raises(StopError, match="there is no lake in"):

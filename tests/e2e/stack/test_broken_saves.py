@@ -12,12 +12,10 @@ import pytest
 
 import lake
 from edgewater_server.supervisor import FAILURES_MAX
-from tests.kit.forked import run
-from tests.kit.processes import edgewater
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
-
-pytestmark = pytest.mark.long
+from tests.support.forked import run
+from tests.support.processes import edgewater
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 FUNCTION = """\
 from pathlib import Path
@@ -89,7 +87,6 @@ def kill(up: Running, *names: str) -> None:
         os.kill(json.loads((up.directory / "run" / f"{name}.json").read_text())["pid"], signal.SIGKILL)
 
 
-@pytest.mark.story
 def test_services_killed_after_broken_saves_come_back_with_the_last_good_versions(up: Running, tmp_path: Path) -> None:
     (tmp_path / "plant.toml").write_text(
         SETTINGS.format(name="too hot", folder=tmp_path) + "[log]\ndir = '/dev/null'\n"
@@ -123,6 +120,7 @@ def test_services_killed_after_broken_saves_come_back_with_the_last_good_version
     assert (again.returncode, "this is not TOML" in str(again.stderr)) == (1, True)
 
 
+@pytest.mark.extended
 def test_versions_that_fail_only_in_their_service_are_rolled_back(up: Running, tmp_path: Path) -> None:
     (tmp_path / "boiler.py").write_text(FAILS_OUTSIDE_ITS_CHECK + FUNCTION)
     (tmp_path / "copy_job.py").write_text(FAILS_OUTSIDE_ITS_CHECK + JOB)
@@ -131,6 +129,7 @@ def test_versions_that_fail_only_in_their_service_are_rolled_back(up: Running, t
     measure(up, 2, "copied")
 
 
+@pytest.mark.extended
 def test_job_that_keeps_failing_is_a_problem_while_rows_continue_and_then_catches_up(
     up: Running, tmp_path: Path
 ) -> None:

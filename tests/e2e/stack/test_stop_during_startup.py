@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.dispatch import SERVICES
-from tests.kit.processes import Product
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.support.processes import Product
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 _TERMINATED_AT = """\
 import importlib, signal, sys

@@ -19,13 +19,13 @@ from edgewater.protocol.health_reports import encode_report, make_report
 from edgewater.protocol.topics import report_topic
 from edgewater.tls.identity import client_context
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
-from tests.kit.certificates import Authority
-from tests.kit.forked import run
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.processes import edgewater
-from tests.kit.running_stack import Running
-from tests.kit.services import EmbeddedMqtt
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.certificates import Authority
+from tests.support.forked import run
+from tests.support.processes import edgewater
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.running_stack import Running
+from tests.support.services.servers import EmbeddedMqtt
+from tests.support.wait import DEADLINE_S, until
 
 FUNCTION = """\
 from edgewater import every
@@ -73,8 +73,6 @@ def up(tmp_path: Path) -> Iterator[Running]:
     running.product.kill()
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_ports(
     up: Running, tmp_path: Path, embedded_mqtt: EmbeddedMqtt, record_property
 ) -> None:
@@ -160,7 +158,7 @@ def test_up_writes_rows_reports_status_stops_on_ctrl_c_and_resumes_on_the_same_p
     assert up.processes() == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(up: Running, tmp_path: Path) -> None:
     file, broken = tmp_path / "boiler.py", tmp_path / "broken"
     broken.touch()
@@ -180,7 +178,7 @@ def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(
     assert up.said.count("boiler fails") == 1
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(up: Running, tmp_path: Path) -> None:
     boiler, job = tmp_path / "boiler.py", tmp_path / "hot.py"
     job.write_text(JOB.format(least=100))
@@ -210,7 +208,7 @@ def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(u
     assert up.interrupt() == 0
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_up_restarts_a_killed_service_and_can_start_again_with_tls_after_sigkill(up: Running) -> None:
     up.start()
     until(lambda: up.status()[0] == 0, what="all is well")
@@ -243,7 +241,7 @@ def test_up_restarts_a_killed_service_and_can_start_again_with_tls_after_sigkill
     assert up.processes() == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_up_leaves_no_processes_after_ctrl_c_during_startup_or_ctrl_c_twice(up: Running) -> None:
     up.product.start()
     until(lambda: list((up.directory / "run").glob("bridge.json")), what="the bridge's status")
@@ -260,7 +258,7 @@ def test_up_leaves_no_processes_after_ctrl_c_during_startup_or_ctrl_c_twice(up: 
     until(lambda: not up.processes(), what="the end of the parts")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_up_with_unloadable_function_file_exits_1_and_names_the_line(up: Running, tmp_path: Path) -> None:
     file = tmp_path / "boiler.py"
     file.write_text(FUNCTION + "raise RuntimeError('no sensor')\n")

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from stream_jobs.kafka_client import LogProducer
-from tests.kit.processes import Product
-from tests.kit.wait import until
-from tests.kit.worker_chain import PARTITIONS, Chain
-from tests.kit.worker_world import epoch
+from tests.support.fakes.worker_world import epoch
+from tests.support.processes import Product
+from tests.support.services.worker_chain import PARTITIONS, Chain
+from tests.support.wait import until
 
 CRASH_POINTS = (
     "worker.step.before:2", "worker.prepare.before:3", "worker.decide.before:2",
@@ -32,7 +32,7 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
     chain.log.stop()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_worker_killed_at_each_crash_point_writes_each_row_and_dead_letter_once(chain: Chain, seed: int) -> None:
     rng = random.Random(seed)
     marker = chain.directory / "unpickled"
@@ -83,8 +83,6 @@ class _Touch:
         return Path.touch, (self._path,)
 
 
-@pytest.mark.story
-@pytest.mark.long
 def test_two_workers_share_partitions_and_one_takes_all_when_the_other_is_killed(chain: Chain) -> None:
     rng = random.Random(3)
     chain.produce(rng, 50)
@@ -106,8 +104,6 @@ def test_two_workers_share_partitions_and_one_takes_all_when_the_other_is_killed
         chain.expect_everything()
 
 
-@pytest.mark.long
-@pytest.mark.story
 def test_worker_resumes_after_the_log_is_killed_and_restarted(chain: Chain) -> None:
     rng = random.Random(4)
     with chain.worker() as worker:
@@ -124,7 +120,7 @@ def test_worker_resumes_after_the_log_is_killed_and_restarted(chain: Chain) -> N
         assert worker.terminate() == 0, worker.tail()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_worker_stopped_with_buffered_records_exits_0_and_each_row_is_written_once(chain: Chain) -> None:
     worker = chain.worker()
     worker.command[worker.command.index("--commit-interval-s") + 1] = "30"

@@ -21,9 +21,9 @@ from stream_jobs.worker.faust_source import FaustSource
 from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
-from tests.kit.services import EmbeddedLog
-from tests.kit.wait import DEADLINE_S, PATIENCE, until_async
-from tests.kit.worker_world import Link, MemoryLake, readings_message
+from tests.support.fakes.worker_world import Link, MemoryLake, readings_message
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import DEADLINE_S, PATIENCE, until_async
 
 SESSION_TIMEOUT_S = 1.0 * PATIENCE
 
@@ -51,7 +51,7 @@ def log(tmp_path: Path) -> Iterator[EmbeddedLog]:
         yield log
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_worker_keeps_group_membership_and_a_bounded_buffer_during_a_lake_outage(
     log: EmbeddedLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -77,7 +77,7 @@ def test_worker_keeps_group_membership_and_a_bounded_buffer_during_a_lake_outage
         producer.append(LOG_BATCHES, 0, b"pi", readings_message(device, seq, rows=rows), lambda *_: None)
     producer.close(DEADLINE_S)
 
-    async def story() -> None:
+    async def scenario() -> None:
         source = FaustSource(settings, "readings")
         service = WorkerService(settings, make_writer, source, reports.append)
         source.attach(service)
@@ -98,7 +98,7 @@ def test_worker_keeps_group_membership_and_a_bounded_buffer_during_a_lake_outage
             await source.close(5)
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert lake.row_count("readings") == 200_000
     assert {seq for part in lake.tables["readings"] for seq in part["seq"].unique().to_pylist()} == set(range(1, 201))
     assert reports[-1]["alarms"] == []
@@ -106,7 +106,6 @@ def test_worker_keeps_group_membership_and_a_bounded_buffer_during_a_lake_outage
     assert threading.current_thread() not in seeking
 
 
-@pytest.mark.slow
 def test_worker_raises_stop_error_when_partition_state_is_unreadable(log: EmbeddedLog) -> None:
 
     class Damaged(MemoryLake):
@@ -121,7 +120,7 @@ def test_worker_raises_stop_error_when_partition_state_is_unreadable(log: Embedd
             clock=clock, alarm=alarm,
         )  # fmt: skip
 
-    async def story() -> None:
+    async def scenario() -> None:
         source = FaustSource(settings, "readings")
         service = WorkerService(settings, make_writer, source, lambda _: None)
         source.attach(service)
@@ -130,4 +129,4 @@ def test_worker_raises_stop_error_when_partition_state_is_unreadable(log: Embedd
         await service.stop()
         await source.close(3)
 
-    asyncio.run(story())
+    asyncio.run(scenario())

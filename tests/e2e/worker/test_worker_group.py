@@ -8,11 +8,11 @@ import pytest
 
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient, LogProducer
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import Services
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import Services
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_no_partitions_are_reported_unowned_for_a_stable_or_an_empty_group(services: Services, tmp_path: Path) -> None:
     client = LogClient(services.bootstrap_servers)
     producer = LogProducer(services.bootstrap_servers)

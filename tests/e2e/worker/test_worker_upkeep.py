@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.kit.wait import until
-from tests.kit.worker_chain import Chain
+from tests.support.services.worker_chain import Chain
+from tests.support.wait import until
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def chain(tmp_path: Path) -> Iterator[Chain]:
     chain.log.stop()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_worker_compacts_files_under_load_and_keeps_each_row_once(chain: Chain) -> None:
     rng = random.Random(7)
     settings = {

@@ -1,6 +1,6 @@
 """Fuzz the named targets, or all of them, for some minutes in total. `make fuzz MINUTES=10 SEED=7` runs this.
 
-    python -m tests.fuzz --minutes 10 --seed 7 [TARGET...]
+    python -m tests.faults.fuzz --minutes 10 --seed 7 [TARGET...]
 
 Each target runs in its own process, so that an input that crashes a C library or hangs is recorded too. A failing input
 is saved in `corpus/` as `found-...`, where the tests replay it from then on, and the exit status is 1. `--keep` also

@@ -44,7 +44,7 @@ def test_fuzzer_finds_and_saves_an_input_that_breaks_a_buggy_parser(
         (size,) = struct.unpack_from(">H", data)
         return data[2 + size] if size < 1000 else 0
 
-    monkeypatch.setattr("tests.fuzz.engine.CORPUS", tmp_path)
+    monkeypatch.setattr("tests.faults.fuzz.engine.CORPUS", tmp_path)
     target = Target("believes", believes)
     with pytest.raises(FuzzFailure, match="IndexError") as found:
         explore(target, 20, seed=1)

@@ -17,7 +17,7 @@ from edgewater.system.clock import ManualClock
 from lake import Lake
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.staging import PositionUpdate
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 __all__ = ["LakeWorld"]
 

@@ -16,7 +16,7 @@ from edge_agent.spool.spool import Spool, SpoolPosition, SpoolSettings
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from edgewater.system.clock import ManualClock
-from tests.kit.spooled import DEVICE, batch, value_of
+from tests.support.data.spooled import DEVICE, batch, value_of
 
 __all__ = ["SpoolWorld"]
 

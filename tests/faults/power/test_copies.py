@@ -17,9 +17,9 @@ import lake
 from edgewater.system.status_file import read_status
 from edgewater_server.demo.verify import ledger_rows
 from tests.faults.chain import Chain, running_chain
-from tests.kit.processes import Product
-from tests.kit.services import embedded_services
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.processes import Product
+from tests.support.services.servers import embedded_services
+from tests.support.wait import DEADLINE_S, until
 
 DEVICE = "dev-0"
 
@@ -67,7 +67,7 @@ def _landed_once(chain: Chain, *spools: Path) -> int:
     return len(rows)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_cloned_device_is_reported_and_loses_or_duplicates_nothing(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:
         original = chain.agents[DEVICE]
@@ -94,7 +94,7 @@ def test_cloned_device_is_reported_and_loses_or_duplicates_nothing(tmp_path: Pat
         print(f"figure: clone: {_landed_once(chain, _spool(chain), clone_dir)} rows of two disks, each once; both told")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_spool_restored_from_an_old_image_is_reported_and_loses_or_duplicates_nothing(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services, running_chain(services, tmp_path, [DEVICE]) as chain:
         agent, bridge = chain.agents[DEVICE], chain.products["bridge"]

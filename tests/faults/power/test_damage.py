@@ -24,8 +24,8 @@ from lake.transaction_log.checkpoint import encode_checkpoint
 from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import decode_record
-from tests.kit.lake_log import AT_US, decision, open_log
-from tests.kit.spooled import accepted, batch, open_spool, value_of
+from tests.support.data.lake_log import AT_US, decision, open_log
+from tests.support.data.spooled import accepted, batch, open_spool, value_of
 from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
 
 FLIPS = 1000
@@ -100,7 +100,7 @@ def _fate(directory: Path, held: Messages, told: dict[int, int]) -> str:
     return max(fates, key=["harmless", "skip record", "told by hello"].index)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_flipped_bit_in_the_spool_is_detected_or_harmless(disks: Path, seed: int) -> None:
     held, told = _spool_of(disks)
     assert len(held) > BATCHES - 10
@@ -168,7 +168,7 @@ def test_corrupt_write_ahead_log_loses_only_its_tail(disks: Path, seed: int) -> 
     print(f"figure: write-ahead log: 200 torn or flipped: {min(found)} to {max(found)} of 20 batches left, none wrong")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_spool_torn_at_any_byte_of_its_last_record_keeps_earlier_batches(disks: Path, seed: int) -> None:
     """Pages of 512 bytes keep the record short."""
     (disks / "open").mkdir()
@@ -248,7 +248,7 @@ def _read(directory: Path) -> tuple[list[bytes], str]:
     return found, "set aside" if partition.set_aside else "cut" if partition.bytes_cut else "whole"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_flipped_bit_in_a_segment_is_detected_or_harmless(disks: Path, seed: int) -> None:
     batches = _segments(disks / "t-0")
     assert len(batches) == 30

@@ -18,9 +18,9 @@ import pytest
 
 from edge_agent.deployments import downloads, store
 from edgewater.protocol.deployments import TrialOptions
-from tests.kit.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
-from tests.kit.failing_files import Call, watched
-from tests.kit.power_disk import PowerDisk
+from tests.support.fakes.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
+from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.power_disk import PowerDisk
 
 STEPS: tuple[tuple[int, TrialOptions | None], ...] = ((1, None), (2, TRIAL), (3, TRIAL), (1, None), (4, None))
 """A first deployment, a trial that passes, one that fails, a rollback, and a revision after which files are deleted."""
@@ -110,21 +110,21 @@ def cut_power(disks: Path, seed: int, every: int, ignore: Callable[[Call], bool]
     return len(cuts)
 
 
-@pytest.mark.parametrize("every", [25, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("every", [25, pytest.param(1, marks=pytest.mark.extended)])
 def test_one_complete_revision_runs_after_a_power_cut(disks: Path, seed: int, every: int) -> None:
     cuts = cut_power(disks, seed, every)
     assert cuts >= 100 // every
     print(f"figure: deployments: {cuts} power cuts")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("function", ["_sync_tree", "write_state"])
 def test_power_cuts_find_a_missing_sync(disks: Path, seed: int, function: str) -> None:
     with pytest.raises(AssertionError, match="power lost before"):
         cut_power(disks, seed, 1, lambda call: call.site.endswith(function))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_device_converges_whichever_call_finds_the_disk_full(disks: Path) -> None:
     for failing in itertools.count():
         calls = itertools.count()

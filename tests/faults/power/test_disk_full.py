@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from tests.faults.chain import Chain, running_chain
-from tests.kit.chaos_disk import filled, small_disk
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedLog, EmbeddedMqtt, Services
-from tests.kit.wait import until
+from tests.support.faults.chaos_disk import filled, small_disk
+from tests.support.required import requires
+from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services
+from tests.support.wait import until
 
 DEVICE = "dev-0"
 FULL = ("No space left", "no space left", "disk is full", "free space", "free some space")
@@ -43,7 +43,7 @@ def _says_full(status: Callable[[], dict[str, Any] | None], who: str) -> str:
     return next(words for words in FULL if words in text())
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_full_disk_under_spool_log_or_lake_is_reported_and_loses_nothing(
     tmp_path: Path, mounted: Callable[[Path, str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -54,10 +54,10 @@ def test_full_disk_under_spool_log_or_lake_is_reported_and_loses_nothing(
     with EmbeddedMqtt(tmp_path / "run") as mqtt, EmbeddedLog(log_disk, tmp_path / "run") as log:
         services = Services(kind="embedded", directory=tmp_path, mqtt=mqtt, log=log)
         with running_chain(services, tmp_path, [DEVICE]) as chain:
-            _story(chain, log_disk, lake_disk, spool_disk)
+            _scenario(chain, log_disk, lake_disk, spool_disk)
 
 
-def _story(chain: Chain, log_disk: Path, lake_disk: Path, spool_disk: Path) -> None:
+def _scenario(chain: Chain, log_disk: Path, lake_disk: Path, spool_disk: Path) -> None:
     agent, worker = chain.agents[DEVICE], chain.products["worker"]
 
     def count(name: str) -> int:

@@ -20,10 +20,10 @@ import lake
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater_server.log_server.catalog import TopicCatalog
 from edgewater_server.log_server.error_codes import ProtocolError
-from tests.kit.failing_files import Call, watched
-from tests.kit.failing_run import Tally, check_text, fail_each_call, shown
-from tests.kit.lake_rows import readings
-from tests.kit.power_run import Violation
+from tests.support.data.lake_rows import readings
+from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.failing_run import Tally, check_text, fail_each_call, shown
+from tests.support.faults.power_run import Violation
 
 from .failing_storage import VERBS, FailingStorage
 from .lake_world import LakeWorld
@@ -42,14 +42,14 @@ def _say(what: str, tally: Tally) -> None:
     assert tally.told > tally.untold
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("number", "once"), HOW)
 def test_spool_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
     tally = fail_each_call(SpoolWorld, 1, disks, number=number, once=once, steps=12, errors=(EdgewaterError,))
     _say("spool", tally)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("number", "once"), HOW)
 def test_kafka_log_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
     """The log's callers translate OSError, so this test sees the raw errors."""
@@ -58,7 +58,7 @@ def test_kafka_log_loses_nothing_when_any_disk_call_fails(disks: Path, number: i
     _say("log", tally)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("number", "once"), HOW)
 def test_lake_loses_nothing_when_any_disk_call_fails(disks: Path, number: int, *, once: bool) -> None:
     tally = fail_each_call(
@@ -76,7 +76,7 @@ def _until_done(step: Callable[[], T]) -> T:
     raise told
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("answer_lost", [False, True], ids=["not done", "done, answer lost"])
 def test_lake_commits_each_transaction_once_when_any_store_operation_fails(
     disks: Path, monkeypatch: pytest.MonkeyPatch, *, answer_lost: bool

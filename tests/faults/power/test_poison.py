@@ -19,10 +19,10 @@ from edgewater import limits
 from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, dictionary_column, float_column, string_column, timestamp_column
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic
-from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.processes import Product, edgewater
-from tests.kit.services import embedded_services
-from tests.kit.wait import until
+from tests.support.fakes.bridge_device import ScriptedDevice
+from tests.support.processes import Product, edgewater
+from tests.support.services.servers import embedded_services
+from tests.support.wait import until
 
 DEVICE = "pi"
 NOW_US = 1_790_000_000_000_000
@@ -103,7 +103,7 @@ def _query(directory: Path, sql: str) -> list[dict[str, Any]]:
         return found
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_poison_message_is_written_correctly_or_dead_lettered(tmp_path: Path) -> None:
     with embedded_services(tmp_path) as services:
         run_dir = services.directory / "run"

@@ -1,7 +1,7 @@
 """Simulate power loss. Unsynced data may be missing, torn or corrupt, but accepted data must survive.
 
-The unmodified product runs on the file layer in `tests.kit.power_disk`. The same rules are applied to SQLite's files,
-whose guarantees are described at https://www.sqlite.org/atomiccommit.html (rollback journal) and
+The unmodified product runs on the file layer in `tests.support.faults.power_disk`. The same rules are applied to
+SQLite's files, whose guarantees are described at https://www.sqlite.org/atomiccommit.html (rollback journal) and
 https://www.sqlite.org/wal.html (write-ahead log, synchronous=FULL).
 """
 
@@ -21,9 +21,9 @@ from lake.stores.storage import DirectoryStorage
 from lake.tables.delta import DeltaLog, read_file_list
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import File, TableChange
-from tests.kit.failing_files import Call, watched
-from tests.kit.power_disk import PowerDisk, mixed
-from tests.kit.power_run import Outcome, World, run, seeds_until_found
+from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.power_disk import PowerDisk, mixed
+from tests.support.faults.power_run import Outcome, World, run, seeds_until_found
 
 from .lake_world import LakeWorld
 from .log_world import LogWorld
@@ -70,7 +70,7 @@ def test_kafka_log_keeps_acknowledged_records_after_power_loss(disks: Path, seed
     print(f"figure: log: {total}")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_lake_keeps_committed_transactions_after_power_loss(disks: Path, seed: int) -> None:
     total = _runs(LakeWorld, seed, 3, disks, 3, 10)
     print(f"figure: lake: {total}")
@@ -151,12 +151,12 @@ def _each_is_needed(make: Make, directory: Path, seeds: int, seeds_max: int, liv
     return "\n".join(f"  {count:>3} seeds without {site}" for site, count in needed.items())
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_spool_loses_data_if_any_sync_is_removed(disks: Path) -> None:
     print(f"figure: spool:\n{_each_is_needed(SpoolWorld, disks, 1, 20, 4, 25)}")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_kafka_log_loses_or_tears_data_if_any_sync_is_removed(disks: Path) -> None:
     print(f"figure: log:\n{_each_is_needed(LogWorld, disks, 3, 60, 4, 40)}")
 

@@ -22,8 +22,8 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.kit.spooled import DEVICE, body
-from tests.kit.worker_world import ALL_MINE, records_of
+from tests.support.data.spooled import DEVICE, body
+from tests.support.fakes.worker_world import ALL_MINE, records_of
 
 STREAMS = {"alarms": 0, "readings": 1, "vibration": 3}
 OFFERED = 100
@@ -116,7 +116,7 @@ def _month(directory: Path, policy: str, bytes_max: int, seed: int) -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("policy", POLICIES)
 def test_spool_offline_for_a_month_stays_bounded_and_accounts_for_every_row(
     disks: Path, seed: int, policy: str
@@ -124,7 +124,7 @@ def test_spool_offline_for_a_month_stays_bounded_and_accounts_for_every_row(
     _month(disks / "spool", policy, 200_000, seed)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("policy", POLICIES[1:])
 def test_larger_spool_offline_for_a_month_accounts_for_every_row(disks: Path, seed: int, policy: str) -> None:
     """The spool holds 500 kB by default. EDGEWATER_SPOOL_BYTES=100000000 offers 10 GB to a 100 MB spool."""

@@ -9,10 +9,10 @@ import subprocess
 from pathlib import Path
 
 from edge_agent.spool_file import FILE_NAME
-from tests.kit.forked import run
-from tests.kit.mistakes import environment_for
-from tests.kit.processes import python_module
-from tests.kit.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import accepted, batch, open_spool
+from tests.support.forked import run
+from tests.support.mistakes import environment_for
+from tests.support.processes import python_module
 
 POINTS = ("agent.skip.before_commit", "agent.skip.after_commit", "agent.mend.before_commit", "agent.mend.after_commit")
 BATCHES = 9
@@ -21,7 +21,7 @@ BATCHES = 9
 def _read(directory: Path, crash: str = "") -> subprocess.CompletedProcess[str]:
     """A process reads the spool, and dies where `crash` says."""
     environment = environment_for({"EDGEWATER_CRASH_POINT": crash})
-    command = python_module("tests.kit.spool_reader", directory)
+    command = python_module("tests.support.faults.spool_reader", directory)
     return run(command, env=environment)
 
 

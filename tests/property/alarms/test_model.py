@@ -37,12 +37,11 @@ def run_seeds(seeds: Iterable[int]) -> Counter[str]:
     return counts
 
 
-@pytest.mark.slow
 def test_alarms_equal_a_replay_in_a_few_seeds_that_have_each_kind_of_event() -> None:
     assert run_seeds(CI_SEEDS).keys() == EVENTS
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(3600)
 def test_alarms_equal_a_replay_in_many_seeds(seed: int) -> None:
     counts = run_seeds(range(seed, seed + 60))
@@ -50,12 +49,12 @@ def test_alarms_equal_a_replay_in_many_seeds(seed: int) -> None:
     assert counts.keys() == EVENTS
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_the_seeds_of_the_sabotages_pass_without_them() -> None:
     run_seeds({sabotage.seed for sabotage in SABOTAGES.values()})
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("name", SABOTAGES)
 def test_a_sabotage_is_noticed(name: str) -> None:
     with edited(SABOTAGES[name].edits), pytest.raises(AssertionError):

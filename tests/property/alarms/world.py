@@ -23,7 +23,7 @@ from lake.query.engine import QueryLimits, Result, run_query
 from lake.query.name_resolution import prepare_query
 from lake.snapshot import Snapshot
 from lake.tables.schema import READINGS
-from tests.kit.ingest_status import build_ingest_status
+from tests.support.fakes.ingest_status import build_ingest_status
 
 from .network import Network
 from .operations import LATEST_ABOVE, OWN_CLOCKS, PERIOD_S, RISE, START, WITNESS, Rule, Send

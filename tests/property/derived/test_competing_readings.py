@@ -95,13 +95,13 @@ def generate_scenario(seed: int) -> list[op.Operation]:
 
 
 @pytest.mark.parametrize(
-    "number", [pytest.param(number, marks=pytest.mark.slow if number < 2 else pytest.mark.long) for number in range(16)]
+    "number", [pytest.param(number, marks=() if number < 2 else pytest.mark.extended) for number in range(16)]
 )
 def test_tables_steps_and_views_keep_their_readings(seed: int, number: int) -> None:
     assert model.run_scenario(generate_scenario(seed + number))["equal"] >= 10
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("name", SABOTAGES)
 def test_a_sabotage_makes_a_table_differ(name: str) -> None:
     with edited((SABOTAGES[name],)), pytest.raises(AssertionError, match="differs from a recomputation"):

@@ -15,14 +15,13 @@ from tests.simulation.lake_transaction.sabotages import edited
 CI_SEEDS = 24
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(CI_SEEDS))
 def test_tables_equal_a_recomputation(seed: int, number: int) -> None:
     # The step spreads these few seeds over the templates.
     run_scenario(generate_scenario(seed + 5 * number))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(3600)  # About 400 CPU seconds, on cores that other tests share.
 def test_tables_of_every_template_equal_a_recomputation_and_few_are_excused(seed: int) -> None:
     outcomes: Counter[str] = Counter()
@@ -37,14 +36,14 @@ def test_tables_of_every_template_equal_a_recomputation_and_few_are_excused(seed
     assert outcomes["equal"] >= 0.6 * outcomes.total(), outcomes
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("name", SERIES_TEMPLATES)
 def test_tables_of_series_macros_equal_a_recomputation(seed: int, name: str) -> None:
     scenarios = [generate_scenario(seed + number, SERIES_TEMPLATES[name]) for number in range(4)]
     assert sum(map(run_scenario, scenarios), Counter())["equal"] > 0
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(3600)
 def test_tables_of_every_template_equal_a_recomputation_for_a_reader_in_kolkata(seed: int) -> None:
     for number in range(seed, seed + len(TEMPLATES)):
@@ -55,7 +54,7 @@ def test_tables_of_every_template_equal_a_recomputation_for_a_reader_in_kolkata(
             raise
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("name", SABOTAGES)
 def test_a_sabotage_makes_a_table_differ(name: str) -> None:
     operations = generate_scenario(SABOTAGES[name].seed)

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from lake.derived.progress import find_slot
 from tests.property.derived import operations as op
 from tests.property.derived.model import run_scenario
-
-pytestmark = pytest.mark.slow
 
 HOUR_S = 3600
 HOUR_US = HOUR_S * 1_000_000

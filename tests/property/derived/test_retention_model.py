@@ -12,13 +12,12 @@ from tests.property.derived.sabotages import RETENTION_SABOTAGES
 from tests.simulation.lake_transaction.sabotages import edited
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", sorted({sabotage.seed for sabotage in RETENTION_SABOTAGES.values()}))
 def test_retention_waits_and_frozen_results_survive_edits(number: int) -> None:
     run_scenario(generate_retention_scenario(number))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(3600)
 def test_many_scenarios_pass_and_have_refusals_and_late_jobs(seed: int) -> None:
     outcomes: Counter[str] = Counter()
@@ -31,7 +30,7 @@ def test_many_scenarios_pass_and_have_refusals_and_late_jobs(seed: int) -> None:
     assert min(outcomes["refused"], outcomes["excluded"]) >= 5, outcomes
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("name", RETENTION_SABOTAGES)
 def test_a_sabotage_is_noticed(name: str) -> None:
     sabotage = RETENTION_SABOTAGES[name]

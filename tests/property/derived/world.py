@@ -34,8 +34,8 @@ from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.record_buffer import ConsumedRecord
-from tests.kit.fake_log import FakeLog, FakeLogClient
-from tests.kit.wait import DEADLINE_S
+from tests.support.fakes.fake_log import FakeLog, FakeLogClient
+from tests.support.wait import DEADLINE_S
 
 from .operations import START_US, Send
 from .oracle import from_us

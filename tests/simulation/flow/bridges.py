@@ -12,7 +12,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import split_device_topic
 from stream_jobs.bridge.settings import GROUPED, BridgeSettings
 from stream_jobs.bridge.shard_assignment import ShardAssignment, assign_shards
-from tests.kit.offline_bridge import OfflineBridge
+from tests.support.fakes.offline_bridge import OfflineBridge
 
 from .fibers import Fiber, KilledError
 

@@ -31,7 +31,7 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.system.clock import ManualClock
-from tests.kit.offline_sender import OfflineSender
+from tests.support.fakes.offline_sender import OfflineSender
 
 from .links import Link, LinkConnection
 

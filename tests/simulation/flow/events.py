@@ -183,7 +183,7 @@ def garbage(world: World, lot: random.Random) -> None:
     """Somebody publishes nonsense, or one device's batch on another's topic.
 
     Not its hello: that names nobody but by its topic, and would make the other's batches `lost`. So the brokers' rules
-    guard it (tests/integration/test_mqtt_access.py)."""
+    guard it (tests/e2e/certificates/test_mqtt_access.py)."""
     if world.up:
         topic, _ = lot.choice(world.up[:6])
         source, other = lot.choice(world.up[:6])

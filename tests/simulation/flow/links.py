@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from edge_agent.uplink.send_queue import SendQueue
 from edgewater.limits import UNACKED_BYTES_MAX_DEFAULT
-from tests.kit.played_connection import PlayedConnection
+from tests.support.fakes.fake_connection import FakeConnection
 
 __all__ = ["Link", "LinkConnection"]
 
@@ -42,7 +42,7 @@ class _Packet:
     sending_s: float = 0.0
 
 
-class LinkConnection(PlayedConnection):
+class LinkConnection(FakeConnection):
     """Passes each message to `carry` once it has crossed the link. Call `advance()` as time passes."""
 
     def __init__(self, url: str, carry: Callable[[str, bytes], None], link: Link, now_s: Callable[[], float]) -> None:

@@ -8,7 +8,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater_server.log_server.maintenance import find_retention_cutoff
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.topic_config import TopicConfig
-from tests.kit.fake_log import FakeLog
+from tests.support.fakes.fake_log import FakeLog
 
 SEGMENT_RECORDS = 4
 _DEFAULTS = TopicConfig.from_configs({}, LogSettings())

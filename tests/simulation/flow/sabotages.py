@@ -358,12 +358,12 @@ SABOTAGES = (
     # The log
     Sabotage(
         "the log acknowledges what is synced",
-        attributes=(("tests.kit.fake_log.Rules.synced_before_acknowledged", False),),
+        attributes=(("tests.support.fakes.fake_log.Rules.synced_before_acknowledged", False),),
         focus=("power_log",),
     ),
     Sabotage(
         "the log serves what is synced",
-        attributes=(("tests.kit.fake_log.Rules.synced_before_served", False),),
+        attributes=(("tests.support.fakes.fake_log.Rules.synced_before_served", False),),
         focus=(*2 * ("append", "append_fails"), *3 * ("foreign",)),
     ),
     Sabotage(

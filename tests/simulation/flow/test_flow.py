@@ -32,7 +32,7 @@ def quiet() -> Iterator[None]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))])
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.extended) for part in range(1, PARTS))])
 def test_pipeline_keeps_its_invariants_under_seeded_faults(
     part: int, seed: int, together: Callable[[Any], list[Any]]
 ) -> None:
@@ -51,7 +51,7 @@ def test_pipeline_keeps_its_invariants_under_seeded_faults(
     assert not failure, failure
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_simulation_exercises_every_kind_of_fault() -> None:
     seen: dict[str, int] = {}
     worlds: list[World] = []
@@ -84,7 +84,7 @@ def test_simulation_exercises_every_kind_of_fault() -> None:
     print("figure: in 30 seeds of the flow:", ", ".join(f"{count} {name}" for name, count in sorted(seen.items())))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("sabotage", [pytest.param(each, id=each.rule) for each in SABOTAGES])
 def test_flow_simulation_detects_each_removed_safety_rule(
@@ -103,7 +103,6 @@ def test_flow_simulation_detects_each_removed_safety_rule(
     print(f"figure: without '{sabotage.rule}': {found[0]} seeds, {found[1]}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "sabotage", [pytest.param(each, id=each.rule) for each in SABOTAGES if each.focus == SLOW_LINK]
 )

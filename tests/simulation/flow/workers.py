@@ -31,9 +31,9 @@ from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.step import MicroBatchResult
-from tests.kit.fake_log import FakeLogClient
 from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
+from tests.support.fakes.fake_log import FakeLogClient
 
 from .devices import value_of
 from .fibers import FiberExecutor, KilledError, running

@@ -19,9 +19,9 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, ack_topic
 from edgewater.system.clock import ManualClock
 from stream_jobs.checkpoints.records import decode_checkpoint
 from stream_jobs.checkpoints.restore import try_decode_header
-from tests.kit.fake_log import FakeLog, FakeLogProducer
 from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
+from tests.support.fakes.fake_log import FakeLog, FakeLogProducer
 
 from .bridges import Bridge, Group
 from .checks import Checks

@@ -27,13 +27,13 @@ def _all_schedules(setup: Setup) -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("setup", SMALL, ids=lambda setup: setup.name)
 def test_transactions_are_atomic_and_exactly_once_under_every_schedule(setup: Setup) -> None:
     _all_schedules(setup)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("setup", MEDIUM, ids=lambda setup: setup.name)
 def test_transactions_keep_invariants_under_every_schedule_of_larger_setups(setup: Setup) -> None:
@@ -54,14 +54,14 @@ def test_transactions_keep_invariants_under_seeded_schedules(setup: Setup, seed:
     _seeds(setup, seed, SEEDS)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("setup", LARGE, ids=lambda setup: setup.name)
 def test_transactions_keep_invariants_under_more_seeded_schedules(setup: Setup, seed: int) -> None:
     _seeds(setup, seed, SEEDS_LONG)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("setup", [BY_NAME["the log is cleaned under a writer"], *LARGE], ids=lambda setup: setup.name)
 def test_appending_without_reading_first_keeps_the_invariants(setup: Setup, seed: int) -> None:
@@ -73,7 +73,7 @@ def test_appending_without_reading_first_keeps_the_invariants(setup: Setup, seed
             _all_schedules(setup)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("sabotage", SABOTAGES, ids=lambda sabotage: sabotage.rule)
 def test_model_checker_detects_each_removed_safety_rule(
     sabotage: Sabotage, together: Callable[[Any], list[Any]]
@@ -88,7 +88,7 @@ def test_model_checker_detects_each_removed_safety_rule(
     print(f"figure: without '{sabotage.rule}': {explored.found.what}, after {explored.states} states")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("sabotage", [one for one in SABOTAGES if one.by_seeds], ids=lambda sabotage: sabotage.rule)
 def test_seeded_schedules_detect_a_removed_safety_rule(sabotage: Sabotage) -> None:
     with sabotaged(sabotage):

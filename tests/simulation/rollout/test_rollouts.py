@@ -46,13 +46,13 @@ def test_trials_of_three_seconds_reach_the_same_verdicts(candidate, state):
     assert sorted(outcome.duration_s for outcome in outcomes)[2] < 60
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("trigger", TRIGGERS)
 def test_at_most_2_percent_of_equal_revisions_are_rolled_back(seed, trigger):
     check_equal(seed, [trigger], {1: 400, 3: 150, 20: 20, 1000: 1})
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("devices", "runs"), [(1, 20), (3, 20), (20, 10), (1000, 1)])
 def test_faulty_revisions_reach_one_device_in_fleets_of_any_size(seed, devices, runs):
     check_faulty(seed, devices, runs)
@@ -65,12 +65,12 @@ def check_with_a_fixed_seed() -> None:
         check_equal(0, [trigger], {3: 150})
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_checks_for_sabotages_pass_without_one():
     check_with_a_fixed_seed()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("sabotage", SABOTAGES)
 def test_simulation_detects_a_removed_rule(sabotage):
     with edited([SABOTAGES[sabotage]]), pytest.raises(AssertionError):

@@ -17,7 +17,7 @@ import lake
 from edgewater.cli.dispatch import command_parser
 from lake.commits import open_commits
 from lake.tables.staging import PositionUpdate
-from tests.house.sources import ROOT
+from tests.repository.sources import ROOT
 
 ROWS = 2000
 SUM = ROWS * (ROWS - 1) // 2
@@ -113,6 +113,6 @@ def replace_by_link(path: Path) -> None:
 
 def old_backup(folder: Path = COPIES) -> Path:
     """Unpack a backup that release b4a9e3b made of a running stack."""
-    with tarfile.open(ROOT / "tests/released/b4a9e3b-backup.tar.xz") as archive:
+    with tarfile.open(ROOT / "tests/compatibility/releases/b4a9e3b-backup.tar.xz") as archive:
         archive.extractall(folder)  # noqa: S202 - our own sample
         return folder / archive.getnames()[0]

@@ -8,8 +8,8 @@ import pyarrow as pa
 
 import lake
 from stream_jobs.engine.registration import register_job
-from tests.kit.lake_rows import readings
-from tests.kit.registered_jobs import build_job
+from tests.support.data.lake_rows import readings
+from tests.support.data.registered_jobs import build_job
 
 __all__ = ["ORDER_COLUMNS", "TABLES", "VIEWS", "fill_catalog_lake"]
 

@@ -27,7 +27,7 @@ from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.status import read_step_status
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 TOTALS = "SELECT total FROM totals ORDER BY device, row_ts, total"

@@ -20,7 +20,7 @@ from edgewater.protocol.wire import decode_header
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import DEAD_LETTERS, READINGS, SKIPPED
 from lake.tables.staging import PositionUpdate
-from tests.kit.lake_rows import START_US, readings
+from tests.support.data.lake_rows import START_US, readings
 
 __all__ = ["EPOCHS", "TRACEBACK", "dedup_of", "landed_lake", "moment"]
 

@@ -7,8 +7,7 @@ from typing import Any
 
 from edge_agent.file_import.imports.import_run import ImportCounts
 from edgewater.file_formats import Question
-
-from .import_world import ImportWorld
+from tests.support.fakes.import_world import ImportWorld
 
 __all__ = ["MINUTE_US", "START_US", "ask", "levels", "run", "write"]
 

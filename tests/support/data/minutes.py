@@ -11,9 +11,9 @@ import lake
 from edgewater.system.clock import ManualClock
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS_TEXT
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.oracle.answers import describe_difference, to_answer
-from tests.kit.oracle.reference import Reference
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.oracle.answers import describe_difference, to_answer
+from tests.support.oracle.reference import Reference
 
 __all__ = ["assert_minutes_match_readings", "ingest", "list_minutes", "open_lake_with_expired_readings"]
 

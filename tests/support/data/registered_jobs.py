@@ -9,7 +9,7 @@ from edgewater.system.clock import ManualClock
 from lake.commits import Commits
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.jobs.job import Job
-from tests.kit.lake_rows import START_US
+from tests.support.data.lake_rows import START_US
 
 __all__ = ["HOURLY", "add_step", "build_job", "list_kinds", "query", "refresh"]
 

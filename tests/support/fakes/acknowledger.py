@@ -1,8 +1,8 @@
 """A minimal fake bridge that deduplicates MQTT batches in memory and acknowledges them.
 
-Use it as a context manager in a test, or run `python -m tests.kit.acknowledger PORT`. It stores nothing on disk, so a
-new instance behaves like a wiped Kafka log. `keep` chooses between retaining messages and, for load tests, only
-counting them.
+Use it as a context manager in a test, or run `python -m tests.support.fakes.acknowledger PORT`. It stores nothing on
+disk, so a new instance behaves like a wiped Kafka log. `keep` chooses between retaining messages and, for load tests,
+only counting them.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ from edgewater import limits
 from edgewater.protocol import acknowledgements, health_reports, topics
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.wire import Kind, decode_header
-
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["Acknowledger"]
 

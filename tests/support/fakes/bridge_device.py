@@ -21,8 +21,7 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch
-
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 WINDOW = 200
 STALL_S = 0.5

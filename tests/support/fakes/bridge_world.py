@@ -17,9 +17,8 @@ from stream_jobs.bridge.log_writer import BridgeLogWriter
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.checkpoints.restore import try_decode_header
-
-from .fake_log import FakeLog, FakeLogProducer
-from .offline_bridge import OfflineBridge
+from tests.support.fakes.fake_log import FakeLog, FakeLogProducer
+from tests.support.fakes.offline_bridge import OfflineBridge
 
 __all__ = ["BridgeWorld", "FakeDevice", "ViolationError"]
 

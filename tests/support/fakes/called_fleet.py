@@ -14,9 +14,8 @@ from typing import NamedTuple, Self
 from edge_agent.calls.dispatcher import CallDispatcher, CallTarget
 from edgewater.protocol.call_messages import Call, json_reply
 from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
-
-from .processes import Product, edgewater
-from .wait import DEADLINE_S, until
+from tests.support.processes import Product, edgewater
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["Answer", "Caller", "Device", "fleet", "gateway", "port_of"]
 

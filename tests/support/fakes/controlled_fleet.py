@@ -34,8 +34,7 @@ from edgewater_server.controller.reconciler import Reconciler
 from edgewater_server.controller.registry import Registry
 from edgewater_server.controller.signing import Signer
 from edgewater_server.controller.store import Store
-
-from .certificates import Authority
+from tests.support.data.certificates import Authority
 
 __all__ = ["NAME", "ControlledFleet", "ScriptedDevice", "build_release", "upload"]
 

@@ -28,7 +28,7 @@ from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest, De
 from edgewater.protocol.releases import Blob, Build, Manifest, Platform, ReleaseFile, describe_blob, encode_manifest
 from edgewater.system.clock import Clock, ManualClock
 
-__all__ = ["NAME", "PLATFORM", "TRIAL", "DeployedDevice", "PlayedSupervisor", "ReleaseServer", "build_wheel"]
+__all__ = ["NAME", "PLATFORM", "TRIAL", "DeployedDevice", "FakeSupervisor", "ReleaseServer", "build_wheel"]
 
 NAME = "boiler"
 PLATFORM = Platform("aarch64", "3.11", "glibc", "2.36")
@@ -79,7 +79,7 @@ class ReleaseServer:
         return downloader
 
 
-class PlayedSupervisor:
+class FakeSupervisor:
     """Pretends to call each deployed function once a second."""
 
     def __init__(self, clock: Clock) -> None:
@@ -131,7 +131,7 @@ class DeployedDevice:
 
     def __init__(self, folder: Path, files: ReleaseServer) -> None:
         self.clock = ManualClock()
-        self.supervisor = PlayedSupervisor(self.clock)
+        self.supervisor = FakeSupervisor(self.clock)
         store = ReleaseStore(folder, PLATFORM)
         installer = ReleaseInstaller(store, files.create_downloader(), _InlineWorker(), self.clock)
         self.reconciler = Reconciler(folder, self.supervisor, installer, _InlineWorker(), self.clock)

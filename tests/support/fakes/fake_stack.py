@@ -1,6 +1,6 @@
 """A fake stack for console tests. It keeps rewriting the services' status files and serves a console on 127.0.0.1.
 
-with PlayedStack(tmp_path) as stack:
+with FakeStack(tmp_path) as stack:
     stack.devices = [stack.device("cellar"), stack.device("attic", silent=True)]
     browser.open(stack.url, width=390, height=844)
 """
@@ -20,7 +20,7 @@ from edgewater.system.status_file import StatusFile
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.status_poller import StatusPoller
 
-__all__ = ["PlayedStack"]
+__all__ = ["FakeStack"]
 
 WRITE_S = 1.0
 _PARTS: dict[str, dict[str, Any]] = {
@@ -33,7 +33,7 @@ _PARTS: dict[str, dict[str, Any]] = {
 _COUNTS = {"bridge": "durable_rows", "worker": "rows_landed"}
 
 
-class PlayedStack:
+class FakeStack:
     """A fake stack that starts with all services healthy and no devices."""
 
     def __init__(self, directory: Path) -> None:

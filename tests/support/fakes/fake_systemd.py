@@ -1,6 +1,6 @@
 """Run the agent's systemd unit on a machine without systemd.
 
-    with PlayedSystemd(unit_file, folder) as service:
+    with FakeSystemd(unit_file, folder) as service:
         service.start()                     # ExecStartPre, then ExecStart, with a socket for notifications
         service.told("READY=1")
 
@@ -18,12 +18,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from .wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["PlayedSystemd"]
+__all__ = ["FakeSystemd"]
 
 
-class PlayedSystemd:
+class FakeSystemd:
     """One systemd service."""
 
     def __init__(self, unit: Path, folder: Path) -> None:

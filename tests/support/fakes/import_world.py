@@ -33,8 +33,7 @@ from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-
-from .replay_world import DirectSenderPool
+from tests.support.fakes.replay_world import DirectSenderPool
 
 __all__ = ["ImportWorld", "MemoryImportWorld"]
 

@@ -14,10 +14,9 @@ from stream_jobs.worker.decoding import DeduplicationResult, deduplicate
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.resume_position import AssignedPartition, fetch_partition_info, restore_assigned_partition
 from stream_jobs.worker.shard_handover import HandoverTracker
-
-from .bridge_world import BridgeWorld, ViolationError
-from .fake_log import FakeLogClient
-from .worker_world import Link, MemoryLake
+from tests.support.fakes.bridge_world import BridgeWorld, ViolationError
+from tests.support.fakes.fake_log import FakeLogClient
+from tests.support.fakes.worker_world import Link, MemoryLake
 
 __all__ = ["PARTITIONS", "MovesWorld"]
 

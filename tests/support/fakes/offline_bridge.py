@@ -10,8 +10,7 @@ from stream_jobs.bridge.log_writer import BridgeLogWriter
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.bridge.shard_assignment import ShardAssignment
-
-from .fake_log import FakeLog, FakeLogClient, FakeLogProducer
+from tests.support.fakes.fake_log import FakeLog, FakeLogClient, FakeLogProducer
 
 __all__ = ["OfflineBridge"]
 

@@ -6,8 +6,7 @@ from collections.abc import Callable
 
 from edge_agent.uplink.mqtt_connection import ConnectionEvent, Disconnected, UplinkConnection
 from edge_agent.uplink.sender import Sender
-
-from .played_connection import PlayedConnection
+from tests.support.fakes.fake_connection import FakeConnection
 
 __all__ = ["OfflineSender"]
 
@@ -22,10 +21,10 @@ class OfflineSender:
 
     def __init__(self, send: Callable[[str, bytes], None]) -> None:
         self._send = send
-        self.connection: PlayedConnection | None = None
+        self.connection: FakeConnection | None = None
 
     def _connect(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:
-        self.connection = PlayedConnection(url, self._send)
+        self.connection = FakeConnection(url, self._send)
         return self.connection
 
     def disconnect(self) -> None:
@@ -33,7 +32,7 @@ class OfflineSender:
         if (connection := self._drop_connection()) is not None:
             self.sender.run_once([Disconnected(connection, "cut")])
 
-    def _drop_connection(self) -> PlayedConnection | None:
+    def _drop_connection(self) -> FakeConnection | None:
         connection, self.connection = self.connection, None
         if connection is not None:
             connection.open = False

@@ -18,8 +18,7 @@ from stream_jobs.presence.expectations import Expectations, write_expectations
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status.log_clock import LogClock
 from stream_jobs.shared_status.publisher import DeviceList
-
-from .status_topic import BRIDGE, FakeCluster, FakeReader
+from tests.support.fakes.status_topic import BRIDGE, FakeCluster, FakeReader
 
 __all__ = ["PresenceWorld"]
 

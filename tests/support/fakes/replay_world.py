@@ -1,6 +1,6 @@
 """Run a file replay into real spools without a network, and simulate kills at chosen commits.
 
-`Died` is raised before or after a commit, which leaves the spools as SIGKILL would. The tests in tests/integration kill
+`Died` is raised before or after a commit, which leaves the spools as SIGKILL would. The tests in tests/e2e kill
 real processes.
 """
 

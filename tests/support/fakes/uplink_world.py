@@ -27,8 +27,8 @@ from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.wire import Kind, decode_header
 from edgewater.system.clock import Clock, ManualClock
-from tests.kit.offline_sender import OfflineSender
-from tests.kit.spooled import DEVICE, batch
+from tests.support.data.spooled import DEVICE, batch
+from tests.support.fakes.offline_sender import OfflineSender
 
 __all__ = ["Bridge", "Device", "World"]
 

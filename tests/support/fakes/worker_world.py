@@ -20,8 +20,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import ManualClock
 from stream_jobs.kafka_client import LogRecord
 from stream_jobs.worker.record_buffer import ConsumedRecord
-
-from .fake_log import FakeLog, FakeLogClient
+from tests.support.fakes.fake_log import FakeLog, FakeLogClient
 
 __all__ = [
     "ALL_MINE",

@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.system.status_file import read_status
-from tests.kit.forked import run
-from tests.kit.link_proxy import LinkProxy
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.ports import free_port
-from tests.kit.processes import Product, edgewater
-from tests.kit.receivers import web_server
-from tests.kit.running_stack import Running
-from tests.kit.wait import until
+from tests.support.faults.link_proxy import LinkProxy
+from tests.support.forked import run
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.receivers import web_server
+from tests.support.services.running_stack import Running
+from tests.support.wait import until
 
 HOST = "127.0.0.1"
 METERS = [f"meter{number:04}" for number in range(2000)]

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from .processes import ROOT
+from tests.support.processes import ROOT
 
 __all__ = ["CrashPoint", "crash_points", "points_in"]
 
@@ -88,6 +88,8 @@ def _names(argument: ast.expr, prefixes: list[str]) -> Iterator[str]:
         text = ast.unparse(part.value)
         values = tuple(prefixes) if text == "point" else VALUES.get(text, ())
         if not values:
-            raise ValueError(f"crash_point with {{{text}}}: say in tests/kit/chaos_points.py what that may be")
+            raise ValueError(
+                f"crash_point with {{{text}}}: say in tests/support/faults/chaos_points.py what that may be"
+            )
         parts.append(values)
     yield from ("".join(each) for each in itertools.product(*parts))

@@ -4,8 +4,8 @@
         ...                                  # faults
     reader.report.snapshots                  # after the block, which fails on the first violation
 
-It runs as `python -m tests.kit.chaos_reader LAKE REPORT INTERVAL_S`, checks at most once per interval and keeps the
-first VIOLATIONS_MAX violations.
+It runs as `python -m tests.support.faults.chaos_reader LAKE REPORT INTERVAL_S`, checks at most once per interval and
+keeps the first VIOLATIONS_MAX violations.
 """
 
 from __future__ import annotations
@@ -25,10 +25,9 @@ from typing import Any, Self
 
 import lake
 from edgewater.errors import StopError
-
-from .chaos_checker import SnapshotWatch
-from .processes import ROOT, python_module
-from .wait import DEADLINE_S
+from tests.support.faults.chaos_checker import SnapshotWatch
+from tests.support.processes import ROOT, python_module
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["ReaderReport", "SnapshotReader"]
 
@@ -62,7 +61,7 @@ class SnapshotReader:
     def __init__(self, directory: Path, work_dir: Path, interval_s: float = 0.1) -> None:
         self._path = work_dir / "reader.json"
         self._stderr = work_dir / "reader.stderr"
-        self._command = python_module("tests.kit.chaos_reader", directory, self._path, str(interval_s))
+        self._command = python_module("tests.support.faults.chaos_reader", directory, self._path, str(interval_s))
         self._process: subprocess.Popen[bytes] | None = None
 
     @property

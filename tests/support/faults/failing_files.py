@@ -19,7 +19,7 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
-from .failing_sqlite import watched_sqlite
+from tests.support.faults.failing_sqlite import watched_sqlite
 
 __all__ = ["Call", "Hook", "watched"]
 

@@ -16,9 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.cli.error_messages import explain_error
-
-from .failing_files import Call, watched
-from .power_run import Violation, World
+from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.power_run import Violation, World
 
 __all__ = ["Failing", "Tally", "check_text", "fail_each_call", "shown"]
 

@@ -1,7 +1,7 @@
 """An HTTP proxy that injects faults between an object store and its clients.
 
     with FaultProxy(store.port, Faults(seed, errors=0.1, lost=0.1)) as proxy:
-        ...                     # with tests.kit.moto_server.environment(proxy.endpoint) in the environment
+        ...                     # with tests.support.services.moto_server.environment(proxy.endpoint) in the environment
     assert proxy.counts["lost"] > 0
 
 Each fault applies to a given fraction of requests:
@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Self
 
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["FaultProxy", "Faults"]
 

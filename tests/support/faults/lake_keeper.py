@@ -1,4 +1,6 @@
-"""Build a lake that needs maintenance, and maintain it with `python -m tests.kit.lake_keeper DIR HOURS [zombie]`.
+"""Build a lake that needs maintenance.
+
+Maintain it with `python -m tests.support.faults.lake_keeper DIR HOURS [zombie]`.
 
 The lake has readings and aggregates in small files, merged files that are not yet deleted, old job states and an orphan
 file. Its `events` table has one expired file, one mostly expired file and one current file.
@@ -23,8 +25,7 @@ from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.coordinator import Coordinator
-
-from .lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 __all__ = ["EVENTS_KEPT", "RETENTION_S", "ROWS", "ClockAhead", "append", "in_need", "keep", "keeper", "run"]
 

@@ -28,10 +28,9 @@ from edgewater.errors import StopError
 from edgewater.system import crash_points as crash
 from lake.commits import open_commits
 from lake.user_transactions.minute_switch import MinuteSwitch
-
-from . import lake_keeper, lake_writer
-from .processes import ROOT
-from .wait import DEADLINE_S
+from tests.support.faults import lake_keeper, lake_writer
+from tests.support.processes import ROOT
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["KILLED_S", "Counts", "Forked", "Forks", "crash_points", "forks", "killed", "read_while"]
 
@@ -112,7 +111,7 @@ class Forked:
 @contextmanager
 def forks() -> Iterator[Forks]:
     """Run a fork server during the block. Its processes exit with it."""
-    command = [sys.executable, "-m", "tests.kit.lake_kills"]
+    command = [sys.executable, "-m", "tests.support.faults.lake_kills"]
     with subprocess.Popen(
         command, cwd=ROOT, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
     ) as server:

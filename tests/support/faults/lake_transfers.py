@@ -1,4 +1,4 @@
-"""Processes that modify one lake concurrently. Run as `python -m tests.kit.lake_transfers VERB DIR ...`.
+"""Processes that modify one lake concurrently. Run as `python -m tests.support.faults.lake_transfers VERB DIR ...`.
 
     move DIR NAME COUNT SEED      moves amounts between accounts of two tables, COUNT times, each with a row in `moves`
     hold DIR POINT HOW            appends to `held` until it is disturbed within applying, at the crash point POINT
@@ -24,8 +24,7 @@ import lake
 from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
 from lake.tables import delta
-
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["ACCOUNTS", "AMOUNT", "APPENDS", "accounts"]
 

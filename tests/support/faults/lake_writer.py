@@ -1,4 +1,4 @@
-"""A lake writer for crash tests. Run as `python -m tests.kit.lake_writer DIR TRANSACTIONS`.
+"""A lake writer for crash tests. Run as `python -m tests.support.faults.lake_writer DIR TRANSACTIONS`.
 
 Each transaction appends ROWS readings with their aggregates and advances the commit chain of job `readings`, partition
 0. The rows' seq is the transaction's number in that chain. From GROWS_AT on, the readings also have a `unit` column.
@@ -17,8 +17,7 @@ from lake.tables import delta
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
-
-from .lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 __all__ = ["GROWS_AT", "ROWS", "fill", "run"]
 

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["LinkProxy", "Slowness"]
 

@@ -26,7 +26,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from .failing_files import Call
+from tests.support.faults.failing_files import Call
 
 __all__ = ["SECTOR", "PowerDisk", "mixed"]
 

@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
-from .failing_files import Call, watched
-from .power_disk import PowerDisk
+from tests.support.faults.failing_files import Call, watched
+from tests.support.faults.power_disk import PowerDisk
 
 __all__ = ["Outcome", "Violation", "World", "run", "seeds_until_found"]
 

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from typing import Self
 
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["SlowLink"]
 

@@ -1,4 +1,4 @@
-"""Read a whole spool as the agent's sender does. Run as `python -m tests.kit.spool_reader DIRECTORY`.
+"""Read a whole spool as the agent's sender does. Run as `python -m tests.support.faults.spool_reader DIRECTORY`.
 
 For each message, print its first and last seq and either the batch's value or the reason for skipping it. Corrupt
 batches become skip records.
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
-from tests.kit.spooled import open_spool, value_of
+from tests.support.data.spooled import open_spool, value_of
 
 __all__ = ["main"]
 

@@ -1,6 +1,6 @@
 """One of several concurrent lake writers, which retries after faults as a worker does.
 
-    python -m tests.kit.store_writer PLACE PARTITION TRANSACTIONS
+    python -m tests.support.faults.store_writer PLACE PARTITION TRANSACTIONS
 
 Each transaction appends ROWS readings of the partition's device with their aggregates and advances the partition's
 commit chain. The rows' seq is the transaction's number in that chain, from which a restarted writer resumes.
@@ -19,8 +19,7 @@ from lake.tables import delta
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
-
-from .lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 __all__ = ["ROWS", "fill", "whole"]
 

@@ -11,7 +11,7 @@ import pyarrow as pa
 import lake
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import PositionUpdate
-from tests.kit.lake_keeper import ClockAhead
+from tests.support.faults.lake_keeper import ClockAhead
 
 from .reference import Reference
 from .rows import Batch

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
-from .mosquitto import Mosquitto
+from tests.support.services.mosquitto import Mosquitto
 
 __all__ = ["Brokers"]
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["HOW_TO_INSTALL", "Browser", "chromium"]
 

@@ -24,14 +24,13 @@ from pathlib import Path
 from typing import Any
 
 from edgewater_server.kafka.jars import fetch_jars
-
-from .container_images import agent_image, base_image, build_image, server_image
-from .containers import Container, Podman, containers_cache
-from .minio_server import minio_binary
-from .old_clients import fetched
-from .processes import ROOT
-from .seaweedfs_server import seaweedfs_binary
-from .wait import DEADLINE_S, until
+from tests.support.processes import ROOT
+from tests.support.services.container_images import agent_image, base_image, build_image, server_image
+from tests.support.services.containers import Container, Podman, containers_cache
+from tests.support.services.minio_server import minio_binary
+from tests.support.services.old_clients import fetched
+from tests.support.services.seaweedfs_server import seaweedfs_binary
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["COMPOSE_FOLDER", "ComposeProject", "run_compose_project"]
 

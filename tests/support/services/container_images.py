@@ -19,10 +19,10 @@ from pathlib import Path
 
 from packaging.markers import Marker
 
-from .containers import Podman, containers_cache
-from .old_clients import fetched
-from .processes import ROOT
-from .wait import DEADLINE_S
+from tests.support.processes import ROOT
+from tests.support.services.containers import Podman, containers_cache
+from tests.support.services.old_clients import fetched
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["DOCKERFILE", "agent_image", "base_image", "build_image", "context_files", "server_image", "systemd_image"]
 

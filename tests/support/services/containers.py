@@ -21,8 +21,7 @@ from pathlib import Path
 from typing import Self
 
 from edgewater_server.kafka.jars import cache_dir
-
-from .wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["Container", "Podman", "containers_cache", "missing_podman"]
 

@@ -25,17 +25,16 @@ import lake
 from edgewater.system.status_file import read_status
 from edgewater.tls.identity import client_context
 from edgewater_server.controller.client import ControllerClient
-
-from .forked import run_bytes
-from .mosquitto import Mosquitto
-from .mqtt_client import MqttClient
-from .ports import free_port
-from .processes import Product, edgewater
-from .required import requires
-from .running_stack import Running
-from .services import EmbeddedLog
-from .wait import DEADLINE_S, until
-from .wheels import offline_pip_variables
+from tests.support.data.wheels import offline_pip_variables
+from tests.support.forked import run_bytes
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.running_stack import Running
+from tests.support.services.servers import EmbeddedLog
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["Fleet", "fleet_on_mosquitto", "fleet_under_up"]
 

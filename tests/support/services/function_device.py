@@ -12,8 +12,7 @@ from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
-
-from .wait import until
+from tests.support.wait import until
 
 __all__ = ["HEADER", "Device", "listener"]
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from kafka import KafkaConsumer
 
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 
 @contextmanager

@@ -1,7 +1,7 @@
 """Run `edgewater doctor --security` on three deployments in an isolated network namespace and print the reports as
 JSON.
 
-    unshare --net python -m tests.kit.guarded_world FOLDER
+    unshare --net python -m tests.support.services.guarded_world FOLDER
 
 The open deployment has a broker without TLS or authentication on all addresses, an agent that sends a plain-text
 password to another machine, a world-readable key and a certificate that expires this week. The guarded one has a broker
@@ -30,10 +30,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from .ports import listens
-from .processes import Product
-from .required import mosquitto_binary
-from .wait import DEADLINE_S, until
+from tests.support.ports import listens
+from tests.support.processes import Product
+from tests.support.required import mosquitto_binary
+from tests.support.wait import DEADLINE_S, until
 
 _EDGEWATER = (sys.executable, "-m", "edgewater.cli.main")
 _OPEN = "listener 1883 0.0.0.0\nallow_anonymous true\n"

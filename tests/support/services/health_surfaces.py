@@ -6,9 +6,9 @@ import re
 from pathlib import Path
 
 from edgewater.system.status_file import read_status
-from tests.kit.forked import run
-from tests.kit.http import call
-from tests.kit.processes import edgewater
+from tests.support.forked import run
+from tests.support.processes import edgewater
+from tests.support.services.http import call
 
 _UNHEALTHY_METRIC = re.compile(
     r"^edgewater_(?:problems?|warnings?|alarms_open|devices_silent)\b.* [1-9]\d*$", re.MULTILINE

@@ -11,8 +11,8 @@ from typing import Any
 
 import yaml
 
-from .kubernetes import run
-from .processes import ROOT
+from tests.support.processes import ROOT
+from tests.support.services.kubernetes import run
 
 __all__ = ["CHART", "Container", "list_workloads", "prepare_container", "render"]
 

@@ -18,10 +18,9 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, kafka_errors
-
-from .mosquitto import Mosquitto
-from .required import requires
-from .wait import until
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.wait import until
 
 __all__ = ["KafkaNodes", "kafka_nodes"]
 

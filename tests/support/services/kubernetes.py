@@ -18,9 +18,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from edgewater_server.kafka.jars import cache_dir
-
-from .ports import free_port, listens
-from .wait import DEADLINE_S, until
+from tests.support.ports import free_port, listens
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["attempt", "control_plane", "missing_kubernetes", "run"]
 

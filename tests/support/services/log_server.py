@@ -10,8 +10,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.kit.processes import Product, edgewater
-from tests.kit.wait import until
+from tests.support.processes import Product, edgewater
+from tests.support.wait import until
 
 __all__ = ["LogServer"]
 

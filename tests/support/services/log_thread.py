@@ -22,8 +22,7 @@ from edgewater_server.log_server.group_coordinator import GroupCoordinator
 from edgewater_server.log_server.handlers import BrokerContext
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.store import LogStore
-
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["LogThread", "log_thread"]
 

@@ -17,7 +17,7 @@ from kafka.protocol.consumer import FetchRequest, FetchResponse
 from kafka.protocol.metadata import ApiVersionsRequest, ApiVersionsResponse
 from kafka.protocol.producer import ProduceRequest, ProduceResponse
 
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
 __all__ = ["Wire", "cpu_s", "fetch", "frame", "hello", "open_files", "open_sockets", "produce", "rss_bytes"]

@@ -18,10 +18,9 @@ from types import TracebackType
 from typing import Self
 
 from edgewater_server.kafka.jars import cache_dir
-
-from .moto_server import KEY_ID, SECRET, environment
-from .ports import free_port
-from .wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.services.moto_server import KEY_ID, SECRET, environment
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["SERVER_ENVIRONMENT", "Minio", "S3Server", "minio_binary", "missing_minio"]
 

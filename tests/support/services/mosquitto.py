@@ -12,10 +12,9 @@ from types import TracebackType
 from typing import Self
 
 from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
-
-from .ports import free_port, listens
-from .required import mosquitto_binary
-from .wait import DEADLINE_S, until
+from tests.support.ports import free_port, listens
+from tests.support.required import mosquitto_binary
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["Mosquitto"]
 

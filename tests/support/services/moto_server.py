@@ -1,4 +1,6 @@
-"""Run moto's in-memory S3 server on a free port. `python -m tests.kit.moto_server PORT_FILE` is the server process.
+"""Run moto's in-memory S3 server on a free port.
+
+`python -m tests.support.services.moto_server PORT_FILE` is the server process.
 
     with Moto(tmp_path) as store:
         store.make_bucket("bucket")
@@ -20,8 +22,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from .processes import ROOT, python_module
-from .wait import DEADLINE_S, until
+from tests.support.processes import ROOT, python_module
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["KEY_ID", "SECRET", "Moto", "environment", "missing_moto"]
 
@@ -83,7 +85,7 @@ class Moto:
         self._port_file.unlink(missing_ok=True)
         with self._log.open("ab") as log:
             process = subprocess.Popen(
-                python_module("tests.kit.moto_server", self._port_file),
+                python_module("tests.support.services.moto_server", self._port_file),
                 cwd=ROOT, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                 env=os.environ | {"MOTO_S3_DEFAULT_MAX_KEYS": str(self._names_a_page)},
             )  # fmt: skip

@@ -14,7 +14,7 @@ from typing import Any, Self
 import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
-from .wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["MqttClient", "RawClient"]
 

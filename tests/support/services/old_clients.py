@@ -1,8 +1,8 @@
 """Download and cache pinned older Kafka clients from PyPI and Maven Central.
 
-The Python clients are listed with hashes in tests/conformance/old-clients. The Java clients are the JAVA_VERSIONS,
-fetched with the pom in tests/conformance/java. Each directory is renamed into place once it is complete. The cache
-takes about 100 MB, and a download times out after FETCH_TIMEOUT_S.
+The Python clients are listed with hashes in tests/compatibility/kafka/old-clients. The Java clients are the
+JAVA_VERSIONS, fetched with the pom in tests/compatibility/kafka/java. Each directory is renamed into place once it is
+complete. The cache takes about 100 MB, and a download times out after FETCH_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -17,13 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
-
-from .processes import ROOT
+from tests.support.processes import ROOT
 
 __all__ = ["JAVA_VERSIONS", "PYTHON_LISTS", "fetched", "java_class_path", "missing_clients", "python_folder"]
 
-LISTS = ROOT / "tests" / "conformance" / "old-clients"
-POM = ROOT / "tests" / "conformance" / "java" / "pom.xml"
+LISTS = ROOT / "tests" / "compatibility" / "kafka" / "old-clients"
+POM = ROOT / "tests" / "compatibility" / "kafka" / "java" / "pom.xml"
 PYTHON_LISTS = ("2023", "2025", "codecs") if sys.version_info < (3, 12) else ("2025", "codecs")
 """Lists of Python clients; those of 2023 have wheels for Python 3.11 and older only."""
 JAVA_VERSIONS = ("2.8.2", "3.3.2", "3.9.1")

@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from .wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["Postgres", "missing_postgres"]
 

@@ -16,8 +16,7 @@ from edgewater_server.console.remote_access import RemoteAccess
 from edgewater_server.console.users import ConsoleUsers, set_password
 from edgewater_server.listener import open_listener
 from lake.location import locate_lake
-
-from .wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["PostgresPort", "serve_postgres"]
 

@@ -11,8 +11,8 @@ import struct
 from collections.abc import Sequence
 from typing import Self
 
-from .postgres_port import PostgresPort
-from .wait import DEADLINE_S
+from tests.support.services.postgres_port import PostgresPort
+from tests.support.wait import DEADLINE_S
 
 SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 SYNC = b"S\0\0\0\4"

@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from http.client import HTTPConnection
 from pathlib import Path
 
-from .ports import free_port
-from .processes import Product
-from .wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.processes import Product
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["OK", "TIMEOUT_S", "ProbedService", "parse_json_log", "probe"]
 

@@ -22,10 +22,9 @@ from edgewater_server.alarms.destinations import Destination
 from edgewater_server.alarms.notification import FIELDS, Notification, Outcome
 from edgewater_server.alarms.receivers import deliver
 from edgewater_server.alarms.trial import send_trial
-
-from .certificates import Authority
-from .ports import free_port
-from .wait import DEADLINE_S
+from tests.support.data.certificates import Authority
+from tests.support.ports import free_port
+from tests.support.wait import DEADLINE_S
 
 __all__ = [
     "Mailbox",

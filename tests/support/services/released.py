@@ -14,10 +14,9 @@ import zipfile
 from pathlib import Path
 
 from edge_agent.install.program_files import running_program, write_wheel
-
-from .processes import ROOT, Product, python_module
-from .released_wheels import unpacked_release
-from .required import requires
+from tests.support.processes import ROOT, Product, python_module
+from tests.support.required import requires
+from tests.support.services.released_wheels import unpacked_release
 
 __all__ = ["released_environment", "released_program", "run_by", "runs_release", "wheel_of"]
 

@@ -12,14 +12,13 @@ import zipfile
 from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
-
-from .processes import ROOT
+from tests.support.processes import ROOT
 
 __all__ = ["RELEASES", "RELEASES_FOLDER", "export_source", "missing_history", "released_wheel", "unpacked_release"]
 
-RELEASES_FOLDER = ROOT / "tests" / "released"
+RELEASES_FOLDER = ROOT / "tests" / "compatibility" / "releases"
 RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/commands.txt")))
-"""The commit of each release, which is also the name of its folder in tests/released."""
+"""The commit of each release, which is also the name of its folder in tests/compatibility/releases."""
 
 
 def _run(*command: str | Path, cwd: Path) -> bytes:

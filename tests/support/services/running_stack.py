@@ -8,10 +8,10 @@ import signal
 from pathlib import Path
 from typing import Any
 
-from .forked import run
-from .lake_rows import landed_rows
-from .processes import Product, edgewater
-from .wait import until
+from tests.support.data.lake_rows import landed_rows
+from tests.support.forked import run
+from tests.support.processes import Product, edgewater
+from tests.support.wait import until
 
 __all__ = ["Running"]
 

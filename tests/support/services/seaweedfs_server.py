@@ -12,11 +12,10 @@ from pathlib import Path
 from typing import Self
 
 from edgewater_server.kafka.jars import cache_dir
-
-from .minio_server import S3Server
-from .ports import free_port
-from .processes import ROOT
-from .wait import DEADLINE_S, until
+from tests.support.ports import free_port
+from tests.support.processes import ROOT
+from tests.support.services.minio_server import S3Server
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["SeaweedFs", "missing_seaweedfs", "seaweedfs_binary"]
 

@@ -6,9 +6,8 @@ from pathlib import Path
 
 from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode
-
-from .certificates import Authority
-from .ports import free_port
+from tests.support.data.certificates import Authority
+from tests.support.ports import free_port
 
 __all__ = ["PASSWORD", "REQUEST_BYTES_MAX", "SESSION_S", "SecuredKafka"]
 

@@ -17,8 +17,7 @@ from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.users import ConsoleUsers, set_password
 from edgewater_server.listener import open_listener
 from edgewater_server.web_server import WebServer
-
-from .wait import until
+from tests.support.wait import until
 
 __all__ = ["PASSWORD", "USER", "ServedConsole", "serve_console"]
 

@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, Self
 
-from .mosquitto import Mosquitto
-from .ports import free_port
-from .processes import Product, edgewater
-from .required import requires
-from .wait import DEADLINE_S
+from tests.support.ports import free_port
+from tests.support.processes import Product, edgewater
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.wait import DEADLINE_S
 
 __all__ = ["EmbeddedLog", "EmbeddedMqtt", "Kafka", "Server", "Services", "embedded_services", "real_services"]
 

@@ -13,12 +13,12 @@ import lake
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient
-from tests.kit.bridge_device import ScriptedDevice
-from tests.kit.forked import run
-from tests.kit.lake_rows import landed_rows
-from tests.kit.processes import ROOT, Product, edgewater
-from tests.kit.wait import DEADLINE_S, until
-from tests.kit.worker_world import readings_message, value_of
+from tests.support.data.lake_rows import landed_rows
+from tests.support.fakes.bridge_device import ScriptedDevice
+from tests.support.fakes.worker_world import readings_message, value_of
+from tests.support.forked import run
+from tests.support.processes import ROOT, Product, edgewater
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["PARTITIONS", "ROWS", "ReadingsDevice", "ShardsChain"]
 
@@ -28,7 +28,7 @@ _PACE_S = 0.1
 
 
 class Addresses(Protocol):
-    """The addresses of the broker and the log, as `tests.kit.services.Services` provides them."""
+    """The addresses of the broker and the log, as `tests.support.services.servers.Services` provides them."""
 
     @property
     def mqtt_url(self) -> str: ...

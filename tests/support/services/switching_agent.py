@@ -1,6 +1,7 @@
 """Run `edgewater ...` with an agent that deploys what a file says, so that a test needs no controller and no CA.
 
-`python -m tests.kit.switching_agent FILE agent run ...` deploys the `DeployedSource` in FILE (JSON) as `boiler`.
+`python -m tests.support.services.switching_agent FILE agent run ...` deploys the `DeployedSource` in FILE (JSON) as
+`boiler`.
 """
 
 from __future__ import annotations

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
-from .container_images import systemd_image
-from .containers import Container, Podman
-from .wait import DEADLINE_S, until
+from tests.support.services.container_images import systemd_image
+from tests.support.services.containers import Container, Podman
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["SystemdMachine", "counter_function", "read_counted_rows"]
 

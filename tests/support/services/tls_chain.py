@@ -6,12 +6,12 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from .bridge_device import ScriptedDevice
-from .certificates import Authority
-from .lake_rows import landed_rows
-from .processes import Product, edgewater
-from .wait import DEADLINE_S, until
-from .worker_world import readings_message
+from tests.support.data.certificates import Authority
+from tests.support.data.lake_rows import landed_rows
+from tests.support.fakes.bridge_device import ScriptedDevice
+from tests.support.fakes.worker_world import readings_message
+from tests.support.processes import Product, edgewater
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["KEYED_JOB", "identities", "join_step_group", "landed"]
 

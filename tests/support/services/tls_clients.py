@@ -35,7 +35,7 @@ from stream_jobs.kafka_client.kafka_python import _build_security_configs, creat
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.worker.faust_source import _create_credentials
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 TIMEOUT_S = DEADLINE_S
 

@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["Machine", "missing_machines", "two_machines"]
 

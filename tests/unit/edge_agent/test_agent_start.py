@@ -10,7 +10,7 @@ import pytest
 from edge_agent.agent import Agent
 from edge_agent.enrollment import join
 from edgewater.cli.main import main
-from tests.kit.identities import TestedAuthority
+from tests.support.fakes.identities import TestedAuthority
 
 
 @pytest.mark.parametrize("joins", [False, True])

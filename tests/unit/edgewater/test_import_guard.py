@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.sources import ROOT
-from tests.kit.wait import DEADLINE_S
+from tests.repository.sources import ROOT
+from tests.support.wait import DEADLINE_S
 
 JOB = """from edgewater import Job
 job = Job('alerts')
@@ -33,7 +33,6 @@ def run(folder: Path, script: str, *command: str) -> subprocess.CompletedProcess
     )
 
 
-@pytest.mark.slow
 def test_user_files_with_package_names_do_not_conflict_unless_both_are_imported(tmp_path: Path) -> None:
     for name in ("edge_agent", "lake", "stream_jobs"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('this was run')")

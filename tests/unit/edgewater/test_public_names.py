@@ -10,8 +10,8 @@ import pytest
 
 import edgewater
 import lake
-from tests.house.sources import ROOT
-from tests.kit.wait import DEADLINE_S
+from tests.repository.sources import ROOT
+from tests.support.wait import DEADLINE_S
 
 NAMES = ["Job", "Message", "config", "every", "on_stream", "on_topic", "open", "readings", "testing"]
 

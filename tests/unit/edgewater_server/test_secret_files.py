@@ -16,7 +16,7 @@ from edgewater_server.cli.console import _read_password
 from edgewater_server.console import first_user
 from edgewater_server.password_files import read_password_file
 from stream_jobs.kafka_connection import KafkaConnection
-from tests.kit.identities import TestedAuthority
+from tests.support.fakes.identities import TestedAuthority
 
 
 def test_every_reader_of_a_password_drops_the_mark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

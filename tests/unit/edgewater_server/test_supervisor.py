@@ -17,7 +17,7 @@ from edgewater.system.status_file import StatusFile
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.supervisor import RAPID_EXITS_MAX, Service, Supervisor
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 _READY = (
     "import sys, time; from edgewater.system.status_file import StatusFile; print('hello', flush=True); "
@@ -101,7 +101,6 @@ def test_usage_error_is_not_retried(world: World) -> None:
     assert world.told == []
 
 
-@pytest.mark.slow
 def test_child_that_keeps_exiting_after_becoming_ready_stops_the_supervisor(world: World) -> None:
     world.supervisor.start(world.service("part", "sys.exit(3)"))
     with pytest.raises(StopError, match=rf"exited with status 3 \({RAPID_EXITS_MAX} failures in a row\)"):
@@ -109,7 +108,6 @@ def test_child_that_keeps_exiting_after_becoming_ready_stops_the_supervisor(worl
     assert "hello" in world.supervisor.tail("part")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("when", ["first", "then"], ids=["before it is ready", "after it is ready"])
 def test_an_optional_service_that_keeps_failing_is_retried_and_reported_until_it_recovers(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, when: str

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from stream_jobs.testing import JobKit
-from tests.house.sources import ROOT
+from tests.repository.sources import ROOT
 
 JOB = ROOT / "examples" / "alerts_job.py"
 

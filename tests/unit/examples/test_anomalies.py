@@ -8,9 +8,7 @@ import pytest
 
 from edgewater.testing import JobKit
 from stream_jobs.jobs.loader import load_module
-from tests.kit.processes import ROOT
-
-pytestmark = pytest.mark.slow
+from tests.support.processes import ROOT
 
 JOB = ROOT / "examples" / "anomalies.py"
 

@@ -7,18 +7,15 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
-import pytest
 
 from edgewater.testing import JobKit
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.loader import load_job
-from tests.kit.lake_rows import readings
-from tests.kit.processes import ROOT
-from tests.kit.registered_jobs import refresh
-
-pytestmark = pytest.mark.slow
+from tests.support.data.lake_rows import readings
+from tests.support.data.registered_jobs import refresh
+from tests.support.processes import ROOT
 
 JOB = ROOT / "examples" / "machines.py"
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)

@@ -6,15 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
-from tests.kit.landed_lake import landed_lake
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.landed_lake import landed_lake
+from tests.support.wait import DEADLINE_S
 
 ROOT = Path(__file__).parents[3]
 
 
-@pytest.mark.slow
 def test_example_reads_the_lake_with_sql_pandas_and_polars(tmp_path: Path) -> None:
     landed_lake(tmp_path / "lake").close()
     done = subprocess.run(

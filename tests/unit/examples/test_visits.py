@@ -5,12 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import pytest
-
 from edgewater.testing import JobKit
-from tests.kit.processes import ROOT
-
-pytestmark = pytest.mark.slow
+from tests.support.processes import ROOT
 
 JOB = ROOT / "examples" / "visits.py"
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)

@@ -22,7 +22,7 @@ from lake.tables.delta import DeltaLog, net_changes, read_file_list
 from lake.tables.schema import READINGS, columns_from_schema
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.records import File, RemovedFile, TableChange
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 
 def _link(origin: int, offset: int = 1, state: bytes = b"state", partition: int = 0) -> PositionUpdate:
@@ -361,7 +361,6 @@ def test_threads_that_share_a_handle_commit_every_row_once(here: lake.Lake) -> N
     assert _seqs(here) == sorted(partition * 100 + step for partition in range(8) for step in range(10))
 
 
-@pytest.mark.slow
 def test_both_logs_are_checkpointed_and_trimmed_after_many_transactions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from lake.commits import Commits, open_commits
 from lake.devices.last_seen import list_seen_devices
 from lake.stores import paths
 from lake.tables.staging import PositionUpdate
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 
 def link(commits: Commits, offset: int, partition: int = 0) -> PositionUpdate:

@@ -1,5 +1,5 @@
 /* The Java client on a log: admin, idempotent zstd producer, group consumer, offsets, DeleteRecords, a message that is too
- * large. Prints one line an outcome; tests/conformance/test_java.py compares them for both logs.
+ * large. Prints one line an outcome; tests/compatibility/kafka/test_java.py compares them for both logs.
  *
  *     java -cp 'CLASSES:JARS/*' Conformance BOOTSTRAP TOPIC
  */

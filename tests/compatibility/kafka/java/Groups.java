@@ -1,6 +1,6 @@
 /* The Java client's groups on a log: every codec, cooperative-sticky members, a static one, and what a log may not have:
  * transactions, the newer group protocol (KIP-848), share groups (KIP-932). Prints one line an outcome, for the last
- * three "yes" or the name of the error; tests/conformance/test_java.py compares them.
+ * three "yes" or the name of the error; tests/compatibility/kafka/test_java.py compares them.
  *
  *     java -cp 'CLASSES:JARS/*' Groups BOOTSTRAP TOPIC
  */

@@ -1,5 +1,5 @@
 /* A Java client of any version from 2.8 on a log: topic, idempotent records of every codec, a group of two members one
- * after the other, its commit, reading back. Prints one line an outcome; the same as old-clients/story.py in Python.
+ * after the other, its commit, reading back. Prints one line an outcome; the same as old-clients/scenario.py in Python.
  *
  *     java -cp 'CLASSES:JARS/*' OldClient BOOTSTRAP NAME
  */

@@ -1,6 +1,6 @@
 """Run one scenario with a Python client of any version: create a topic, produce with every codec, consume in a group.
 
-    PYTHONPATH=FOLDER python story.py kafka-python|aiokafka|confluent-kafka BOOTSTRAP NAME
+    PYTHONPATH=FOLDER python scenario.py kafka-python|aiokafka|confluent-kafka BOOTSTRAP NAME
 
 It prints one JSON object with the client's `version`, `created`, and the number of records sent with each codec.
 `first` and `second` are the numbers per codec that two successive members of a group have read. The outcome of a failed
@@ -22,7 +22,7 @@ from typing import Any
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 EACH, FIRST = 20, 30
-# This script runs without the test kit, so it scales its deadline itself.
+# This script runs without the support code, so it scales its deadline itself.
 STEP_S = 20.0 * float(os.environ.get("EDGEWATER_PATIENCE", "1"))
 ALL = EACH * len(CODECS)
 

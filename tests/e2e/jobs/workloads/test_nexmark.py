@@ -14,9 +14,9 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from tests.integration.workloads.workload import START, Query, Row, Workload, split_into_deliveries
+from tests.e2e.jobs.workloads.workload import START, Query, Row, Workload, split_into_deliveries
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 WINNING_BIDS = """
     SELECT a.id, a.item, a.seller, a.category, a.reserve, a.ts AS opened, a.expires, b.bidder, b.price, b.ts

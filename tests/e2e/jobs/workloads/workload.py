@@ -22,7 +22,7 @@ from lake.derived.status import read_stored_status
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 _LATE_SHARE = 0.05

@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
-from tests.kit.old_clients import fetched
+from tests.support.services.old_clients import fetched
 
 __all__ = ["ODBC_DRIVER", "jdbc_class_path", "missing_jdbc", "missing_odbc", "missing_psql"]
 

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- PostgreSQL's JDBC driver, which Metabase and DBeaver use. Read by tests/kit/postgres_clients. -->
+<!-- PostgreSQL's JDBC driver, which Metabase and DBeaver use. Read by tests/support/services/postgres_clients. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0"
          xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"
          xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 http://maven.apache.org/xsd/maven-4.0.0.xsd">

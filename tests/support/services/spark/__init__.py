@@ -1,8 +1,8 @@
 """Download and cache pinned versions of Apache Spark and Delta's jars, and read a lake with them.
 
 PySpark comes from PyPI and is checked by hash. It is in no lock file because it has 435 MB. Delta's jars (10 MB) come
-from Maven Central, as listed in pom.xml. `python -m tests.kit.spark` downloads both in advance, so that this does not
-count against a test's timeout. A folder is renamed into place only when it is complete.
+from Maven Central, as listed in pom.xml. `python -m tests.support.services.spark` downloads both in advance, so that
+this does not count against a test's timeout. A folder is renamed into place only when it is complete.
 
 Limits: the cache takes 500 MB, and Spark gets one core and 1 GB of memory. A download times out after
 old_clients.FETCH_TIMEOUT_S, and a read after READ_TIMEOUT_S.
@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from edgewater_server.kafka.jars import cache_dir, java_command
-from tests.kit.old_clients import fetched
+from tests.support.services.old_clients import fetched
 
 __all__ = ["SparkTable", "missing_spark", "read_with_spark"]
 
@@ -73,7 +73,7 @@ def missing_spark() -> str:
     except (OSError, subprocess.TimeoutExpired) as error:
         return (
             "PySpark and Delta's jars could not be fetched from PyPI and Maven Central (connect to them and run "
-            f"python -m tests.kit.spark): {error}"
+            f"python -m tests.support.services.spark): {error}"
         )
     return ""
 

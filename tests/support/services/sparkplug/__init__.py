@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
-from tests.kit.old_clients import fetched
+from tests.support.services.old_clients import fetched
 
 __all__ = ["NODE_SCRIPT", "aiospb_folder", "encode_field", "encode_metric", "encode_payload", "missing_aiospb"]
 

@@ -10,7 +10,7 @@ import pytest
 
 from edge_agent.cli import functions
 from edgewater.cli.main import main
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 
 @pytest.fixture(autouse=True)
@@ -30,7 +30,6 @@ def failed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
 
 
 class TestNew:
-    @pytest.mark.slow
     def test_generated_function_file_passes_its_generated_test(
         self, here: Path, capsys: pytest.CaptureFixture[str]
     ) -> None:

@@ -15,10 +15,10 @@ from edge_agent.cli.import_files import _format_renamed_devices, _prompt_for_ans
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.file_formats.planning.ambiguity import Answer, Question
-from tests.kit.certificates import Authority
-from tests.kit.ports import free_port
-from tests.kit.processes import edgewater
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.certificates import Authority
+from tests.support.ports import free_port
+from tests.support.processes import edgewater
+from tests.support.wait import DEADLINE_S
 
 AMBIGUOUS = "date;level\n" + "".join(f"0{day}/04/2024 08:00;{day}\n" for day in range(1, 6))
 

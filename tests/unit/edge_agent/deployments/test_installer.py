@@ -11,8 +11,8 @@ from edge_agent.deployments.worker import Worker
 from edgewater.protocol.deployments import ChunkRequest
 from edgewater.protocol.releases import Blob
 from edgewater.system.clock import ManualClock
-from tests.kit.deployed_device import PLATFORM, ReleaseServer
-from tests.kit.wait import until
+from tests.support.fakes.deployed_device import PLATFORM, ReleaseServer
+from tests.support.wait import until
 
 
 def test_download_that_stalls_yields_to_a_newer_release_and_is_resumed(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The reconciler with its real store, installer and trial. tests/power/test_deployments.py cuts its power."""
+"""The reconciler with its real store, installer and trial. tests/faults/power/test_deployments.py cuts its power."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from edge_agent.deployments.state import Revision
 from edgewater.errors import StopError
 from edgewater.protocol.deployments import DEPLOYMENTS_MAX
 from edgewater.protocol.releases import Blob, Platform
-from tests.kit.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
-from tests.kit.failing_files import Call, watched
+from tests.support.fakes.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
+from tests.support.faults.failing_files import Call, watched
 
 GOOD, BETTER, RAISES = b"# good", b"# better", b"raise KeyError"
 

@@ -20,10 +20,10 @@ from edgewater.errors import SettingsError
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import ChunkRequest, DesiredDeployment, DesiredState, Report, SignedState
 from edgewater.system.clock import ManualClock
-from tests.kit.deployed_device import NAME, PlayedSupervisor, ReleaseServer
-from tests.kit.identities import DAY_S, TestedAuthority
-from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.support.fakes.deployed_device import NAME, FakeSupervisor, ReleaseServer
+from tests.support.fakes.identities import DAY_S, TestedAuthority
+from tests.support.required import requires
+from tests.support.wait import until
 
 
 class World:
@@ -39,7 +39,7 @@ class World:
         self.identity = self.ca.identity(folder / "identity", "pump-7")
         self.files = ReleaseServer()
         self.clock = ManualClock()
-        self.supervisor = PlayedSupervisor(self.clock)
+        self.supervisor = FakeSupervisor(self.clock)
         self.reports: list[Report] = []
         self.service = self.start(identity=str(self.identity))
         self.service.poll()

@@ -12,7 +12,7 @@ import pytest
 
 from edge_agent.deployments.store import FREE_BYTES_MIN, ReleaseStore
 from edgewater.errors import RetryError
-from tests.kit.deployed_device import PLATFORM, ReleaseServer, build_wheel
+from tests.support.fakes.deployed_device import PLATFORM, ReleaseServer, build_wheel
 
 WHEELS = {"big.whl": build_wheel({"big/__init__.py": b"x = 1", "big/data": random.Random(0).randbytes(200_000)})}
 

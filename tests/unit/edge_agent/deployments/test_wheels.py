@@ -13,7 +13,7 @@ import pytest
 from edge_agent.deployments.wheels import unpack_wheels
 from edgewater.errors import RejectError
 from edgewater.protocol.releases import RELEASE_BYTES_MAX
-from tests.kit.deployed_device import build_wheel
+from tests.support.fakes.deployed_device import build_wheel
 
 
 def unpack(tmp_path: Path, *contents: bytes) -> dict[str, bytes]:

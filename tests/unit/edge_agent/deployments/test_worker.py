@@ -9,7 +9,7 @@ import pytest
 
 from edge_agent.deployments.worker import Worker
 from edgewater.errors import EdgewaterError
-from tests.kit.wait import until
+from tests.support.wait import until
 
 
 def run_failing_job() -> str:

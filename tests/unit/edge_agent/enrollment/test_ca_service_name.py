@@ -25,8 +25,8 @@ from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.ca.x509 import generate_key
-from tests.kit.certificates import Authority
-from tests.kit.identities import TestedAuthority, request_for
+from tests.support.data.certificates import Authority
+from tests.support.fakes.identities import TestedAuthority, request_for
 
 
 @pytest.fixture

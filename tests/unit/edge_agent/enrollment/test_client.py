@@ -16,8 +16,8 @@ from edge_agent.enrollment.client import enroll, renew
 from edgewater.errors import StopError
 from edgewater.tls.enrollment_messages import CertificateGrant
 from edgewater.tls.identity import client_context, read_certificate_info
-from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly
-from tests.kit.required import requires
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly
+from tests.support.required import requires
 
 
 class PowerCut(BaseException):
@@ -143,7 +143,6 @@ def test_server_with_another_fingerprint_never_receives_the_token(
     assert token.text() not in str(raised.value)
 
 
-@pytest.mark.slow
 def test_openssl_creates_an_acceptable_request_or_is_reported_as_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

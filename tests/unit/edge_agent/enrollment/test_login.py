@@ -15,7 +15,7 @@ from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import LoginToken
 from edgewater_server.ca.x509 import generate_key
-from tests.kit.identities import DAY_S, TestedAuthority, asked_directly, request_for
+from tests.support.fakes.identities import DAY_S, TestedAuthority, asked_directly, request_for
 
 
 @pytest.fixture

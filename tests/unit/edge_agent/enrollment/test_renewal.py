@@ -12,8 +12,8 @@ from edgewater.errors import EdgewaterError, RetryError, StopError
 from edgewater.system.clock import ManualClock
 from edgewater.tls.certificate import CertificateInfo
 from edgewater.tls.identity import read_certificate_info
-from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority
-from tests.kit.wait import until
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority
+from tests.support.wait import until
 
 
 class Bench:

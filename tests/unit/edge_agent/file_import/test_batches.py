@@ -17,8 +17,8 @@ from edge_agent.file_import.batches import (
 from edgewater import limits
 from edgewater.file_formats import DeviceReadings, RejectedRow
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, IMPORTED
-from tests.kit.replay_world import readings_of
-from tests.kit.spooled import accepted, open_spool
+from tests.support.data.spooled import accepted, open_spool
+from tests.support.fakes.replay_world import readings_of
 
 
 @pytest.mark.parametrize(

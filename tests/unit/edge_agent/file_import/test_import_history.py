@@ -8,8 +8,8 @@ import pytest
 
 from edge_agent.file_import.imports import import_run
 from edge_agent.file_import.imports.file_staging import stage_file
-from tests.kit.import_world import ImportWorld, MemoryImportWorld
-from tests.kit.level_files import ask, levels, run
+from tests.support.data.level_files import ask, levels, run
+from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld
 
 
 @pytest.fixture

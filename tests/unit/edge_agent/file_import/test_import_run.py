@@ -27,7 +27,7 @@ from edge_agent.spool.spool import Spool, read_ledger
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions
 from edgewater.system.clock import ManualClock
-from tests.kit.replay_world import Died, DirectSenderPool, Reading, columns_of, readings_of
+from tests.support.fakes.replay_world import Died, DirectSenderPool, Reading, columns_of, readings_of
 
 HEADER = "time,room,temp,level\n"
 
@@ -227,7 +227,7 @@ def test_text_readings_and_dead_letters_are_sent_with_the_numbers(site: Site, tm
     assert site.streams() == {"readings": 9, "readings_text": 9, "dead_letters": 1}
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("rooms", [1, 5])
 def test_each_row_arrives_once_despite_crashes_around_every_commit(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, rooms: int
@@ -314,7 +314,7 @@ def test_progress_timeout_applies_only_with_a_backlog_and_names_the_broker(site:
     pool = DirectSenderPool(site.state, AgentSettings(), 30.0, site.clock)
     lane = pool.open("pump")
     for drained, seconds in ((True, 31.0), (False, 29.0)):
-        lane.sender.idle = drained  # type: ignore[misc]  # a played one
+        lane.sender.idle = drained  # type: ignore[misc]  # a fake
         site.clock.advance(seconds)
         pool.check()
     site.clock.advance(1.0)

@@ -20,9 +20,9 @@ from edgewater.system.clock import ManualClock
 from edgewater.system.import_folders import DeletionNote, noting_deletion
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from stream_jobs.engine.registration import register_job
-from tests.kit.import_world import ImportWorld, MemoryImportWorld
-from tests.kit.level_files import MINUTE_US, START_US, ask, levels, run, write
-from tests.kit.registered_jobs import HOURLY, build_job, query, refresh
+from tests.support.data.level_files import MINUTE_US, START_US, ask, levels, run, write
+from tests.support.data.registered_jobs import HOURLY, build_job, query, refresh
+from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld
 
 
 @pytest.fixture
@@ -190,7 +190,7 @@ def send_live_reading(world: ImportWorld, at: int, value: float) -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_undo_reaches_texts_dead_letters_and_derived_tables_but_not_live_readings(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     job = build_job(hourly=HOURLY)
@@ -227,7 +227,7 @@ def test_undo_reaches_texts_dead_letters_and_derived_tables_but_not_live_reading
     assert [warning.split(" are ")[0] for warning in world.warnings] == ["results in bare"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_undo_changes_nothing_while_rows_are_still_in_the_log(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     run(world, write(world, "a.csv", {1: 1, 2: 2}))
@@ -240,7 +240,7 @@ def test_undo_changes_nothing_while_rows_are_still_in_the_log(tmp_path: Path) ->
     assert levels(world) == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_undo_is_refused_while_minutes_of_expired_readings_remain(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     run(world, write(world, "a.csv", {1: 1, 2: 2}))

@@ -14,8 +14,8 @@ from edgewater.errors import RetryError
 from edgewater.system.import_folders import DeletionNote, noting_deletion
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.tables.row_regions import to_microseconds
-from tests.kit.import_world import ImportWorld, MemoryImportWorld
-from tests.kit.level_files import MINUTE_US, START_US, ask, levels, run, write
+from tests.support.data.level_files import MINUTE_US, START_US, ask, levels, run, write
+from tests.support.fakes.import_world import ImportWorld, MemoryImportWorld
 
 
 @pytest.fixture
@@ -50,7 +50,6 @@ def test_other_zone_for_a_file_that_was_skipped_whole_asks(world: ImportWorld) -
     assert "imported before with other options" in ask(world, path, timezone="Europe/Berlin")[0]
 
 
-@pytest.mark.slow
 def test_lake_skips_equal_readings_warns_of_others_and_the_named_remedy_works(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     send(world, {0: 9, 1: 1, 2: 2.5, 3: 3, 5: "dry"})
@@ -68,7 +67,6 @@ def test_lake_skips_equal_readings_warns_of_others_and_the_named_remedy_works(tm
     assert run(world, write(world, "b.csv", {0: 9, 3: 3, 6: 6})).live.others == 0, "imported readings are not live"
 
 
-@pytest.mark.slow
 def test_uncommitted_live_readings_are_skipped(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     send(world, {1: 1})
@@ -92,7 +90,6 @@ def test_erased_rows_of_an_import_with_live_readings_are_not_sent_again(world: I
     assert run(world, write(world, "a.csv", {1: 1, 2: 2, 3: 3})).readings == 1
 
 
-@pytest.mark.slow
 def test_live_readings_that_retention_has_deleted_are_not_added_to_their_minutes_again(tmp_path: Path) -> None:
     world = ImportWorld(tmp_path)
     send(world, {1: 1, 2: 2})

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from tests.kit.replay_files import opened, reasons, values
+from tests.support.data.replay_files import opened, reasons, values
 
 
 @pytest.mark.parametrize(

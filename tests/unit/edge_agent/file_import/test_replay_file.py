@@ -12,7 +12,7 @@ from edge_agent.file_import.replay.replay_file import ReplayFile
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.file_formats import FileOptions
 from edgewater.file_formats.reading import csv_rows
-from tests.kit.replay_files import opened, reasons, values, written
+from tests.support.data.replay_files import opened, reasons, values, written
 
 
 def test_csv_with_bom_crlf_blank_lines_and_no_final_newline_is_read(tmp_path: Path) -> None:
@@ -118,7 +118,6 @@ def test_json_lines_treat_missing_keys_as_empty_and_true_as_one(tmp_path: Path) 
     assert set(reasons(file)) == {302, 303}
 
 
-@pytest.mark.slow
 def test_parquet_positions_are_row_counts(tmp_path: Path) -> None:
     pa = pytest.importorskip("pyarrow")
     pq = pytest.importorskip("pyarrow.parquet")

@@ -21,7 +21,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.columns import Column
 from lake.stores.paths import check_table_name
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 TS = 1_700_000_000_000_000
 Row = tuple[int, str, float]

@@ -19,8 +19,8 @@ from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.functions.supervisor import BatchToken, FunctionSource, FunctionSupervisor
 from edgewater.system.clock import SystemClock
-from tests.kit.processes import ROOT
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.processes import ROOT
+from tests.support.wait import DEADLINE_S, until
 
 TANK = """
 from edge_agent import every

@@ -15,8 +15,8 @@ from edge_agent.functions import ipc_messages as frames
 from edge_agent.functions.http_ports import open_listening_socket
 from edge_agent.functions.http_runner import HttpRunner
 from edgewater.errors import RejectError
-from tests.kit.http import HttpCaller, call
-from tests.kit.wait import DEADLINE_S
+from tests.support.services.http import HttpCaller, call
+from tests.support.wait import DEADLINE_S
 
 
 def app(environ: Any, start_response: Any) -> list[bytes]:
@@ -87,7 +87,6 @@ def running(application: Any) -> Iterator[Running]:
     service._server.task_dispatcher.shutdown(timeout=2)
 
 
-@pytest.mark.slow
 def test_runner_serves_requests_reports_errors_and_exits_on_stop() -> None:
     with running(app) as found:
         assert call(found.port, "GET", "/").body == b"fine"
@@ -104,7 +103,6 @@ def test_runner_serves_requests_reports_errors_and_exits_on_stop() -> None:
         assert found.status is None
 
 
-@pytest.mark.slow
 def test_runner_reports_and_exits_when_all_threads_hang(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_server, "STUCK_S", 0.1)
     go_on = threading.Event()
@@ -123,7 +121,6 @@ def test_runner_reports_and_exits_when_all_threads_hang(monkeypatch: pytest.Monk
         go_on.set()
 
 
-@pytest.mark.slow
 def test_runner_exits_when_the_agents_channel_closes() -> None:
     with running(app) as found:
         assert call(found.port, "GET", "/").status == 200

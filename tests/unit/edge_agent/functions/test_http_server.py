@@ -17,9 +17,9 @@ from edge_agent.functions import http_server
 from edge_agent.functions.http_ports import open_listening_socket
 from edge_agent.functions.http_server import WsgiService, check_app, make_app_file_predicate
 from edgewater.errors import RejectError
-from tests.kit.http import HttpCaller, call
-from tests.kit.processes import ROOT
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.processes import ROOT
+from tests.support.services.http import HttpCaller, call
+from tests.support.wait import DEADLINE_S, until
 
 BODY_BYTES_MAX = 4096
 
@@ -89,7 +89,6 @@ class TestTheExample:
         assert text in answer.body
         assert set(answer.headers.get("allow", "").split(", ")) == ({"OPTIONS", "POST"} if status == 405 else {""})
 
-    @pytest.mark.slow
     def test_head_has_no_body_and_options_lists_the_methods(self, hello: int) -> None:
         with HttpCaller(hello) as caller:
             assert caller.request("HEAD", "/").headers["content-length"] == "13"
@@ -128,7 +127,6 @@ class TestProtocol:
             assert (answer.status, answer.json["error"]) == (500, "internal error")
             assert (service.counts.requests, service.counts.errors_5xx) == (1, 1)
 
-    @pytest.mark.slow
     def test_expect_header_gets_100_continue(self) -> None:
         """curl sends this header for bodies of 1 MB and more."""
         with served(echo) as (_, port), HttpCaller(port) as caller:
@@ -194,7 +192,6 @@ class TestLimits:
             assert answer.status == 431
             assert "headers exceed" in answer.json["error"]
 
-    @pytest.mark.slow
     def test_client_that_trickles_its_request_is_disconnected(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("edge_agent.functions.http_server.REQUEST_TIMEOUT_S", 0.5)
         with served(echo) as (_, port), HttpCaller(port) as caller:
@@ -203,14 +200,12 @@ class TestLimits:
                 until(lambda: caller.send(b"X: y\r\n"), poll_s=0.05)
             assert caller.closed()
 
-    @pytest.mark.slow
     def test_idle_connection_is_closed(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("edge_agent.functions.http_server.IDLE_TIMEOUT_S", 0.2)
         with served(echo) as (_, port), HttpCaller(port) as caller:
             assert caller.request("GET", "/").status == 200
             assert caller.closed()
 
-    @pytest.mark.slow
     def test_client_that_never_reads_frees_its_thread_after_the_idle_timeout(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -11,7 +11,7 @@ from edge_agent.functions import http_server
 from edge_agent.functions import ipc_messages as frames
 from edge_agent.functions.http_server import is_stuck
 from edgewater.protocol.call_messages import Call, Reply, device_clock_s
-from tests.kit.http import HttpCaller
+from tests.support.services.http import HttpCaller
 from tests.unit.edge_agent.functions.test_http_runner import running
 
 
@@ -36,7 +36,6 @@ def test_is_stuck_at_100_seconds(direct: list[float], gateway: list[tuple[float,
     assert is_stuck(started_s, deadlines_s, 100) is stuck
 
 
-@pytest.mark.slow
 def test_gateway_calls_on_all_threads_are_not_cut_before_their_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_server, "STUCK_S", 0.0)
     entered, resume = threading.Barrier(http_server.THREADS + 1), threading.Event()

@@ -14,8 +14,8 @@ import pytest
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.mailbox import MESSAGES_MAX
 from edgewater.protocol.call_messages import Call, Reply, device_clock_s
-from tests.kit.function_device import Device, listener
-from tests.kit.http import HttpCaller
+from tests.support.services.function_device import Device, listener
+from tests.support.services.http import HttpCaller
 
 SLOW_FOURTH_CALL = """\
 @every(0.001)

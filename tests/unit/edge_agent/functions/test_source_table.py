@@ -18,8 +18,8 @@ from edge_agent.functions.fork_server_client import ForkServerClient
 from edge_agent.functions.process_handle import RESTART_MAX_S
 from edge_agent.functions.reloads import RELOAD_TIMEOUT_S, URGENT_WAIT_S
 from edge_agent.functions.supervisor import LOAD_TIMEOUT_S
-from tests.kit.function_device import HEADER, Device, listener
-from tests.kit.http import HttpCaller
+from tests.support.services.function_device import HEADER, Device, listener
+from tests.support.services.http import HttpCaller
 
 ONCE = "@every(60)\ndef tank(): return {}\n"
 NEIGHBOUR = "@every(60)\ndef neighbour(): pass\n"
@@ -193,7 +193,7 @@ class TestFullSpool:
         device.wait(lambda: device.status() is None)
         assert (device.values, device.supervisor.losses.rows) == (list(range(20_000)), 0)
 
-    @pytest.mark.long
+    @pytest.mark.extended
     def test_removal_counts_the_rows_that_do_not_fit_into_memory(self, device: DeployedDevice) -> None:
         self.fill_spool(device, 20_000)
         device.supervisor.undeploy("boiler")
@@ -251,7 +251,7 @@ class TestLoadErrors:
 
 
 class TestCounters:
-    @pytest.mark.long
+    @pytest.mark.extended
     def test_counters_add_up_across_a_death_and_restart_with_each_revision(self, device: DeployedDevice) -> None:
         text = "@on_topic('in')\ndef tank(message): return [None, {'a': 1, 'b': 2}][int(message.payload)]\n"
         device.accept()
@@ -333,7 +333,7 @@ class TestConfigAndOutput:
         device.wait(lambda: device.supervisor.has_stopped)
         assert "['***']" in device.supervisor.problem
 
-    @pytest.mark.long
+    @pytest.mark.extended
     def test_flask_file_keeps_its_port_across_a_switch_and_its_tracebacks_are_masked(
         self, device: DeployedDevice
     ) -> None:

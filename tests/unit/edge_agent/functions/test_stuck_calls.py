@@ -13,8 +13,8 @@ import pytest
 from edge_agent.functions import http_errors, http_server, process_handle
 from edge_agent.functions.fork_server_client import ForkServerClient
 from edgewater.system.clock import ManualClock
-from tests.kit.function_device import HEADER, Device
-from tests.kit.http import HttpCaller
+from tests.support.services.function_device import HEADER, Device
+from tests.support.services.http import HttpCaller
 
 ALL_KINDS = """\
 import asyncio, ctypes, threading
@@ -65,7 +65,6 @@ def list_stuck_calls(device: Device) -> set[str]:
     return {entry["stuck_call"] for entry in device.supervisor.describe_functions()} - {""}
 
 
-@pytest.mark.slow
 def test_stuck_call_of_each_kind_is_reported_with_its_line_and_is_no_problem(device: Device) -> None:
     numbered = enumerate((HEADER + ALL_KINDS).splitlines(), 1)
     places = {line.partition("# ")[2]: f"file_0.py:{number}" for number, line in numbered if "# " in line}
@@ -82,7 +81,7 @@ def test_stuck_call_of_each_kind_is_reported_with_its_line_and_is_no_problem(dev
     assert device.supervisor.problem == ""
 
 
-@pytest.mark.parametrize(("interval_s", "limit_s"), [(1, 30), pytest.param(600, 600, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("interval_s", "limit_s"), [(1, 30), (600, 600)])
 def test_call_is_stuck_after_30_s_or_its_interval_until_it_returns(
     device: Device, interval_s: int, limit_s: int
 ) -> None:
@@ -97,7 +96,6 @@ def test_call_is_stuck_after_30_s_or_its_interval_until_it_returns(
     assert device.state("tank")["starts"] == 1
 
 
-@pytest.mark.slow
 def test_function_that_waits_for_the_spool_is_not_stuck(device: Device) -> None:
     device.spool_is_full = True
     device.start("@every(0.001)\ndef flood(): return [('a', 1)] * 1000\n")
@@ -110,7 +108,6 @@ def test_function_that_waits_for_the_spool_is_not_stuck(device: Device) -> None:
     assert device.state("flood")["state"] == "waiting for the spool"
 
 
-@pytest.mark.slow
 def test_one_stuck_request_is_reported_until_it_is_answered(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process_handle, "HUNG_AFTER_S", 0.1)
     device.start("def app(environ, start):\n    block('call')\n    start('200 OK', [])\n    return []\n")
@@ -122,7 +119,6 @@ def test_one_stuck_request_is_reported_until_it_is_answered(device: Device, monk
         device.wait(lambda: not list_stuck_calls(device))
 
 
-@pytest.mark.slow
 def test_hint_on_a_key_reaches_the_agent_and_is_no_problem(device: Device) -> None:
     device.start("@every(1)\ndef tank(): return {'ts': 5}\n")
     device.wait(lambda: "the key 'ts'" in device.supervisor.functions[0].report.hint)

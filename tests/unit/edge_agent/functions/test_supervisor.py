@@ -24,7 +24,7 @@ from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock, SystemClock
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 
 class EndedProcess:
@@ -67,10 +67,10 @@ class TestFrames:
             frames.decode_from_function(data)
 
 
-Script = Callable[["PlayedChannel", float], "frames.FromAgent | None"]
+Script = Callable[["FakeChannel", float], "frames.FromAgent | None"]
 
 
-class PlayedChannel:
+class FakeChannel:
     """A fake channel to the agent. `script` supplies the received messages, and waiting advances the clock."""
 
     def __init__(self, clock: ManualClock, script: Script) -> None:
@@ -102,13 +102,13 @@ def runner(
     interval_s: float = 1.0,
     batch_rows: int = 1000,
     flush_interval_s: float = 0.2,
-) -> tuple[FunctionRunner, PlayedChannel]:
+) -> tuple[FunctionRunner, FakeChannel]:
     """Return a runner for `call` and its fake channel."""
     every(interval_s)(call)
     declaration = get_declaration(call)
     assert declaration is not None
     clock = ManualClock()
-    channel = PlayedChannel(clock, script)
+    channel = FakeChannel(clock, script)
     load = frames.Load(False, "tank.py", "", batch_rows, flush_interval_s)
     program = FunctionModule({"tank": DeclaredFunction(call, declaration)}, bytes(8))
     return FunctionRunner(channel, load, program, clock), channel  # type: ignore[arg-type]
@@ -118,7 +118,7 @@ def answering(stop_at_s: float, answers: bool = True) -> Script:
     """Return a script that acknowledges every batch and sends Stop at the given time."""
     state = {"answered": 0, "stopped": False}
 
-    def script(channel: PlayedChannel, timeout_s: float) -> frames.FromAgent | None:
+    def script(channel: FakeChannel, timeout_s: float) -> frames.FromAgent | None:
         if answers and state["answered"] < len(channel.of(frames.FunctionBatch)):
             state["answered"] += 1
             return frames.BatchAck()
@@ -368,7 +368,6 @@ class TestSupervisor:
         assert ["rename" in f.problem for f in found.functions if f.state == "stopped"] == [True]
         assert len({batch.body.count(b"other") for batch in taken}) == 1
 
-    @pytest.mark.slow
     def test_functions_over_the_limit_are_not_run_and_are_reported(
         self, supervised: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -378,7 +377,6 @@ class TestSupervisor:
         assert [function.name for function in found.functions] == ["tank"]
         assert "pump is not run" in found.problem
 
-    @pytest.mark.slow
     def test_stop_flushes_buffered_rows_and_all_processes_exit(self, supervised: Any) -> None:
         found, taken = supervised("@every(60)\ndef tank(): return {'level': 1}\n")
         found.functions[0].flush_interval_s = 60.0
@@ -388,7 +386,6 @@ class TestSupervisor:
         assert [batch.rows for batch in taken] == [1]
         assert found.functions[0].state == "stopped"
 
-    @pytest.mark.slow
     def test_hung_function_is_killed_after_the_stop_timeout(self, supervised: Any) -> None:
         found, _ = supervised("@every(1)\ndef stuck():\n    while True: pass\n")
         polled(found, lambda: found.functions[0].state == "running")
@@ -423,7 +420,6 @@ class TestSupervisor:
         finally:
             found.close()
 
-    @pytest.mark.slow
     def test_rows_blocked_by_a_full_spool_are_reported_as_lost_at_shutdown(
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
@@ -445,7 +441,6 @@ class TestSupervisor:
 
 
 class TestMessages:
-    @pytest.mark.slow
     def test_messages_larger_than_the_socket_buffer_arrive_intact_and_in_order(self, supervised: Any) -> None:
         found, taken = supervised(
             "from edge_agent import on_topic\n@on_topic('big', stream='s')\n"
@@ -461,7 +456,6 @@ class TestMessages:
         assert [row["end"] for row in rows] == [f"{number:03}" for number in range(missed, 30)]
         assert found.describe_functions()[0]["waiting"] == 0
 
-    @pytest.mark.slow
     def test_messages_beyond_the_in_flight_limit_stay_in_the_mailbox(self, supervised: Any, tmp_path: Path) -> None:
         found, _ = supervised(
             "import pathlib, time\nfrom edge_agent import on_topic\n@on_topic('a')\ndef slow(m):\n"

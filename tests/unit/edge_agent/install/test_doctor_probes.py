@@ -10,13 +10,12 @@ import pytest
 from edge_agent.install.doctor_probes import _probe_openssl, _refuses_deployment_topics, certificate_days_left
 from edgewater.tls.identity import client_context
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from tests.kit.identities import DAY_S, TestedAuthority
-from tests.kit.mosquitto import Mosquitto
-from tests.kit.required import requires
-from tests.kit.services import EmbeddedMqtt
+from tests.support.fakes.identities import DAY_S, TestedAuthority
+from tests.support.required import requires
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.servers import EmbeddedMqtt
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("ahead_s", "problem"), [(0, None), (30 * DAY_S, "not yet valid")])
 def test_clock_that_is_behind_the_certificates_is_found(tmp_path: Path, ahead_s: int, problem: str | None) -> None:
     requires("openssl")
@@ -31,8 +30,7 @@ def test_missing_openssl_is_a_finding_and_no_error(tmp_path: Path, monkeypatch: 
     assert round(certificate_days_left(identity)) == 90
 
 
-@pytest.mark.long
-@pytest.mark.real
+@pytest.mark.extended
 @pytest.mark.parametrize("is_old", [False, True])
 def test_mosquitto_rules_without_the_topics_of_deployments_are_found(tmp_path: Path, is_old: bool) -> None:
     requires("mosquitto")
@@ -46,7 +44,7 @@ def test_mosquitto_rules_without_the_topics_of_deployments_are_found(tmp_path: P
         assert _refuses_deployment_topics(f"mqtts://127.0.0.1:{broker.port}", "pump-7", context) is is_old
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_embedded_broker_refuses_only_the_topics_of_another_device(tmp_path: Path) -> None:
     ca = TestedAuthority(tmp_path, int(time.time()))
     server = ca.identity(tmp_path / "server", "service:mqtt", "127.0.0.1")

@@ -13,9 +13,9 @@ import pytest
 from edge_agent.install import function_packages, install, launch, uninstall
 from edge_agent.install.paths import user_layout
 from edgewater.cli.main import main
-from tests.kit.certificates import Authority
-from tests.kit.failing_files import Call, watched
-from tests.kit.spooled import open_spool
+from tests.support.data.certificates import Authority
+from tests.support.data.spooled import open_spool
+from tests.support.faults.failing_files import Call, watched
 
 SENSOR = "from edgewater import config, every\n{}\n@every(1)\ndef f():\n    return 1\n"
 
@@ -83,7 +83,6 @@ def test_module_beside_the_file_is_named_before_anything_changes(device: Device)
     device.install("sensor.py", "--no-check")
 
 
-@pytest.mark.slow
 def test_file_without_a_header_is_installed_as_in_earlier_releases_but_with_warnings(device: Device) -> None:
     device.write("gpio.py", "# This stands in for the device's own module.\n")
     device.write("sensor.py", SENSOR.format("open('no-such-bus')\nimport gpio"))
@@ -94,7 +93,6 @@ def test_file_without_a_header_is_installed_as_in_earlier_releases_but_with_warn
     assert device.started() == ["sensor.py"]
 
 
-@pytest.mark.slow
 def test_included_files_are_installed_but_not_run_and_go_when_no_longer_included(device: Device) -> None:
     device.write("mydriver.py", "ADDRESS = 72\n")
     device.write("data/model.txt", "7")
@@ -110,7 +108,6 @@ def test_included_files_are_installed_but_not_run_and_go_when_no_longer_included
     assert device.started() == os.listdir(device.layout.functions) == ["sensor.py"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
@@ -130,7 +127,6 @@ def test_file_that_cannot_load_is_reported_and_replaces_nothing(device: Device, 
     assert (device.layout.functions / "sensor.py").read_text() == CONFIG + SENSOR.format(body)
 
 
-@pytest.mark.slow
 def test_file_loads_with_the_devices_configuration_and_a_module_that_was_copied_by_hand(device: Device) -> None:
     device.install()
     device.layout.settings.write_text(device.layout.settings.read_text() + "function_config = \"key='k'\"\n")
@@ -142,7 +138,7 @@ def test_file_loads_with_the_devices_configuration_and_a_module_that_was_copied_
     assert device.started() == ["sensor.py"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_dependencies_come_from_the_system_or_from_wheels(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     with zipfile.ZipFile(device.folder / "gauge-2.0-py3-none-any.whl", "w") as wheel:
         wheel.writestr("gauge/__init__.py", "")
@@ -159,7 +155,6 @@ def test_dependencies_come_from_the_system_or_from_wheels(device: Device, monkey
     assert sorted(os.listdir(device.layout.functions / "sensor.d")) == ["gauge", "gauge-2.0.dist-info", "sensor.py"]
 
 
-@pytest.mark.slow
 def test_missing_dependency_without_pip_and_an_old_python_are_named(
     device: Device, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -170,7 +165,6 @@ def test_missing_dependency_without_pip_and_an_old_python_are_named(
     assert "requires Python >=3.99" in device.install("sensor.py", status=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "message"),
     [
@@ -196,7 +190,6 @@ def test_invalid_header_with_the_edgewater_table_is_refused(device: Device) -> N
     assert "'includes' of [tool.edgewater] is unknown" in device.install("sensor.py", status=1)
 
 
-@pytest.mark.slow
 def test_file_with_a_header_for_uv_gets_missing_packages_and_keeps_them_when_pip_is_gone(
     device: Device, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,11 +29,11 @@ def test_trial_keeps_only_a_passed_version_for_every_sequence_of_events() -> Non
 
     The link always matches the decision that was stored before it.
     """
-    for story in itertools.product(HAPPENS, repeat=5):
+    for scenario in itertools.product(HAPPENS, repeat=5):
         disk: dict[str, Any] = dict(TRIAL)
         verdict: dict[str, Any] = {"id": "another", "passed": True}
         link, tried = "1", 0
-        for event in story:
+        for event in scenario:
             version, after = choose_version(disk, verdict)
             if event == HAPPENS[0]:
                 continue
@@ -42,17 +42,17 @@ def test_trial_keeps_only_a_passed_version_for_every_sequence_of_events() -> Non
                 continue
             link = version
             if link != "2":
-                assert disk["state"] == "failed", story
+                assert disk["state"] == "failed", scenario
                 continue
             tried += disk["state"] == "trial"
-            assert tried <= TRIES_MAX, story
+            assert tried <= TRIES_MAX, scenario
             if event == "passes" and disk["state"] == "trial":
                 verdict = {"id": "t", "passed": True}
             elif event == "times out" and disk["state"] == "trial":
                 verdict = {"id": "t", "passed": False, "reason": "no answer"}
         for _ in range(TRIES_MAX + 1):
             link, disk = choose_version(disk, verdict)
-        assert link == ("2" if verdict == {"id": "t", "passed": True} else "1"), story
+        assert link == ("2" if verdict == {"id": "t", "passed": True} else "1"), scenario
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.settings.loading import load_settings
-from tests.kit.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import accepted, batch, open_spool
 
 PLATFORM = {"armv7l": "armv7"}.get(open_bundle.machine_architecture(), open_bundle.machine_architecture())
 
@@ -180,7 +180,6 @@ def bundle(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class TestProgram:
-    @pytest.mark.slow
     def test_unpacked_bundle_has_the_files_of_the_running_program(self, bundle: Path, tmp_path: Path) -> None:
         unpacked = tmp_path / "unpacked"
         unpacked.mkdir()
@@ -191,7 +190,6 @@ class TestProgram:
             assert ours.items() <= theirs.items()
             assert len(ours) > 5
 
-    @pytest.mark.slow
     def test_bundle_keeps_same_named_wheels_of_different_pythons_apart(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:

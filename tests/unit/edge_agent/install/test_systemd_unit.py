@@ -12,7 +12,7 @@ import pytest
 
 from edge_agent.install.paths import UNIT, InstallLayout, system_layout, user_layout
 from edge_agent.install.systemd_unit import render_unit
-from tests.kit.required import requires
+from tests.support.required import requires
 
 EXPOSURE_MAX = 2.0
 """The limit for systemd's exposure score, which runs from 0 to 10. An unrestricted service scores about 10."""
@@ -20,7 +20,6 @@ SYSTEM = system_layout()
 USER = user_layout({"HOME": "/srv/a home", "XDG_STATE_HOME": "relative"}, 1000)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("layout", [SYSTEM, USER], ids=["system", "user"])
 @pytest.mark.parametrize("version", [252, 257])
 def test_unit_passes_systemd_analyze_verify(layout: InstallLayout, version: int, tmp_path: Path) -> None:
@@ -42,7 +41,6 @@ def test_unit_passes_systemd_analyze_verify(layout: InstallLayout, version: int,
     assert (done.returncode, said) == (0, []), done.stderr
 
 
-@pytest.mark.slow
 def test_system_unit_has_a_low_exposure_score(tmp_path: Path) -> None:
     requires("systemd-analyze")
     unit = tmp_path / UNIT

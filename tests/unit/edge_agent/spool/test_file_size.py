@@ -10,10 +10,9 @@ import pytest
 from edge_agent.spool.spool import SpoolSettings
 from edgewater.errors import StopError
 from edgewater_server.ca import database
-from tests.kit.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import accepted, batch, open_spool
 
 
-@pytest.mark.slow
 def test_drained_file_shrinks_in_slices_and_keeps_some_free_space(tmp_path: Path) -> None:
     spool = open_spool(tmp_path, settings=SpoolSettings(compress=False))
     places = accepted(spool, *[batch(pad=400_000) for _ in range(60)])

@@ -18,7 +18,7 @@ from edge_agent.spool.spool import SpoolSettings
 from edge_agent.spool_file import FILE_NAME, SpoolFile, read_ledger
 from edgewater.cli.main import main
 from edgewater.errors import StopError
-from tests.kit.spooled import DEVICE, accepted, batch, open_spool
+from tests.support.data.spooled import DEVICE, accepted, batch, open_spool
 
 
 def contents(folder: Path) -> dict[str, bytes]:

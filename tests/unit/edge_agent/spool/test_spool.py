@@ -17,7 +17,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.names import epoch_created_s
 from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
 from edgewater.system.clock import ManualClock
-from tests.kit.spooled import DEVICE, accepted, batch, body, open_spool, value_of
+from tests.support.data.spooled import DEVICE, accepted, batch, body, open_spool, value_of
 
 MANY = 1000
 
@@ -358,7 +358,6 @@ class TestOverflow:
         assert (spool.bytes, written.stat().st_size) == before, "it is tried again four times a second"
         spool.close()
 
-    @pytest.mark.slow
     def test_gap_records_are_compacted_under_continuous_overflow(self, tmp_path: Path) -> None:
         spool = open_spool(tmp_path, settings=SpoolSettings(bytes_max=9000, policy="drop-oldest", compress=False))
         streams = [f"s{number}" for number in range(300)]

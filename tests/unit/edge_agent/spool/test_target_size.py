@@ -8,7 +8,7 @@ from pathlib import Path
 
 from edge_agent.spool.spool import NewBatch, SpooledMessage, SpoolSettings
 from edgewater.protocol import columns, wire
-from tests.kit.spooled import accepted, body, open_spool
+from tests.support.data.spooled import accepted, body, open_spool
 
 TARGET = 16_384
 

@@ -30,8 +30,8 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.acknowledgements import decode_acknowledgement
 from edgewater.system import paho_adapter
 from edgewater.system.clock import SystemClock
-from tests.kit.spooled import batch
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.spooled import batch
+from tests.support.wait import DEADLINE_S, until
 
 CONNACK = b"\x20\x02\x00\x00"
 CONNACK_TAKES_3 = b"\x20\x06\x00\x00\x03\x21\x00\x03"
@@ -247,7 +247,6 @@ def test_only_an_advancing_and_incomplete_upload_counts_as_a_transfer(monkeypatc
     assert not check(undelivered=8000, sacked=1)
 
 
-@pytest.mark.slow
 def test_withheld_puback_leads_to_a_new_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(broker_failover, "PUBACK_TIMEOUT_S", 0.1)
     monkeypatch.setattr(broker_failover, "KEEPALIVE_S", 1200)

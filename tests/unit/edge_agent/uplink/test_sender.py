@@ -45,10 +45,10 @@ from edgewater.protocol.names import epoch_created_s
 from edgewater.protocol.wire import Kind, parse_message_header
 from edgewater.settings.loading import load_settings
 from edgewater.system.clock import ManualClock
-from tests.kit.identities import TestedAuthority
-from tests.kit.played_connection import PlayedConnection
-from tests.kit.spooled import batch, open_spool
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.spooled import batch, open_spool
+from tests.support.fakes.fake_connection import FakeConnection
+from tests.support.fakes.identities import TestedAuthority
+from tests.support.wait import DEADLINE_S, until
 
 DAY_S = 86_400.0
 
@@ -69,7 +69,7 @@ class Bench:
         self.published: list[tuple[str, bytes]] = []
         self.reports: list[HealthReport] = []
         self.subscriptions: list[tuple[str, str]] = []
-        self.connections: list[PlayedConnection] = []
+        self.connections: list[FakeConnection] = []
         self.takes: int | None = None
         self.spool = open_spool(directory, settings=settings, clock=self.clock)
         self.sender = Sender(
@@ -84,9 +84,9 @@ class Bench:
             closes=closes,
         )
 
-    def connect(self, url: str, deliver: Any) -> PlayedConnection:
+    def connect(self, url: str, deliver: Any) -> FakeConnection:
         """Return a fake connection that records what is published."""
-        self.connections.append(PlayedConnection(url, self.carry))
+        self.connections.append(FakeConnection(url, self.carry))
         self.connections[-1].takes = self.takes
         return self.connections[-1]
 
@@ -97,7 +97,7 @@ class Bench:
         else:
             self.published.append((topic, payload))
 
-    def connected(self) -> PlayedConnection:
+    def connected(self) -> FakeConnection:
         """Open a connection, and let a bridge respond to its hello."""
         self.sender.run_once([])
         connection = self.connections[-1]
@@ -106,7 +106,7 @@ class Bench:
         self.sender.run_once([MessageReceived(connection, answer)])
         return connection
 
-    def told(self, connection: PlayedConnection, *marks: tuple[int, int]) -> None:
+    def told(self, connection: FakeConnection, *marks: tuple[int, int]) -> None:
         """Deliver a bridge's acknowledgements, and advance the clock until they are trimmed."""
         answer = acknowledgements.make_acknowledgement(b"noncenon", marks, 0)
         self.sender.run_once([MessageReceived(connection, acknowledgements.encode(answer))])
@@ -427,7 +427,7 @@ class TestSmallBrokers:
     """The broker announces a maximum message size."""
 
     @staticmethod
-    def connected(bench: Bench, takes: int | None) -> PlayedConnection:
+    def connected(bench: Bench, takes: int | None) -> FakeConnection:
         """Connect to a broker with the given size limit, while the log is still empty."""
         bench.takes = takes
         for earlier in bench.connections:
@@ -477,7 +477,7 @@ class TestSlowLinks:
     """The cases that tests/simulation/flow/slow_link.py leaves out."""
 
     @staticmethod
-    def start_transfer(bench: Bench, connection: PlayedConnection) -> None:
+    def start_transfer(bench: Bench, connection: FakeConnection) -> None:
         connection.send_queue = SendQueue(1 << 20, bench.clock.monotonic_s)
         connection.send_queue.on_published(1, 100_000)
 
@@ -599,7 +599,7 @@ class TestSeveralBrokers:
         found.spool.close()
 
     @staticmethod
-    def fail_over(bench: Bench) -> tuple[str, PlayedConnection]:
+    def fail_over(bench: Bench) -> tuple[str, FakeConnection]:
         """Disconnect the first broker, and return its URL and the connection to the second one."""
         first = bench.connected()
         bench.sender.run_once([Disconnected(first, "gone")])

@@ -15,8 +15,8 @@ import pytest
 
 from edgewater.cli.completion import SHELLS, collect_commands, script
 from edgewater.cli.main import COMMANDS
-from tests.kit.required import requires
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.required import requires
+from tests.support.wait import DEADLINE_S, until
 
 CASES = [
     ("edgewater la", {"lake"}),
@@ -68,7 +68,6 @@ def offered(found: str) -> set[str]:
     return {line.split("\t")[0].rstrip("/ ") for line in found.splitlines() if line.strip()}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("line", "expected"), CASES)
 def test_bash_script_offers_expected_completions(folder: Path, line: str, expected: set[str]) -> None:
     words = line.split(" ")
@@ -84,7 +83,6 @@ def test_bash_script_offers_expected_completions(folder: Path, line: str, expect
     assert done.stderr == ""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("line", "expected"), CASES)
 def test_fish_script_offers_expected_completions(folder: Path, line: str, expected: set[str]) -> None:
     code = f"source complete.fish; complete -C {shlex.quote(line)}"
@@ -133,7 +131,7 @@ class InteractiveShell:
         os.close(self._master)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("line", "shown"),
     [

@@ -15,8 +15,8 @@ import pytest
 import lake
 from edge_agent.spool_file import FILE_NAME
 from edgewater.cli.main import main
-from tests.fuzz.known import assert_safe_for_terminal
-from tests.kit.spooled import accepted, batch, open_spool
+from tests.faults.fuzz.known import assert_safe_for_terminal
+from tests.support.data.spooled import accepted, batch, open_spool
 
 EVIL = "\x1b[2J\x1b]0;owned\x07\x9b31m\u202eevil\u2066\r\n2026-01-01 ERROR forged"
 """Clears the screen, sets its title, a C1 sequence, text from right to left, and a line that nobody logged."""

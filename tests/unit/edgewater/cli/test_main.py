@@ -17,7 +17,7 @@ from edgewater.cli import dispatch
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS, GROUPS, help_text, main
 from edgewater.errors import RetryError, StopError
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 ROOT = Path(__file__).parents[4]
 

@@ -176,7 +176,6 @@ def outcome(path, names, page):
     return "asked" if fits else f"{' '.join(names)} in {page}: asked whether {answers}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("language", WORDS)
 def test_code_page_is_detected_correctly_or_the_user_is_asked(tmp_path, language):
     """The most common languages in cp1252 must never lead to a question."""

@@ -1,24 +1,22 @@
 """The sample files next to the checkout, compared with their expected readings. Skipped if the files are absent."""
 
 import json
-import os
 from datetime import datetime
-from pathlib import Path
 
 import pytest
 
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions, Plan, describe_plan, plan_file, read_batches
+from tests.support.required import SHARED_INPUTS, requires
 
-SHARED = Path(os.environ.get("EDGEWATER_SHARED") or Path(__file__).parents[5] / "shared") / "inputs"
 EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the expected times are UTC without saying so
 
 
 def samples():
     """Return each file with its expected result."""
-    for expected in (SHARED / "expected.json", SHARED / "tables" / "expected.json"):
+    for expected in (SHARED_INPUTS / "expected.json", SHARED_INPUTS / "tables" / "expected.json"):
         if expected.exists():
-            folder = SHARED / "files" if expected.parent == SHARED else expected.parent
+            folder = SHARED_INPUTS / "files" if expected.parent == SHARED_INPUTS else expected.parent
             for name, wanted in json.loads(expected.read_text()).items():
                 if not name.startswith("map-"):
                     yield pytest.param(folder / name, wanted, id=name)
@@ -29,11 +27,9 @@ def micros(text):
     return (datetime.fromisoformat(text) - EPOCH).total_seconds() * 1e6
 
 
-@pytest.mark.skipif(not SHARED.exists(), reason=f"no sample files at {SHARED}; name them with EDGEWATER_SHARED")
-@pytest.mark.parametrize(("path", "wanted"), list(samples()))
+@pytest.mark.parametrize(("path", "wanted"), list(samples()) or [(None, None)])
 def test_sample_file_gives_expected_readings_or_a_question(path, wanted):
-    if path.suffix == ".xlsx":
-        pytest.importorskip("python_calamine")
+    requires("shared-inputs")
     options = FileOptions(timezone=wanted.get("timezone", ""), device_column=wanted.get("device_column", ""))
     try:
         plan = plan_file(path, options)

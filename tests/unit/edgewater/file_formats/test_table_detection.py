@@ -9,8 +9,8 @@ from edgewater import limits
 from edgewater.errors import SettingsError, StopError
 from edgewater.file_formats import FileOptions, Plan, Question, plan_file, read_batches
 from edgewater.file_formats.reading import json_rows
-from tests.kit.file_shapes import SHAPES, Series
-from tests.kit.workbooks import write_workbook
+from tests.support.data.file_shapes import SHAPES, Series
+from tests.support.data.workbooks import write_workbook
 
 ROWS = "2024-03-13 08:00,1,5,7\n2024-03-13 08:15,2,6,8\n"
 

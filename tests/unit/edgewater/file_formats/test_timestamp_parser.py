@@ -8,7 +8,7 @@ import pytest
 
 from edgewater.errors import SettingsError, StopError
 from edgewater.file_formats.reading.timestamp_parser import parse_timezone
-from tests.kit.replay_files import opened, reasons
+from tests.support.data.replay_files import opened, reasons
 
 NOON = 1_706_702_400_000_000
 """2024-01-31 12:00 UTC."""

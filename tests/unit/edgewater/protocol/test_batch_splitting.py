@@ -12,7 +12,7 @@ from edgewater.errors import LimitError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.batch_splitting import slice_column
 from edgewater.protocol.batch_to_rows import decode_column_values, decode_rows
-from tests.kit.spooled import accepted, batch, open_spool
+from tests.support.data.spooled import accepted, batch, open_spool
 
 ROWS = 21
 TYPES = [

@@ -45,7 +45,6 @@ class TestMqttUrl:
             parse_mqtt_endpoints("mqtt://me:secret,secret@h", "mqtt")
         assert "secret" not in str(raised.value)
 
-    @pytest.mark.slow
     @given(
         st.builds(
             MqttAddress,

@@ -19,7 +19,7 @@ from edgewater.protocol.names import EPOCH_MAX, check_device, check_stream, sani
 from edgewater.protocol.sharding import shard_of
 from stream_jobs.checkpoints.records import decode_checkpoint
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "wire"
+GOLDEN = Path(__file__).parents[3] / "compatibility" / "golden" / "wire"
 EPOCH = 911_234_005_414_707_205
 CLOSE = partial(wire.encode_close, device="pump-7", epoch=EPOCH, seq_last=7)
 SKIP = partial(wire.encode_skip, device="pump-7", epoch=EPOCH, seq_first=7, seq_last=7, reason=wire.GapReason.LOST)

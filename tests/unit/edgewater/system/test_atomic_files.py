@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.system.atomic_files import Sync, open_replacement
-from tests.kit.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watched
 
 
 @pytest.fixture

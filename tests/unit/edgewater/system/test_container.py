@@ -1,4 +1,4 @@
-"""The data folder and the host name in a container. tests/containers tries real mounts."""
+"""The data folder and the host name in a container. tests/e2e/containers tries real mounts."""
 
 import socket
 from pathlib import Path

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 ROOT = Path(__file__).resolve().parents[4]
 CODE = """

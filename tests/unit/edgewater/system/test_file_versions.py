@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.system.file_versions import file_version
-from tests.kit.wait import until
+from tests.support.wait import until
 
 
 def write_with_fixed_time(path: Path, text: str) -> Path:

@@ -12,10 +12,10 @@ from edgewater import probe as probe_command
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.system.health_server import CONNECTIONS_MAX, HealthServer
-from tests.kit.http import HttpCaller
-from tests.kit.ports import free_port, listens
-from tests.kit.probes import probe
-from tests.kit.wait import DEADLINE_S
+from tests.support.ports import free_port, listens
+from tests.support.services.http import HttpCaller
+from tests.support.services.probes import probe
+from tests.support.wait import DEADLINE_S
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Signals and exit statuses pass through the init process. tests/containers runs it as PID 1."""
+"""Signals and exit statuses pass through the init process. tests/e2e/containers runs it as PID 1."""
 
 import os
 import pty
@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 PROGRAM = """
 import fcntl, os, signal, sys, termios

@@ -6,8 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.kit.probes import parse_json_log
-from tests.kit.wait import DEADLINE_S
+from tests.support.services.probes import parse_json_log
+from tests.support.wait import DEADLINE_S
 
 PROGRAM = r"""
 import logging, subprocess, sys, threading, warnings

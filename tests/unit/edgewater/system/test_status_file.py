@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.errors import LimitError
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
-from tests.kit.failing_files import Call, watched
+from tests.support.faults.failing_files import Call, watched
 
 
 def test_status_is_read_back_with_name_pid_and_times(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from edgewater.system.stop_signals import handle_stop_signals, handle_stop_signals_in_loop, interrupt_on_stop_signals
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 
 @pytest.fixture(params=[signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 import pytest
 
 from edgewater.system import tracing
-from tests.kit.processes import ROOT
-from tests.kit.wait import DEADLINE_S
+from tests.support.processes import ROOT
+from tests.support.wait import DEADLINE_S
 
 RECORD = """
 import logging, sys

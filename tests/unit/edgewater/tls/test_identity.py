@@ -11,7 +11,7 @@ import pytest
 
 from edgewater.errors import SettingsError
 from edgewater.tls.identity import client_context, server_context
-from tests.kit.identities import TestedAuthority
+from tests.support.fakes.identities import TestedAuthority
 
 
 @pytest.mark.parametrize("context", [client_context, server_context])

@@ -17,8 +17,8 @@ from edgewater.tls.identity import server_context
 from edgewater.tls.identity_files import replace_file
 from edgewater.tls.service_context import common_name, get_service_context, verify_server_identity
 from edgewater.tls.sockets import start_tls
-from tests.kit.certificates import Authority
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.certificates import Authority
+from tests.support.wait import DEADLINE_S
 
 
 @pytest.fixture(scope="module")

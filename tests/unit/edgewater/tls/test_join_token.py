@@ -21,7 +21,7 @@ from edgewater_server.ca.join_token import create_join_command
 from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.ca.x509 import generate_key
-from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly, request_for
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, asked_directly, request_for
 
 HOUR_S = 3600
 

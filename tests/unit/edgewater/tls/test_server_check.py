@@ -21,14 +21,13 @@ from edgewater.tls.certificate import is_revoked, parse_certificate_id
 from edgewater.tls.handshake_errors import ServerRefusedError
 from edgewater.tls.identity import client_context
 from edgewater.tls.sockets import start_tls
-from tests.kit.certificates import Authority
-from tests.kit.identities import DAY_S, TestedAuthority
-from tests.kit.tls_clients import CLIENTS, TIMEOUT_S, serve_tls
+from tests.support.data.certificates import Authority
+from tests.support.fakes.identities import DAY_S, TestedAuthority
+from tests.support.services.tls_clients import CLIENTS, TIMEOUT_S, serve_tls
 
 HOST = "127.0.0.1"
 AGENT = CLIENTS["agent"]
 # kafka-python retries until its timeout.
-ALL_CLIENTS = [pytest.param(name, marks=[pytest.mark.slow] if name == "kafka-python" else []) for name in CLIENTS]
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +61,7 @@ def get_warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.message for record in caplog.records if record.name == "edgewater.identity"]
 
 
-@pytest.mark.parametrize("name", ALL_CLIENTS)
+@pytest.mark.parametrize("name", CLIENTS)
 def test_client_a_day_behind_refuses_a_revoked_server_and_accepts_its_successor(
     name: str, ca: TestedAuthority, device: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -79,7 +78,7 @@ def test_client_a_day_behind_refuses_a_revoked_server_and_accepts_its_successor(
     assert get_warnings(caplog) == []
 
 
-@pytest.mark.parametrize("name", ALL_CLIENTS)
+@pytest.mark.parametrize("name", CLIENTS)
 def test_client_refuses_another_built_in_service_unless_it_is_allowed(
     name: str, ca: TestedAuthority, device: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -22,8 +22,8 @@ from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import list_alarms
 from lake.commits import Commits, open_commits
 from lake.tables.schema import READINGS
-from tests.kit.certificates import Authority
-from tests.kit.wait import until
+from tests.support.data.certificates import Authority
+from tests.support.wait import until
 
 SETTINGS = """
 [[alarms]]
@@ -168,7 +168,7 @@ def write_reading(lake: Commits, seq: int, value: float, **columns: Any) -> None
     lake.write({"readings": pa.Table.from_pylist([row | {"value": value} | columns], READINGS)})
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_service_calls_for_live_readings_only_and_tells_the_other_receivers_of_a_failure(
     gateway: FakeGateway, tmp_path: Path
 ) -> None:

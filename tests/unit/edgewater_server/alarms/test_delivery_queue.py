@@ -23,9 +23,9 @@ from edgewater_server.alarms.table import mute_alarm
 from lake.devices.registry import update_registry
 from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.registration import register_job
-from tests.kit.mqtt_client import MqttClient
-from tests.kit.receivers import mail_server, web_server
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.mqtt_client import MqttClient
+from tests.support.services.receivers import mail_server, web_server
+from tests.support.wait import DEADLINE_S, until
 from tests.unit.edgewater_server.alarms.test_service import AlarmSetup, readings
 
 HOT = '[[alarms]]\nname = "hot"\nreading = "temperature"\nabove = 80\nto = ["them", "me"]\n'
@@ -80,7 +80,6 @@ def test_simultaneous_alarms_are_sent_as_one_mail_without_header_injection(tmp_p
     ]
 
 
-@pytest.mark.slow
 def test_quiet_hours_pass_critical_alarms_and_delay_the_others(tmp_path, mail) -> None:
     stack = AlarmSetup(tmp_path, f'{HOT}{FIRE}{mail[0]}quiet = "Mon-Sun"\n[alarm]\ntimezone = "UTC"\n')
     send(stack, a=90, b=600)
@@ -93,7 +92,6 @@ def test_quiet_hours_pass_critical_alarms_and_delay_the_others(tmp_path, mail) -
     ]
 
 
-@pytest.mark.slow
 def test_mute_and_hourly_limit_do_not_use_up_the_critical_allowance(tmp_path, mail) -> None:
     stack = AlarmSetup(tmp_path, f"{HOT}{FIRE}{mail[0]}per_hour = 2\n")
     send(stack, a=90)
@@ -103,7 +101,6 @@ def test_mute_and_hourly_limit_do_not_use_up_the_critical_allowance(tmp_path, ma
     assert [one["Subject"].split()[0] for one in mail[1]] == ["a:", "b:", "[critical]"]
 
 
-@pytest.mark.slow
 def test_chat_follows_no_redirect_disarms_mentions_and_hides_its_url(tmp_path, web, caplog) -> None:
     stack = AlarmSetup(tmp_path, f'{HOT}[to.them]\nchat = "json://{web.place}"\n')
     web.answer = b"HTTP/1.0 307 There\r\nLocation: /elsewhere"
@@ -126,7 +123,6 @@ def test_webhook_with_custom_json_has_a_standard_webhooks_signature(tmp_path, we
     assert json.loads(body) == {"who": ['"a"'], "room": 2}
 
 
-@pytest.mark.slow
 def test_long_failing_server_gets_only_relevant_messages_and_retry_after_is_honored(tmp_path, web) -> None:
     stack = AlarmSetup(tmp_path, f'{HOT}[to.them]\nhttp = "http://{web.place}"\nkeep = "1ms"\n')
     web.answer = b"\xff what is /hush?"
@@ -141,7 +137,6 @@ def test_long_failing_server_gets_only_relevant_messages_and_retry_after_is_hono
     assert [json.loads(body)["device"] for _, body in web.came] == ["a", "c", "d"]
 
 
-@pytest.mark.slow
 def test_refused_alarm_is_a_problem_and_the_receivers_of_other_rules_are_told(tmp_path, web, monkeypatch) -> None:
     monkeypatch.setattr(service, "RECEIVER_ALARM_DELAY", timedelta(0))
     rules = HOT.replace(', "me"', "") + FIRE.replace('"them", ', "")
@@ -154,7 +149,6 @@ def test_refused_alarm_is_a_problem_and_the_receivers_of_other_rules_are_told(tm
     assert stack.texts() == ["Alarms do not reach them: refused with 400"]
 
 
-@pytest.mark.slow
 def test_export_gives_up_a_refused_row_and_each_address_makes_its_own_progress(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(result_export, "ROWS_MAX", 2)
     with web_server() as good, web_server() as down:

@@ -13,8 +13,8 @@ from edgewater_server.alarms import ingest_status
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.status.reader import StackObservation
 from lake.commits import open_commits
-from tests.kit.ingest_status import build_ingest_status
-from tests.kit.wait import DEADLINE_S
+from tests.support.fakes.ingest_status import build_ingest_status
+from tests.support.wait import DEADLINE_S
 
 PAUSED = {"deployment": "boiler", "kind": "paused", "text": "is paused at revision 4: {pump-1} went offline"}
 RULES = '[[alarms]]\nname = "hot"\nreading = "t"\nabove = 80\nto = ["log"]\n[to.log]\nfile = "{}"\n'

@@ -12,7 +12,7 @@ from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.service import AlarmService
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
-from tests.kit.ingest_status import build_ingest_status
+from tests.support.fakes.ingest_status import build_ingest_status
 
 RULES = '[[alarms]]\nname = "silent"\nsilent = "10m"\nto = "me"\n[to.me]\nfile = "{}"\n'
 START_S = 1_700_000_000

@@ -121,7 +121,7 @@ class World:
         return "; ".join(reason for _, reason in self.sender.problems.values())
 
 
-@pytest.fixture(params=["edit", pytest.param("restart", marks=pytest.mark.slow)])
+@pytest.fixture(params=["edit", "restart"])
 def change(request):
     """Apply new settings, to the running outbox or by a restart."""
     return getattr(World, request.param)
@@ -249,7 +249,6 @@ def test_batch_delay_and_order_survive_a_clock_that_is_set_back(tmp_path, change
     assert [device for _, device, _ in world.arrived] == ["oven", "pump"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("step_s", [2 * DAY_S, -DAY_S])
 def test_clock_step_before_a_restart_changes_no_age(tmp_path, step_s) -> None:
     world = World(tmp_path, hook(A))
@@ -279,7 +278,6 @@ def test_person_gets_a_retraction_only_if_the_start_may_have_arrived(tmp_path, w
     assert world.events_at("me@plant.example") == events
 
 
-@pytest.mark.slow
 def test_removed_person_gets_the_end_after_their_quiet_hours(tmp_path) -> None:
     world = World(tmp_path, PERSON + 'quiet = "Wed"\n[alarm]\ntimezone = "UTC"\n')
     assert f"{world.now:%a}" == "Tue"
@@ -294,7 +292,6 @@ def test_removed_person_gets_the_end_after_their_quiet_hours(tmp_path) -> None:
     assert world.events_at("me@plant.example") == ["raised", "ended"]
 
 
-@pytest.mark.slow
 def test_restart_keeps_each_addresses_state_and_the_lake_has_no_secret(tmp_path) -> None:
     world = World(tmp_path, hook(A, B))
     world.down[A] = 0
@@ -312,7 +309,6 @@ def test_restart_keeps_each_addresses_state_and_the_lake_has_no_secret(tmp_path)
     assert stat.S_IMODE((tmp_path / "book").stat().st_mode) == 0o600
 
 
-@pytest.mark.slow
 def test_old_alarm_is_tried_after_a_restart_before_it_is_abandoned(tmp_path) -> None:
     world = World(tmp_path, hook(A))
     world.down[A] = 0
@@ -345,7 +341,6 @@ def test_alarms_are_sent_although_the_file_of_destinations_cannot_be_written(tmp
     assert "book cannot be written" in caplog.text
 
 
-@pytest.mark.slow
 def test_message_that_was_moved_away_and_back_survives_a_restart(tmp_path) -> None:
     world = World(tmp_path, hook(A))
     world.down = {A: 0, B: 0}
@@ -359,7 +354,6 @@ def test_message_that_was_moved_away_and_back_survives_a_restart(tmp_path) -> No
     assert world.arrived == [(A, "oven", "raised")]
 
 
-@pytest.mark.slow
 def test_without_the_file_of_destinations_the_end_goes_to_the_current_address(tmp_path) -> None:
     world = World(tmp_path, hook(A))
     world.start()
@@ -369,7 +363,6 @@ def test_without_the_file_of_destinations_the_end_goes_to_the_current_address(tm
     assert world.events_at(B) == ["ended"]
 
 
-@pytest.mark.slow
 def test_removed_url_is_forgotten_once_no_alarm_needs_it(tmp_path) -> None:
     world = World(tmp_path, hook(A))
     world.start()

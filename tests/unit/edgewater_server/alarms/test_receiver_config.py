@@ -6,7 +6,7 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
-from tests.kit.receivers import load_receiver
+from tests.support.services.receivers import load_receiver
 
 MAIL = 'mail = "a@plant.example"\n[mail]\nfrom = "b@plant.example"\n'
 HOOK = 'http = "https://plant.example/hush"\n'

@@ -10,7 +10,7 @@ from edgewater import Job
 from edgewater.cli.main import main
 from edgewater_server.alarms.rule_names import RuleNameWatch
 from stream_jobs.engine.registration import register_job
-from tests.kit.named_rows import readings_named, stream_rows
+from tests.support.data.named_rows import readings_named, stream_rows
 from tests.unit.edgewater_server.alarms.test_service import HOT, ME, AlarmSetup
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'

@@ -32,8 +32,8 @@ from edgewater_server.alarms.timeline import Timeline
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
-from tests.kit.processes import edgewater
-from tests.kit.wait import DEADLINE_S
+from tests.support.processes import edgewater
+from tests.support.wait import DEADLINE_S
 
 HOT = """
 [[alarms]]
@@ -163,7 +163,6 @@ def stack(tmp_path: Path) -> AlarmSetup:
 
 
 class TestThresholdRules:
-    @pytest.mark.slow
     def test_start_and_end_are_notified_once_with_registry_name_and_unit(self, stack: AlarmSetup) -> None:
         """A short spike raises no alarm, and a value within the hysteresis band does not end one."""
         update_registry(stack.lake, {"boiler-1": {"name": "Boiler 3", "temperature.unit": "°C"}}, datetime.now(UTC))
@@ -374,7 +373,6 @@ def store(messages):
         stack.start_service().run_once()
         assert stack.told.read_text() == "boiler-1: temperature 95, above 80\n" * 2
 
-    @pytest.mark.slow
     def test_state_topic_stays_on_while_any_alarm_of_its_device_is_open(
         self, stack: AlarmSetup, monkeypatch: pytest.MonkeyPatch
     ) -> None:

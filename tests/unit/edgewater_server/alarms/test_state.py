@@ -15,8 +15,8 @@ from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import close_alarm, list_alarms
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
-from tests.kit.ingest_status import build_ingest_status
-from tests.kit.keyed_steps import table_of
+from tests.support.data.keyed_steps import table_of
+from tests.support.fakes.ingest_status import build_ingest_status
 
 START = datetime(2026, 3, 2, 21, 50, tzinfo=UTC)
 HOT = 'reading = "t"\nabove = 80\n'
@@ -106,7 +106,7 @@ class TestTime:
         assert plant.restart() + plant.send(95) == ["raised"]
         assert [alarm["text"] for alarm in list_alarms(plant.lake.snapshot(), START)] == [f"since {since}"]
 
-    @pytest.mark.long
+    @pytest.mark.extended
     def test_held_value_raises_an_alarm_each_night_until_it_changes(self, tmp_path) -> None:
         plant = Plant(tmp_path, HELD + NIGHT + 'for = "1m"\n')
         assert plant.send(95) == plant.advance(630) == []
@@ -188,7 +188,7 @@ class TestEdits:
         assert plant.edit(SILENT.replace("10m", "1h")) == [CHANGED]
 
 
-@pytest.mark.parametrize("step_s", [-480, 480, pytest.param(-400 * 86_400, marks=pytest.mark.long)])
+@pytest.mark.parametrize("step_s", [-480, 480, pytest.param(-400 * 86_400, marks=pytest.mark.extended)])
 class TestClockSteps:
     @pytest.mark.parametrize("has_own_clock", [False, True])
     def test_step_changes_neither_order_nor_duration_of_values(self, tmp_path, step_s, has_own_clock) -> None:
@@ -285,7 +285,7 @@ def test_spike_of_no_length_that_time_has_ended_is_not_announced_again(tmp_path)
 
 
 class TestClose:
-    @pytest.mark.long
+    @pytest.mark.extended
     def test_alarm_is_not_taken_back_when_late_values_join_it_to_a_closed_one(self, tmp_path) -> None:
         plant = Plant(tmp_path, HOT + 'ends_after = "1m"\n')
         assert plant.send(95) == ["raised"]
@@ -295,7 +295,7 @@ class TestClose:
         assert plant.send(20) + plant.advance(70) == ["ended"]
         assert plant.send(95, START + timedelta(seconds=40)) == []
 
-    @pytest.mark.long
+    @pytest.mark.extended
     def test_closed_alarm_returns_only_after_its_condition_was_false(self, tmp_path) -> None:
         plant = Plant(tmp_path, HOT)
         assert plant.send(95) == ["raised"]

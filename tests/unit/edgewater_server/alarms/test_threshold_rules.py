@@ -22,7 +22,7 @@ from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
-from tests.kit.keyed_steps import table_of
+from tests.support.data.keyed_steps import table_of
 from tests.unit.edgewater_server.alarms.test_service import (
     HOT,
     ME,
@@ -59,7 +59,6 @@ def modelled(rows):
     return found
 
 
-@pytest.mark.slow
 def test_alarms_match_the_model_for_any_arrival_order_and_restarts(tmp_path, seed) -> None:
     """Every receiver of an alarm must also be notified exactly once of its end or retraction."""
     chance, stack, now = random.Random(seed), AlarmSetup(tmp_path, HOT), datetime.now(UTC)
@@ -133,7 +132,6 @@ def test_row_with_a_future_timestamp_does_not_keep_an_alarm_open(tmp_path) -> No
     assert alarms(stack) == [("ended",)]
 
 
-@pytest.mark.slow
 def test_query_and_table_rules_raise_once_across_a_restart_and_report_errors(tmp_path) -> None:
     sql = "SELECT device, mean AS value, '{name}' AS why FROM mean_of('temperature', '1h') WHERE mean > 50"
     worn = '[[alarms]]\nname = "worn"\ntable = "worn"\nends_after = "1d"\nto = "me"\n'
@@ -152,7 +150,6 @@ def test_query_and_table_rules_raise_once_across_a_restart_and_report_errors(tmp
     ]
 
 
-@pytest.mark.slow
 def test_programs_are_notified_once_of_an_acknowledgement_and_of_a_removed_rule(tmp_path, capsys) -> None:
     stack, where = AlarmSetup(tmp_path, LIMIT + "above = 80\n"), ["--dir", str(tmp_path)]
     stack.lake.write({"readings": readings(90)})

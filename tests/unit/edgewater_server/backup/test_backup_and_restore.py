@@ -23,7 +23,7 @@ from edgewater_server.backup.folder import backups_in
 from edgewater_server.backup.manifest import read_manifest, write_manifest
 from lake.backup import PinnedLake
 from lake.commits import open_commits
-from tests.kit.backups import (
+from tests.support.data.backups import (
     COPIES,
     DATA,
     SUM,
@@ -141,7 +141,6 @@ def test_restore_explains_a_newer_format_and_a_folder_of_backups(run: Command) -
         run("restore", backup, "--dir", "new")
 
 
-@pytest.mark.slow
 def test_backup_finds_no_damage_in_any_state_of_a_healthy_lake(run: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     def check(sql: str = "SELECT sum(x) FROM t") -> None:
         shutil.rmtree("new", ignore_errors=True)

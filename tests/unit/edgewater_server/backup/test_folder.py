@@ -21,7 +21,7 @@ from edgewater.errors import StopError
 from edgewater.system.status_file import StatusFile
 from edgewater_server.backup.folder import StackIdentity, working_folder
 from edgewater_server.status.data_directory import DirectoryLock
-from tests.kit.backups import (
+from tests.support.data.backups import (
     COPIES,
     DATA,
     SUM,

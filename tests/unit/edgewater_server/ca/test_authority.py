@@ -13,7 +13,7 @@ from edgewater.tls.certificate import parse_certificate_info
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.rotation import RotationStep
 from edgewater_server.ca.x509 import generate_key, parse_certificate
-from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority, request_for
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, request_for
 
 
 @pytest.fixture

@@ -21,8 +21,8 @@ from edgewater_server.ca.https_server import CaServer
 from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.ca.x509 import generate_key
-from tests.kit.identities import TestedAuthority, request_for
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.fakes.identities import TestedAuthority, request_for
+from tests.support.wait import DEADLINE_S, until
 
 
 class Bench:
@@ -115,7 +115,6 @@ def test_oversized_slow_and_excess_requests_are_rejected(bench: Bench) -> None:
         assert silent.recv(10) == b"", "closed without a word"
 
 
-@pytest.mark.slow
 def test_arbitrary_input_causes_no_server_error(bench: Bench, seed: int) -> None:
     bench.server.attempts._max = 10_000
     settings = bench.server.settings

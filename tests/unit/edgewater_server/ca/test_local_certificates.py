@@ -16,7 +16,7 @@ from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.console.remote_access import RemoteAccess
 from edgewater_server.stack.configuration import StackConfig
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
-from tests.kit.identities import DAY_S, LIFE_S, TestedAuthority
+from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority
 
 
 @pytest.fixture

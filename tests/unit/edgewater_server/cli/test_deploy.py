@@ -29,7 +29,7 @@ from edgewater_server.controller.api_types import (
     TargetDevice,
 )
 from edgewater_server.releases.resolver import WheelResolver
-from tests.kit.wheels import build_wheel
+from tests.support.data.wheels import build_wheel
 
 HOSTILE = "KeyError\x1b[2J\x9b\u202e\nforged"
 PLATFORM = {"machine": "aarch64", "python": "3.11", "libc": "glibc", "libc_version": "2.36"}

@@ -13,10 +13,13 @@ import pytest
 
 import lake
 from edgewater.cli.main import main
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.minutes import assert_minutes_match_readings, ingest, list_minutes, open_lake_with_expired_readings
-
-pytestmark = pytest.mark.slow
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.data.minutes import (
+    assert_minutes_match_readings,
+    ingest,
+    list_minutes,
+    open_lake_with_expired_readings,
+)
 
 _STREAMS = ("readings", "readings_text", "doors")
 

@@ -15,7 +15,7 @@ from edgewater.system.status_file import StatusFile
 from edgewater_server.cli.devices import add_devices_command
 from lake.devices.last_seen import list_seen_devices
 from lake.tables.aggregate import partials_from
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 
 def _run(*arguments: str) -> int:

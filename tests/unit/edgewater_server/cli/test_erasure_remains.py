@@ -21,10 +21,8 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.backup.create import back_up
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
-from tests.kit.import_world import ImportWorld
-from tests.kit.replay_world import Died
-
-pytestmark = pytest.mark.slow
+from tests.support.fakes.import_world import ImportWorld
+from tests.support.fakes.replay_world import Died
 
 NUMBER = 987654.3125
 TEXT = "zzsecret"

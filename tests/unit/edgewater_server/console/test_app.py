@@ -26,9 +26,9 @@ from edgewater_server.console.overview import list_problems
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.status.problems import StackProblem
 from lake.tables.aggregate import partials_from
-from tests.kit.lake_rows import START_US, readings, receive_on_time
-from tests.kit.landed_lake import landed_lake
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.lake_rows import START_US, readings, receive_on_time
+from tests.support.data.landed_lake import landed_lake
+from tests.support.wait import DEADLINE_S
 
 START_S = START_US // 1_000_000
 DAY_S = 86_400
@@ -232,7 +232,6 @@ def buckets_match_rows(page: TestClient, here: lake.Lake) -> bool:
     return True
 
 
-@pytest.mark.slow
 def test_long_buckets_match_the_rows_after_late_rows_maintenance_and_deletion(
     directory: Path, page: TestClient
 ) -> None:

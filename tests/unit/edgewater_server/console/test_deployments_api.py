@@ -15,7 +15,7 @@ from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.auth import Authenticator
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.users import ConsoleUsers, set_password
-from tests.kit.fake_controller import install_fake_controller
+from tests.support.fakes.fake_controller import install_fake_controller
 
 PASSWORD = "plum kettle north"  # noqa: S105 - test data
 CHANGE = {"deployment": "boiler", "revision": 4}

@@ -18,8 +18,8 @@ from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.grafana import RefreshSnapshots, build_chart_rows
 from edgewater_server.console.status_poller import StatusPoller
 from lake.tables.aggregate import partials_from
-from tests.kit.infinity import HEADERS, Dashboard, columns_of
-from tests.kit.lake_rows import START_US, readings
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.fakes.infinity import HEADERS, Dashboard, columns_of
 
 START_MS = START_US // 1000
 UGLY = "[a], 'b' & \"c\""

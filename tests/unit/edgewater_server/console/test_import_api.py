@@ -18,7 +18,7 @@ from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.import_preview import build_preview, derive_device_name
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.uploads import UploadFolders
-from tests.kit.wait import until
+from tests.support.wait import until
 
 CELLAR = """\
 Zeit;Anlage;Temperatur (°C);Zähler;Bemerkung
@@ -101,7 +101,6 @@ def test_file_without_a_table_fails_with_the_command_line_message(page: TestClie
     assert "/" not in now["said"].replace("-x.csv", "")
 
 
-@pytest.mark.slow
 def test_import_without_a_running_stack_suggests_up_and_keeps_the_file(page: TestClient) -> None:
     identifier = upload_file(page, "-keller.csv", CELLAR)
     wait_until_idle(page, identifier)

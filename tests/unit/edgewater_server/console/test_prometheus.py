@@ -14,7 +14,7 @@ import yaml
 from edgewater_server.console.prometheus import METRICS, DiskUsage, format_metrics
 from edgewater_server.status.raw_values import StackObservation
 from edgewater_server.status.report import build_status_report
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 RULES = Path(__file__).parents[4] / "edgewater_server" / "console" / "files" / "alerts.yml"
 DEVICE = 'pi "4"\\n\n'

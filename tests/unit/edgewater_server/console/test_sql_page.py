@@ -17,7 +17,7 @@ from edgewater_server.console.status_poller import StatusPoller
 from lake.commits import open_commits
 from lake.query import excel_output
 from stream_jobs.engine.registration import register_job
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 LATE = "SELECT ts, ts::DATE AS day, '=1+1' AS note FROM (SELECT TIMESTAMPTZ '2026-03-01 20:10:00Z' AS ts)"
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.controlled_fleet import ControlledFleet
+from tests.support.fakes.controlled_fleet import ControlledFleet
 
 
 @pytest.fixture

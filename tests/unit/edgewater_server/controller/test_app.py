@@ -20,8 +20,8 @@ from edgewater_server.controller.client import ControllerClient, find_console_cl
 from edgewater_server.controller.registry import RegistryWatcher
 from edgewater_server.listener import open_listener
 from edgewater_server.web_server import WebServer
-from tests.kit.certificates import Authority
-from tests.kit.controlled_fleet import NAME, ControlledFleet, build_release
+from tests.support.data.certificates import Authority
+from tests.support.fakes.controlled_fleet import NAME, ControlledFleet, build_release
 
 
 def serve(fleet: ControlledFleet, act: Callable[[str], Any], identity: Path | None = None) -> None:

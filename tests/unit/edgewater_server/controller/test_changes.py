@@ -17,7 +17,7 @@ from edgewater_server.controller.api_types import (
     RollbackRequest,
 )
 from edgewater_server.controller.revisions import SPECS_KEPT
-from tests.kit.controlled_fleet import NAME, ControlledFleet, build_release, upload
+from tests.support.fakes.controlled_fleet import NAME, ControlledFleet, build_release, upload
 
 
 def roll_back(fleet: ControlledFleet, **options) -> ChangeResult:

@@ -7,7 +7,7 @@ import pytest
 from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
 from edgewater.protocol.releases import describe_blob
 from edgewater_server.controller import downloads
-from tests.kit.controlled_fleet import ControlledFleet
+from tests.support.fakes.controlled_fleet import ControlledFleet
 
 V1, V2 = describe_blob(b"v1").digest, describe_blob(b"v2").digest
 
@@ -53,7 +53,7 @@ def test_further_devices_wait_until_a_download_ends_or_is_abandoned(fleet, monke
     assert isinstance(request(fleet, "north-2", V1), Chunk)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_devices_ask_again_later_the_more_of_them_wait(fleet):
     names = [f"pump-{number}" for number in range(downloads.DOWNLOADS_MAX + 300)]
     for name in names:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from edgewater.protocol.deployments import FAILED, TRIAL, ChunkRefusal, ChunkRequest, TrialOptions
 from edgewater_server.controller import changes
 from edgewater_server.controller.api_types import RemoveRequest, RollbackRequest
-from tests.kit.controlled_fleet import NAME, ControlledFleet, ScriptedDevice, build_release
+from tests.support.fakes.controlled_fleet import NAME, ControlledFleet, ScriptedDevice, build_release
 
 
 def switch_off_after_first_revision(fleet: ControlledFleet) -> ScriptedDevice:

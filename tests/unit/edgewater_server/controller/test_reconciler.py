@@ -13,7 +13,7 @@ from edgewater.errors import RetryError
 from edgewater.protocol.deployments import BLOCKED, FAILED, INCONCLUSIVE, SignedState, encode
 from edgewater_server.controller import changes, views
 from edgewater_server.controller.health import DeploymentHealth
-from tests.kit.controlled_fleet import NAME, ControlledFleet, ScriptedDevice
+from tests.support.fakes.controlled_fleet import NAME, ControlledFleet, ScriptedDevice
 
 
 def count_sources(fleet: ControlledFleet) -> dict[str, int]:

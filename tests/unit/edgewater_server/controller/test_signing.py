@@ -8,9 +8,9 @@ from edge_agent.deployments.signatures import decrypt_secrets, verify_state
 from edgewater.errors import RejectError, SettingsError
 from edgewater.protocol.deployments import SIGNER_NAME, SignedState, encode, encode_secrets
 from edgewater_server.controller.signing import Signer
-from tests.kit.certificates import Authority
-from tests.kit.controlled_fleet import NAME
-from tests.kit.required import requires
+from tests.support.data.certificates import Authority
+from tests.support.fakes.controlled_fleet import NAME
+from tests.support.required import requires
 
 
 @pytest.mark.parametrize("length", [0, 100, 200, 30_000])

@@ -13,7 +13,7 @@ from edgewater.errors import RejectError, StopError
 from edgewater.protocol.releases import describe_blob
 from edgewater_server.controller.files import UNUSED_KEPT_S
 from edgewater_server.controller.store import DATABASE, Store
-from tests.kit.controlled_fleet import build_release, upload
+from tests.support.fakes.controlled_fleet import build_release, upload
 
 
 def test_store_is_private_and_has_one_user_at_a_time(tmp_path):

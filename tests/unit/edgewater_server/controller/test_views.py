@@ -8,7 +8,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.deployments import DOWNLOADING, DeploymentReport
 from edgewater_server.controller import changes, views
 from edgewater_server.controller.api_types import RollbackRequest
-from tests.kit.controlled_fleet import NAME
+from tests.support.fakes.controlled_fleet import NAME
 
 
 @pytest.mark.parametrize(("size", "detail"), [(9, "has downloaded 9 of 10 bytes"), (10, "is unpacking the release")])

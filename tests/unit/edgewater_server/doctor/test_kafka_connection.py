@@ -13,8 +13,8 @@ from kafka.admin import KafkaAdminClient
 
 from edgewater.cli.main import main
 from edgewater_server.doctor.kafka_connection import check_kafka
-from tests.kit.log_thread import log_thread
-from tests.kit.ports import free_port
+from tests.support.ports import free_port
+from tests.support.services.log_thread import log_thread
 
 
 @pytest.fixture

@@ -17,10 +17,10 @@ from edgewater.errors import SettingsError, StopError
 from edgewater_server.kafka import class_data_archive, cluster, jars
 from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode, node_properties, tls_properties
-from tests.kit.certificates import Authority
-from tests.kit.failing_files import watched
-from tests.kit.power_disk import PowerDisk
-from tests.kit.wait import until
+from tests.support.data.certificates import Authority
+from tests.support.faults.failing_files import watched
+from tests.support.faults.power_disk import PowerDisk
+from tests.support.wait import until
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from edgewater_server.cli.brokers import add_kafka_commands
 from edgewater_server.kafka.cluster import KafkaSettings
 from edgewater_server.kafka.daemon import read_cluster_status, start_cluster, stop_cluster
 from edgewater_server.status.data_directory import find_lock_holder
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 PLAYED = """
 import signal, sys, time
@@ -64,7 +64,6 @@ def test_up_reuses_a_running_cluster_rejects_other_settings_and_down_stops_it(tm
     assert read_cluster_status(tmp_path) is None
 
 
-@pytest.mark.slow
 def test_starting_cluster_is_awaited_by_up_and_stopped_by_down(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PLAYED, str(tmp_path / "run"), "2"]
     with subprocess.Popen(command) as process:

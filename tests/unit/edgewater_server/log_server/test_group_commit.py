@@ -13,7 +13,7 @@ from edgewater_server.log_server.batches import validate_batch
 from edgewater_server.log_server.error_codes import ErrorCode
 from edgewater_server.log_server.group_commit import GroupCommitter, run_sync_job
 from edgewater_server.log_server.partition import LogPartition, SyncJob
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 from .log_records import make_batch, make_partition
 
@@ -36,14 +36,14 @@ class HeldSync:
         return self.error or run_sync_job(job)
 
 
-def run(story: Callable[[GroupCommitter, HeldSync], Coroutine[Any, Any, None]]) -> None:
-    """Run `story` in an event loop, with a group committer whose syncs block."""
+def run(scenario: Callable[[GroupCommitter, HeldSync], Coroutine[Any, Any, None]]) -> None:
+    """Run `scenario` in an event loop, with a group committer whose syncs block."""
 
     async def main() -> None:
         held = HeldSync()
         durability = GroupCommitter(asyncio.get_running_loop(), held)
         try:
-            await story(durability, held)
+            await scenario(durability, held)
         finally:
             for _ in range(20):
                 held.go.release()
@@ -71,7 +71,7 @@ def append(partition: LogPartition, told: list[ErrorCode]) -> None:
 
 def test_appends_are_not_acknowledged_or_readable_before_their_sync(tmp_path: Path) -> None:
 
-    async def story(durability: GroupCommitter, held: HeldSync) -> None:
+    async def scenario(durability: GroupCommitter, held: HeldSync) -> None:
         partition = partition_of(tmp_path / "t-0", durability)
         told: list[ErrorCode] = []
         for _ in range(3):
@@ -89,12 +89,12 @@ def test_appends_are_not_acknowledged_or_readable_before_their_sync(tmp_path: Pa
         assert told == [ErrorCode.NONE] * 4
         assert durability.counters.rounds == len(held.jobs) == 2
 
-    run(story)
+    run(scenario)
 
 
 def test_failed_sync_is_not_retried_and_fails_only_its_partition(tmp_path: Path) -> None:
 
-    async def story(durability: GroupCommitter, held: HeldSync) -> None:
+    async def scenario(durability: GroupCommitter, held: HeldSync) -> None:
         bad, good = (partition_of(tmp_path / f"t-{number}", durability) for number in range(2))
         told_bad: list[ErrorCode] = []
         told_good: list[ErrorCode] = []
@@ -113,17 +113,17 @@ def test_failed_sync_is_not_retried_and_fails_only_its_partition(tmp_path: Path)
         assert len(held.jobs) == 2
         assert durability.counters.failures == 1
 
-    run(story)
+    run(scenario)
 
 
 def test_drain_returns_immediately_when_idle() -> None:
 
-    async def story(durability: GroupCommitter, held: HeldSync) -> None:
+    async def scenario(durability: GroupCommitter, held: HeldSync) -> None:
         await durability.drain()
         assert durability.round_s == 0.0
         assert held.jobs == []
 
-    run(story)
+    run(scenario)
 
 
 def test_sync_job_returns_the_error_instead_of_raising(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from edgewater_server.log_server.connection_pool import ConnectionPool
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.tls_admission import TlsAdmission
 from edgewater_server.log_server.tls_transport import HANDSHAKE_S, TlsServerProtocol
-from tests.kit.certificates import Authority
+from tests.support.data.certificates import Authority
 
 PLACES = 2
 

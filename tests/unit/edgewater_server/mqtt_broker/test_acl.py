@@ -1,4 +1,4 @@
-"""Test the MQTT ACL and the reporting of denials. tests/integration/test_mqtt_access.py tests it in real brokers."""
+"""Test the MQTT ACL and the reporting of denials. tests/e2e/certificates tests it in real brokers."""
 
 from __future__ import annotations
 

@@ -19,9 +19,9 @@ from edgewater_server.mqtt_broker.acl import AccessControlList
 from edgewater_server.mqtt_broker.broker import EmbeddedBroker
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.mqtt_broker.tls_listener import TlsListener
-from tests.kit.certificates import Authority
-from tests.kit.ports import free_port
-from tests.kit.wait import DEADLINE_S, until_async
+from tests.support.data.certificates import Authority
+from tests.support.ports import free_port
+from tests.support.wait import DEADLINE_S, until_async
 
 
 def _text(text: str) -> bytes:
@@ -55,23 +55,22 @@ async def _broker(**settings: int) -> AsyncIterator[tuple[EmbeddedBroker, asynci
         await broker.shutdown()
 
 
-@pytest.mark.slow
 def test_client_that_stalls_within_a_packet_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a keep-alive, the connection would otherwise stay open forever."""
     monkeypatch.setattr(mqtt_connection, "_PACKET_TIMEOUT_S", 0.3)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with _broker() as (broker, reader, writer):
             writer.write(b"\x30\xff\xff\x0f" + _text("t"))
             assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
             assert broker.counters()["connections"] <= 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(("bytes_per_s", "is_cut"), [(150, False), (20, True)])
 def test_packet_may_take_minutes_only_above_the_minimum_rate(bytes_per_s: int, is_cut: bool) -> None:
-    async def story() -> bool:
+    async def scenario() -> bool:
         async with _broker() as (broker, _, writer):
             session, handler = await until_async(lambda: broker.sessions.get("c"))
             session.keep_alive = 15
@@ -86,7 +85,7 @@ def test_packet_may_take_minutes_only_above_the_minimum_rate(bytes_per_s: int, i
                 await until_async(lambda now_s=now_s: handler.read_at == now_s)
             return False
 
-    assert asyncio.run(story()) == is_cut
+    assert asyncio.run(scenario()) == is_cut
 
 
 def _has_nodelay_at_broker(client: asyncio.StreamWriter) -> bool:
@@ -100,11 +99,11 @@ def _has_nodelay_at_broker(client: asyncio.StreamWriter) -> bool:
 def test_the_broker_sends_small_packets_without_delay() -> None:
     """With Nagle's algorithm, a lone QoS 1 message waits 44 ms for a delayed acknowledgement."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with _broker() as (_, _, writer):
             assert _has_nodelay_at_broker(writer)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("renewed", [False, True])
@@ -114,7 +113,7 @@ def test_tls_port_sends_small_packets_without_delay(tmp_path: Path, renewed: boo
     server = authority.identity(tmp_path / "server", "service:mqtt", hosts=["127.0.0.1"])
     context = client_context(authority.identity(tmp_path / "device", "boiler"))
 
-    async def story() -> None:
+    async def scenario() -> None:
         broker = EmbeddedBroker(MqttSettings(port=0, identity=str(server)), AccessControlList(()))
         await broker.start()
         if renewed:
@@ -130,13 +129,13 @@ def test_tls_port_sends_small_packets_without_delay(tmp_path: Path, renewed: boo
             await writer.wait_closed()
             await broker.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_closing_a_tls_connection_that_is_already_closed_does_nothing(tmp_path: Path) -> None:
     identity = Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
 
-    async def story() -> None:
+    async def scenario() -> None:
         broker = EmbeddedBroker(MqttSettings(port=0, identity=str(identity)), AccessControlList(()))
         await broker.start()
         _, writer = await asyncio.open_connection("127.0.0.1", broker.port, ssl=client_context(identity))
@@ -149,12 +148,12 @@ def test_closing_a_tls_connection_that_is_already_closed_does_nothing(tmp_path: 
         finally:
             await broker.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_long_topics_count_against_memory_limits_and_long_filters_are_rejected() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with _broker(retained_bytes_max=300_000) as (broker, reader, writer):
             for number in range(10):
                 writer.write(_packet(0x33, _text(f"{number}" + "x" * 60_000) + struct.pack("!H", 1 + number) + b"1"))
@@ -167,20 +166,20 @@ def test_long_topics_count_against_memory_limits_and_long_filters_are_rejected()
             writer.write(_packet(0x82, b"\x00\x01" + _text("y" * 2000) + b"\x01"))
             assert await reader.readexactly(5) == b"\x90\x03\x00\x01\x80"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reload_without_changed_certificates_keeps_the_server_and_its_clients(tmp_path: Path) -> None:
     Authority().identity(tmp_path, "service:mqtt", hosts=["127.0.0.1"])
 
-    async def story() -> None:
+    async def scenario() -> None:
         port = TlsListener(tmp_path, lambda *_: None, lambda *_: None, require_certificate=True)
         server = await port.open("127.0.0.1", 0)
         assert await port.reload(server) is server
         assert port.trust == 0
         server.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_missing_and_wrong_passwords_get_different_connack_codes(tmp_path: Path) -> None:
@@ -197,7 +196,7 @@ def test_missing_and_wrong_passwords_get_different_connack_codes(tmp_path: Path)
         writer.close()
         return answer[3]
 
-    async def story() -> list[int]:
+    async def scenario() -> list[int]:
         broker = EmbeddedBroker(settings, AccessControlList(()))
         await broker.start()
         try:
@@ -206,4 +205,4 @@ def test_missing_and_wrong_passwords_get_different_connack_codes(tmp_path: Path)
         finally:
             await broker.shutdown()
 
-    assert asyncio.run(story()) == [5, 4, 0]
+    assert asyncio.run(scenario()) == [5, 4, 0]

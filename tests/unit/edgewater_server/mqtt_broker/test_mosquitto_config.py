@@ -10,7 +10,7 @@ import pytest
 from edgewater.errors import SettingsError
 from edgewater.limits import BATCH_BYTES_MAX, HEADER_BYTES_MAX
 from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
-from tests.kit.certificates import Authority
+from tests.support.data.certificates import Authority
 
 
 def lines(settings: MosquittoSettings) -> dict[str, str]:

@@ -14,7 +14,7 @@ from edgewater_server.mqtt_broker.subscriber_queues import (
     SubscriberQueue,
     encode_publish_header,
 )
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 T = TypeVar("T")
 TOPIC = b"\x00\x01t"
@@ -100,7 +100,7 @@ def test_cached_subscribers_are_used_until_a_matching_subscription_changes() -> 
 
 def test_subscriber_that_keeps_up_gets_messages_without_queueing() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         stream = Stream()
         outbox = SubscriberQueue(stream, MqttSettings(), Time())
         for number in range(3):
@@ -108,12 +108,12 @@ def test_subscriber_that_keeps_up_gets_messages_without_queueing() -> None:
         assert packet_ids(stream) == [1, 2, 3]
         assert (outbox.bytes, outbox.sent) == (0, 3)
 
-    run(story())
+    run(scenario())
 
 
 def test_messages_beyond_the_in_flight_limit_wait_in_order() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         stream = Stream()
         outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=2), Time())
         sender = asyncio.ensure_future(outbox.run())
@@ -129,12 +129,12 @@ def test_messages_beyond_the_in_flight_limit_wait_in_order() -> None:
         outbox.close()
         await sender
 
-    run(story())
+    run(scenario())
 
 
 def test_packet_ids_wrap_around_and_skip_those_in_flight() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         stream = Stream()
         outbox = SubscriberQueue(stream, MqttSettings(), Time())
         outbox.offer(TOPIC, b"x", 1)
@@ -144,12 +144,12 @@ def test_packet_ids_wrap_around_and_skip_those_in_flight() -> None:
         outbox.offer(TOPIC, b"x", 1)
         assert packet_ids(stream)[-2:] == [65535, 2]
 
-    run(story())
+    run(scenario())
 
 
 def test_full_queue_releases_its_publisher_once_there_is_space() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         stream = Stream()
         outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
         sender = asyncio.ensure_future(outbox.run())
@@ -165,12 +165,12 @@ def test_full_queue_releases_its_publisher_once_there_is_space() -> None:
         outbox.close()
         await sender
 
-    run(story())
+    run(scenario())
 
 
 def test_queue_is_full_at_its_byte_limit() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         stream = Stream()
         stream.buffered = 1 << 20
         outbox = SubscriberQueue(stream, MqttSettings(queue_bytes_max=65536), Time())
@@ -180,12 +180,12 @@ def test_queue_is_full_at_its_byte_limit() -> None:
         assert outbox.full
         assert outbox.bytes == 65535 + len(TOPIC) + 1
 
-    run(story())
+    run(scenario())
 
 
 def test_stalled_subscriber_times_out_counting_from_its_last_progress() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         stream, clock = Stream(), Time()
         outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1, stall_timeout_s=5), clock)
         outbox.offer(TOPIC, b"1", 1)
@@ -198,12 +198,12 @@ def test_stalled_subscriber_times_out_counting_from_its_last_progress() -> None:
         clock.now = 1005.0
         assert await outbox.space() is False
 
-    run(story())
+    run(scenario())
 
 
 def test_close_discards_messages_and_releases_waiting_publishers() -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         stream = Stream()
         outbox = SubscriberQueue(stream, MqttSettings(in_flight_max=1, queue_messages_max=1), Time())
         sender = asyncio.ensure_future(outbox.run())
@@ -217,4 +217,4 @@ def test_close_discards_messages_and_releases_waiting_publishers() -> None:
         outbox.offer(TOPIC, b"3", 1)
         assert (outbox.bytes, len(stream.packets)) == (0, 1)
 
-    run(story())
+    run(scenario())

@@ -17,8 +17,8 @@ from edgewater_server.postgres.catalog.contents import build_base_relations
 from edgewater_server.postgres.errors import PostgresError
 from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError
 from lake.query.table_listing import ListedTable
-from tests.kit.catalog_lake import ORDER_COLUMNS, TABLES, VIEWS, fill_catalog_lake
-from tests.kit.lake_rows import readings
+from tests.support.data.catalog_lake import ORDER_COLUMNS, TABLES, VIEWS, fill_catalog_lake
+from tests.support.data.lake_rows import readings
 
 SETTINGS = {"search_path": "main", "timezone": "UTC", "server_version": "14.0", "server_version_num": "140000"}
 ENDLESS = "SELECT sum(a.range * b.range) FROM pg_database, range(1000000000) a, range(1000000000) b"
@@ -81,7 +81,7 @@ def test_query_of_both_catalog_and_lake_is_refused(catalog: CatalogDatabase) -> 
     assert refused.value.sqlstate == "0A000"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_tables_views_and_columns_are_listed_with_postgresql_types(catalog: CatalogDatabase) -> None:
     listed = ask(
         catalog, "SELECT table_type, list(table_name ORDER BY table_name) FROM information_schema.tables GROUP BY 1"
@@ -156,7 +156,7 @@ def test_sessions_that_share_an_instance_see_their_own_user_and_settings(catalog
     assert ask(CatalogDatabase(catalog.snapshot, "bo", {"timezone": "Asia/Kolkata"}), sql) == [("bo", "Asia/Kolkata")]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_catalog_follows_its_snapshot_and_keeps_oids(tmp_path: Path) -> None:
     sql = "SELECT attrelid, attname FROM pg_attribute WHERE attrelid = 'wide'::regclass ORDER BY attnum"
     with lake.open(tmp_path, create=True) as here:
@@ -174,7 +174,7 @@ def test_tables_whose_names_have_the_same_checksum_get_different_oids() -> None:
     assert len(set(rows["table oid"].to_pylist())) == 2
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_catalog_query_cannot_read_files_or_the_lake_or_change_anything(
     catalog: CatalogDatabase, tmp_path: Path
 ) -> None:
@@ -191,7 +191,7 @@ def test_catalog_query_cannot_read_files_or_the_lake_or_change_anything(
     assert ask(catalog, locks, *dict(expected)) == expected
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_catalog_query_is_stopped_by_time_memory_and_cancel(catalog: CatalogDatabase) -> None:
     with pytest.raises(QueryTimeoutError):
         ask(catalog, ENDLESS, timeout_s=0.3)

@@ -9,10 +9,11 @@ import pytest
 
 import lake
 from edgewater_server.postgres import connection, queries, server, session
-from tests.kit.lake_rows import readings
-from tests.kit.postgres import Postgres
-from tests.kit.postgres_port import PostgresPort, serve_postgres
-from tests.kit.postgres_wire import (
+from tests.support.data.lake_rows import readings
+from tests.support.required import requires
+from tests.support.services.postgres import Postgres
+from tests.support.services.postgres_port import PostgresPort, serve_postgres
+from tests.support.services.postgres_wire import (
     FLUSH,
     SYNC,
     WireClient,
@@ -25,8 +26,7 @@ from tests.kit.postgres_wire import (
     query,
     startup,
 )
-from tests.kit.required import requires
-from tests.kit.wait import until
+from tests.support.wait import until
 
 THREE = "SELECT n FROM (VALUES (1), (2), (3)) t(n)"
 COUNT = "SELECT count(*) AS n FROM readings"
@@ -155,7 +155,7 @@ def test_server_answers_a_conversation_as_expected(client, name):
     converse(client, name)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_real_postgresql_answers_the_conversations_in_the_same_way():
     requires("postgresql")
     with Postgres() as postgres:
@@ -235,7 +235,7 @@ def test_short_result_frees_its_slot_while_its_portal_stays_open(client):
         assert client.ask(bind("s", str(number)), execute(str(number), 1), SYNC) == ["2", "D 1", "s", "Z T"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("sql", [LONG, "SELECT if(range = 0, '0', repeat('x', 1000000)) FROM range(3)"])
 def test_idle_cursors_hold_the_slots_only_until_their_time_is_up(port, client, monkeypatch, sql):
     monkeypatch.setattr(queries, "TIMEOUT_S", 4.0)

@@ -18,9 +18,9 @@ from edgewater_server.console import auth, users
 from edgewater_server.console.remote_access import RemoteAccess
 from edgewater_server.listener import open_listener
 from edgewater_server.postgres import channel, server
-from tests.kit.postgres_port import PostgresPort, serve_postgres
-from tests.kit.postgres_wire import SSL_REQUEST, WireClient, message, query, startup
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.services.postgres_port import PostgresPort, serve_postgres
+from tests.support.services.postgres_wire import SSL_REQUEST, WireClient, message, query, startup
+from tests.support.wait import DEADLINE_S, until
 
 ENDLESS = query("SELECT sum(hash(range)) FROM range(1000000000000)")
 ASKED = "R 00000003"

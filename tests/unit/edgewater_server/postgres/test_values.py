@@ -14,8 +14,8 @@ import pytest
 from edgewater_server.postgres.errors import PostgresError
 from edgewater_server.postgres.messages import MessageReader
 from edgewater_server.postgres.values import conform_batch, encode_rows, find_type
-from tests.kit.postgres import Postgres
-from tests.kit.required import requires
+from tests.support.required import requires
+from tests.support.services.postgres import Postgres
 
 TIMES = [
     "2026-03-29 00:59:59.999999", "2026-03-29 01:00:00", "2026-10-25 00:30:00.5", "2026-10-25 01:30:00.01",
@@ -68,8 +68,7 @@ def encode(batch: pa.RecordBatch, *, binary: bool = False, timezone: str = "UTC"
     return split_rows(encode_rows(batch, [binary] * batch.num_columns, timezone))
 
 
-@pytest.mark.long
-@pytest.mark.real
+@pytest.mark.extended
 def test_types_and_bytes_equal_those_of_postgresql(run_duckdb) -> None:
     requires("postgresql")
     with Postgres() as server, psycopg.connect(server.url) as connection:

@@ -20,7 +20,7 @@ from edgewater_server.releases.platforms import get_uv_platform, list_wheel_tags
 from edgewater_server.releases.requirements import list_requirements
 from edgewater_server.releases.resolver import WheelResolver
 from edgewater_server.releases.upload import upload_release
-from tests.kit.wheels import build_wheel, offline_pip_variables
+from tests.support.data.wheels import build_wheel, offline_pip_variables
 
 PI = Platform("aarch64", "3.11", "glibc", "2.36")
 PC = Platform("x86_64", "3.13", "glibc", "2.41")
@@ -171,7 +171,7 @@ def test_platforms_are_merged_to_the_oldest_c_library() -> None:
             parse_platform(text)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_each_platform_gets_its_own_wheels_and_markers(project: Project) -> None:
     requires = ["arm_only; platform_machine != 'x86_64'", "old_python; python_version < '3.12'", "msgspec", "native"]
     build_wheel(project.wheels, "probe", "1.0", requires=[*requires, "absent; sys_platform == 'win32'"])
@@ -191,7 +191,7 @@ def test_each_platform_gets_its_own_wheels_and_markers(project: Project) -> None
     assert wheel_names(release, OLD_PI) == [arm_only, "native-1.0-cp311-cp311-linux_armv7l", old_python, probe]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_versions_are_kept_until_an_upgrade(project: Project) -> None:
     build_wheel(project.wheels, "my_probe", "1.0")
     build_wheel(project.wheels, "other", "1.0")
@@ -202,7 +202,7 @@ def test_versions_are_kept_until_an_upgrade(project: Project) -> None:
         assert list_pins(select_wheels(release.manifest, PI)) == [f"my-probe=={version}", "other==1.0"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("platform", [PI, OLD_PI], ids=str)
 def test_missing_wheel_names_the_package_the_platform_and_the_remedies(project: Project, platform: Platform) -> None:
     build_wheel(project.wheels, "native", "1.0", "cp311-cp311-manylinux2014_x86_64")
@@ -213,7 +213,7 @@ def test_missing_wheel_names_the_package_the_platform_and_the_remedies(project: 
     assert "platform_machine" not in str(error.value)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_index_of_pip_is_used_and_its_failure_is_no_missing_wheel(project: Project, monkeypatch) -> None:
     build_wheel(project.folder / "index" / "probe", "probe", "1.0")
     (project.folder / "index" / "gone").mkdir()
@@ -232,7 +232,7 @@ def test_index_of_pip_is_used_and_its_failure_is_no_missing_wheel(project: Proje
             server.shutdown()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_release_for_aarch64_from_the_package_index_has_arm_code(tmp_path: Path) -> None:
     release = Project(tmp_path).build('dependencies = ["markupsafe>=3"]', PI)
     [wheel] = select_wheels(release.manifest, PI)

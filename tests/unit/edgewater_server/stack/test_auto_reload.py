@@ -30,7 +30,7 @@ from edgewater_server.stack.watched_files import FunctionFile, JobFile, Settings
 from edgewater_server.supervisor import Service, Supervisor
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.mappings.config import load_mappings
-from tests.kit.wait import until
+from tests.support.wait import until
 
 FUNCTION = "from edgewater import every\n\n\n@every(1)\ndef measure():\n    return {}\n"
 JOB = (
@@ -162,7 +162,7 @@ def test_last_good_version_keeps_the_users_path_neighbours_and_traceback(world: 
     assert (frame.filename, frame.lineno, frame.line) == (str(path), 8, "def fail(): raise KeyError(7)")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_link_that_is_pointed_elsewhere_counts_as_a_save(world: World) -> None:
     link = world.folder / "saved_link.py"
     link.symlink_to("saved_first.py")
@@ -278,7 +278,7 @@ def test_failing_gateway_does_not_roll_back_settings_saved_later(world: World) -
     assert world.lines == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World) -> None:
     receiver = world.folder / "saved_receiver.py"
     receiver.write_text("def store(rows): return 1\n")

@@ -17,7 +17,7 @@ from edgewater_server.status.data_directory import find_free_ports
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.supervisor import Service, Supervisor
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 HOST = "127.0.0.1"
 ECHO = """

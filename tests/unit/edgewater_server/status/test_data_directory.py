@@ -26,9 +26,9 @@ from edgewater_server.status.data_directory import (
     clean_up_previous_run,
     find_free_ports,
 )
-from tests.kit.failing_files import watched
-from tests.kit.power_disk import PowerDisk
-from tests.kit.wait import DEADLINE_S
+from tests.support.faults.failing_files import watched
+from tests.support.faults.power_disk import PowerDisk
+from tests.support.wait import DEADLINE_S
 
 
 def _free(_port: int) -> str:

@@ -15,7 +15,7 @@ from edgewater_server.status.report import build_status_report
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceRecord
 from stream_jobs.shared_status import records
-from tests.kit.status_topic import BRIDGE, WORKER, FakeCluster, FakeReader, FakeService
+from tests.support.fakes.status_topic import BRIDGE, WORKER, FakeCluster, FakeReader, FakeService
 
 HOUR_S = 3600
 MAPPING = {"durable_rows": 0, "ready": True, "mappings": [{"mapping": "zigbee"}]}

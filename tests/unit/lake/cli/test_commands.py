@@ -21,7 +21,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.column_docs import describe_column
 from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.staging import PositionUpdate
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 
 def _run(*arguments: str) -> int:

@@ -19,7 +19,7 @@ from lake.cli.dead_letters import add_dead_letter_commands
 from lake.cli.since_option import parse_since
 from lake.dead_letters.payload_preview import format_message_preview
 from lake.dead_letters.search import format_payload
-from tests.kit.landed_lake import EPOCHS, TRACEBACK, landed_lake
+from tests.support.data.landed_lake import EPOCHS, TRACEBACK, landed_lake
 
 _RAW = "--raw into a file or a pipe gives all"
 

@@ -12,7 +12,7 @@ import pytest
 import lake
 from edgewater.errors import RejectError, StopError
 from lake.cli.commands import add_commands
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 
 def _load(folder: Path, *arguments: str) -> int:

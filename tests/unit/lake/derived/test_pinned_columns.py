@@ -13,7 +13,7 @@ from lake.derived.view_pins import record_view_pins
 from lake.query.wide_view import WideColumn, apply_pins, wide_columns
 from lake.tables.schema import BUILTIN_TABLES
 from stream_jobs.engine.registration import register_job
-from tests.kit.registered_jobs import build_job, query, refresh
+from tests.support.data.registered_jobs import build_job, query, refresh
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 TEMPS = "SELECT device, ts, temp FROM wide"
@@ -42,7 +42,6 @@ def test_pins_give_no_usual_name_another_meaning() -> None:
     assert list_names("select temp_2 from wide") == {"temp": "temp", "Temp_3": "Temp", "temp_2": "temp"}
 
 
-@pytest.mark.slow
 def test_view_keeps_its_reading_however_it_names_wide(lake) -> None:
     views = {
         "star": "FROM wide; -- all",
@@ -59,7 +58,6 @@ def test_view_keeps_its_reading_however_it_names_wide(lake) -> None:
         assert rows == [{"own": 70, "usual": None}, {"own": None, "usual": 4}], name
 
 
-@pytest.mark.slow
 def test_text_column_survives_a_number_edits_and_switches_of_stored(lake) -> None:
     send(lake, "door", state="open")
     for number, kind in enumerate(("view", "view", "stored", "stored", "view")):
@@ -73,7 +71,6 @@ def test_text_column_survives_a_number_edits_and_switches_of_stored(lake) -> Non
         assert query(lake, "SELECT label FROM states WHERE device = 'door'") == [(f"OPEN{number}",)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["view", "stored"])
 def test_column_is_pinned_only_once_the_query_works(lake, kind) -> None:
     register_job(lake, build_job(kind=kind, means="SELECT ts::DATE AS day, avg(temp) AS mean FROM wide GROUP BY ALL"))
@@ -84,7 +81,6 @@ def test_column_is_pinned_only_once_the_query_works(lake, kind) -> None:
     assert query(lake, "SELECT mean FROM means") == [(70,)]
 
 
-@pytest.mark.slow
 def test_table_takes_the_pins_of_its_view_and_is_refused_if_two_views_disagree(lake) -> None:
     send(lake, "boiler", temp=70)
     register_job(lake, build_job("first", "view", early=TEMPS))

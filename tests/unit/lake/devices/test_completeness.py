@@ -17,8 +17,8 @@ from lake.devices.completeness import FILES_READ_MAX, read_lake_status
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import SKIPPED
 from lake.tables.staging import PositionUpdate
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.landed_lake import EPOCHS, dedup_of, landed_lake, moment
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.data.landed_lake import EPOCHS, dedup_of, landed_lake, moment
 
 
 def _run(*arguments: str) -> int:
@@ -60,7 +60,6 @@ def test_status_of_an_empty_lake_has_no_devices(tmp_path: Path, capsys: pytest.C
     assert capsys.readouterr().out == "no device has data in the lake yet\nno transaction yet\n"
 
 
-@pytest.mark.slow
 def test_receive_time_is_read_only_from_the_newest_files(tmp_path: Path) -> None:
     here = lake.open(tmp_path, create=True)
     for index in range(FILES_READ_MAX + 1):

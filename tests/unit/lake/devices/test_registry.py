@@ -10,8 +10,8 @@ import pytest
 import lake
 from edgewater.cli.main import main
 from lake.devices.registry import read_registry
-from tests.kit.lake_rows import readings
-from tests.kit.workbooks import write_workbook
+from tests.support.data.lake_rows import readings
+from tests.support.data.workbooks import write_workbook
 
 
 @pytest.fixture
@@ -83,7 +83,6 @@ def test_invalid_set_is_rejected_with_a_suggestion(
 
 
 class TestSpreadsheets:
-    @pytest.mark.slow
     def test_export_and_import_round_trip(
         self, place: Path, devices: Callable[..., tuple[int, str]], tmp_path: Path
     ) -> None:

@@ -23,8 +23,8 @@ from lake.tables.staging import PositionUpdate
 from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.lease import get_process_namespace
 from lake.transaction_log.records import Lease
-from tests.kit.lake_rows import readings
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.lake_rows import readings
+from tests.support.wait import DEADLINE_S
 
 STATE = b"state" * 5000
 

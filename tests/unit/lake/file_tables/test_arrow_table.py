@@ -9,7 +9,7 @@ from edgewater.errors import LimitError, RejectError
 from edgewater.file_formats import FileOptions
 from lake.file_tables import arrow_table
 from lake.file_tables.arrow_table import read_arrow_table
-from tests.kit.workbooks import write_workbook
+from tests.support.data.workbooks import write_workbook
 
 
 @pytest.fixture

@@ -26,7 +26,6 @@ print(pyarrow.array(frame["v"]).null_count, pyarrow.table(frame).column("v").nul
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["import", "to_pandas"])
 def test_pyarrow_detects_pandas_once_it_is_imported(way):
     said = subprocess.run([sys.executable, "-c", _PROGRAM, way], capture_output=True, text=True, check=True).stdout

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import lake
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 _PROGRAM = """
 import gc, sys

@@ -23,13 +23,12 @@ print(sorted({"numpy", "pandas"} & {*sys.modules}))
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_lake_works_without_loading_numpy(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-c", _PROGRAM, tmp_path], capture_output=True, text=True, check=False)
     assert done.stdout.splitlines() == ["[{'n': 7}]", "[]"], done.stderr
 
 
-@pytest.mark.slow
 def test_numpy_stays_available_once_pyarrow_is_loaded() -> None:
     program = (
         "import pyarrow, sys; from lake.lazy_imports.without_numpy import hide_numpy\n"
@@ -52,7 +51,7 @@ main(["worker", "run", *sys.argv[1:]])
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("options", "has_numpy"), [([], False), (["--job", "job.py"], True)])
 def test_worker_has_numpy_only_for_a_users_job(options: list[str], has_numpy: bool) -> None:
     done = subprocess.run([sys.executable, "-c", _WORKER, *options], capture_output=True, text=True, check=False)

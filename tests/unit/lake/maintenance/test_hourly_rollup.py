@@ -34,9 +34,9 @@ from lake.user_transactions.minute_switch import MinuteSwitch
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.oracle.answers import Answer, describe_difference, to_answer
-from tests.kit.registered_jobs import build_job, query, refresh
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.data.registered_jobs import build_job, query, refresh
+from tests.support.oracle.answers import Answer, describe_difference, to_answer
 
 HOUR_US = 3_600_000_000
 DAY_S = 86_400
@@ -122,7 +122,6 @@ def test_small_lake_computes_its_hours_and_stores_nothing(world: World) -> None:
     world.check()
 
 
-@pytest.mark.slow
 def test_hours_are_right_during_a_backfill_that_is_restarted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(evaluation, "ROWS_MAX", 40)
     world.send(-60, 0)
@@ -142,7 +141,6 @@ def test_hours_are_right_during_a_backfill_that_is_restarted(world: World, monke
     assert describe_tables(world.commits.snapshot()) == []
 
 
-@pytest.mark.slow
 def test_readers_merge_changes_until_the_hourly_refresh(world: World) -> None:
     world.send(-10, 0)
     world.maintain()
@@ -170,7 +168,7 @@ def test_readers_merge_changes_until_the_hourly_refresh(world: World) -> None:
     world.check()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_refresh_runs_early_after_an_import_and_never_on_an_unchanged_lake(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -185,7 +183,7 @@ def test_refresh_runs_early_after_an_import_and_never_on_an_unchanged_lake(
     world.maintain()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_hours_follow_readings_when_the_minutes_are_a_view(world: World) -> None:
     world.send(-10, 0)
     world.maintain()
@@ -199,7 +197,6 @@ def test_hours_follow_readings_when_the_minutes_are_a_view(world: World) -> None
     world.check_stored()
 
 
-@pytest.mark.slow
 def test_query_reads_only_the_minutes_that_have_changed(world: World) -> None:
     world.send(-10, 0)
     world.maintain()
@@ -210,7 +207,6 @@ def test_query_reads_only_the_minutes_that_have_changed(world: World) -> None:
     world.check()
 
 
-@pytest.mark.slow
 def test_hours_expire_with_their_minutes_and_do_not_delay_them(world: World) -> None:
     world.send(-300, -241)
     world.send(-10, 0)
@@ -227,7 +223,7 @@ def test_hours_expire_with_their_minutes_and_do_not_delay_them(world: World) -> 
     world.check()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_chart_uses_minutes_where_hours_have_expired(world: World) -> None:
     world.send(-100, 0)
     world.restart(readings_1h=DAY_S)
@@ -236,8 +232,7 @@ def test_chart_uses_minutes_where_hours_have_expired(world: World) -> None:
     world.check_chart()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_view", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_view", [False, pytest.param(True, marks=pytest.mark.extended)])
 def test_hours_with_a_longer_age_are_stored_before_their_minutes_expire(
     world: World, monkeypatch: pytest.MonkeyPatch, is_view: bool
 ) -> None:
@@ -262,7 +257,7 @@ def test_hours_with_a_longer_age_are_stored_before_their_minutes_expire(
     world.check()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_late_row_does_not_replace_an_hour_between_the_expiry_of_its_minutes_and_the_next_refresh(world: World) -> None:
     world.send(-100, -30)
     world.send(-10, 0)
@@ -273,7 +268,7 @@ def test_late_row_does_not_replace_an_hour_between_the_expiry_of_its_minutes_and
     world.check()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_hours_whose_readings_have_expired_stay_visible_right_after_a_switch_to_the_view(world: World) -> None:
     world.send(-100, -30)
     world.send(-10, 0)
@@ -286,7 +281,7 @@ def test_hours_whose_readings_have_expired_stay_visible_right_after_a_switch_to_
     world.check()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_switch_to_the_view_waits_until_the_hours_of_expired_minutes_are_stored(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -307,7 +302,7 @@ def test_switch_to_the_view_waits_until_the_hours_of_expired_minutes_are_stored(
     world.check()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_hours_last_as_long_as_the_readings_when_the_minutes_are_a_view(world: World) -> None:
     world.send(-400, -250)
     world.send(-100, 0)
@@ -320,7 +315,7 @@ def test_hours_last_as_long_as_the_readings_when_the_minutes_are_a_view(world: W
     world.check()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_stored_query_sees_only_the_hours_that_still_have_their_minutes(world: World) -> None:
     world.send(-100, -30)
     world.send(-10, 0)
@@ -333,7 +328,7 @@ def test_stored_query_sees_only_the_hours_that_still_have_their_minutes(world: W
     assert query(world.commits, "SELECT (SELECT count(*) FROM copied), (SELECT count(*) FROM shown)") == [(10, 80)]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_failing_refresh_delays_retention_by_a_quarter_of_the_age(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -350,7 +345,6 @@ def test_failing_refresh_delays_retention_by_a_quarter_of_the_age(
     assert world.commits.snapshot().rows("readings_1m") == 8
 
 
-@pytest.mark.slow
 def test_erasure_removes_stored_hours_and_users_cannot_change_them(world: World) -> None:
     world.send(-10, 0)
     world.send(-10, 0, "gone")
@@ -365,7 +359,6 @@ def test_erasure_removes_stored_hours_and_users_cannot_change_them(world: World)
             change.delete(STORED_HOURS, "device = 'pump'")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["table", "view", "stored"])
 def test_users_table_takes_the_name(world: World, kind: str) -> None:
     world.send(-10, 0)
@@ -382,7 +375,7 @@ def test_users_table_takes_the_name(world: World, kind: str) -> None:
     world.check_chart()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_age_of_a_users_table_does_not_keep_the_hours(world: World) -> None:
     world.send(-100, -50)
     with world.lake.transaction() as change:
@@ -393,7 +386,7 @@ def test_age_of_a_users_table_does_not_keep_the_hours(world: World) -> None:
     assert world.commits.snapshot().rows(STORED_HOURS) == 0
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_jobs_and_settings_can_name_the_view(world: World) -> None:
     daily = "SELECT time_bucket(INTERVAL 24 HOUR, hour) AS day, device, sum(count) AS n FROM readings_1h GROUP BY ALL"
     register_job(world.commits, build_job(daily=daily))
@@ -409,7 +402,7 @@ def test_jobs_and_settings_can_name_the_view(world: World) -> None:
     assert check_names(snapshot, references) == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_hours_equal_a_recomputation_after_random_operations(
     world: World, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

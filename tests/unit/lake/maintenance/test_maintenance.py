@@ -50,10 +50,10 @@ from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.log_state import LakeParameters
 from lake.transaction_log.records import Decision, File, Record, RemovedFile, TableChange
 from stream_jobs.worker.maintenance_thread import MaintenanceThread
-from tests.kit.lake_keeper import keep
-from tests.kit.lake_log import AT_US, HandmadeLog, decision, lease, staging
-from tests.kit.lake_rows import readings
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.lake_log import AT_US, HandmadeLog, decision, lease, staging
+from tests.support.data.lake_rows import readings
+from tests.support.faults.lake_keeper import keep
+from tests.support.wait import DEADLINE_S, until
 
 HOUR_US = 3_600_000_000
 LIMITS = MergeLimits(1_000_000, 1_000_000)
@@ -228,7 +228,6 @@ def sorted_rows(table: pa.Table) -> list[dict[str, object]]:
     return sorted(table.to_pylist(), key=repr)
 
 
-@pytest.mark.slow
 def test_compaction_preserves_and_sorts_rows(here: lake.Lake, tmp_path: Path) -> None:
     fill(here, FILES_MIN)
     before = sorted_rows(here.table("readings").scan().arrow())
@@ -283,7 +282,6 @@ def test_partial_rows_with_null_first_or_last_values_are_not_merged(here: lake.L
     ]  # fmt: skip
 
 
-@pytest.mark.slow
 def test_merging_partial_rows_in_chunks_gives_the_same_result(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.maintenance.partial_folding.FOLD_ROWS", 5)
     for seq in range(1, FILES_MIN + 1):

@@ -18,7 +18,7 @@ from lake.names.references import Kind, Reference, list_query_references
 from lake.names.watch import NameWatch
 from lake.query import distinct_values
 from lake.tables.staging import PositionUpdate
-from tests.kit.named_rows import readings_named, stream_rows, texts_named
+from tests.support.data.named_rows import readings_named, stream_rows, texts_named
 
 
 @pytest.fixture

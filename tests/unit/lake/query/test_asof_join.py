@@ -7,11 +7,10 @@ from pathlib import Path
 import pytest
 
 from lake.commits import open_commits
-from tests.kit.lake_rows import readings
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.lake_rows import readings
+from tests.support.wait import DEADLINE_S
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sizes", [(300_000, 1), (1, 300_000)])
 def test_asof_join_is_not_quadratic_when_one_file_is_tiny(tmp_path: Path, sizes: tuple[int, int]) -> None:
     sql = "SELECT count(b.value) AS n FROM readings a ASOF JOIN readings b ON b.device = a.device AND b.ts <= a.ts"

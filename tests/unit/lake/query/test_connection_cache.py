@@ -20,7 +20,7 @@ from edgewater.errors import RejectError
 from lake.query import connection_cache
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
 from lake.tables.delta import read_file_list
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 _COUNT = "SELECT count(*) FROM readings"
 
@@ -69,13 +69,12 @@ def test_queries_on_the_same_files_and_limits_share_an_instance(here: lake.Lake,
     assert made == ["duckdb"] * 4
 
 
-@pytest.mark.slow
 def test_commit_of_another_process_is_seen_immediately(here: lake.Lake) -> None:
     pinned = here.snapshot()
     for seq in range(2, 4):
         before = _count(here)
         code = (
-            "import sys, lake; from tests.kit.lake_rows import readings\n"
+            "import sys, lake; from tests.support.data.lake_rows import readings\n"
             "with lake.open(sys.argv[1]) as here: here.commit({'readings': readings(10, seq=int(sys.argv[2]))})"
         )
         here.close()
@@ -137,7 +136,6 @@ def test_instance_is_not_reused_after_a_partly_read_result(here: lake.Lake, made
     assert made == ["duckdb"] * 2
 
 
-@pytest.mark.slow
 def test_concurrent_queries_get_separate_instances(here: lake.Lake) -> None:
     with ThreadPoolExecutor(8) as threads:
         assert {*threads.map(lambda _: _count(here), range(40))} == {10}

@@ -22,8 +22,8 @@ from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import BUILTIN_TABLES
 from lake.transaction_log.records import Column
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.wait import DEADLINE_S, until
 
 _ENDLESS = "SELECT count(*) FROM range(1000000) a, range(1000000) b WHERE hash(a.range) % 7 = hash(b.range) % 11 + 1"
 

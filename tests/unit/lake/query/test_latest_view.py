@@ -18,7 +18,7 @@ from lake.maintenance import summary_writer
 from lake.query import wide_range
 from lake.query.saved_queries import JOB_TABLES, SCHEMA
 from lake.tables.schema import READINGS, READINGS_TEXT
-from tests.kit.lake_keeper import ClockAhead
+from tests.support.faults.lake_keeper import ClockAhead
 
 START = datetime(2020, 1, 1, tzinfo=UTC)
 VALUES = "SELECT device, value FROM latest ORDER BY device"

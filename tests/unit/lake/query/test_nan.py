@@ -27,7 +27,7 @@ from lake.query.engine import run_query
 from lake.tables import parquet_writer
 from lake.user_transactions.predicates import parse_predicate
 from lake.user_transactions.row_deletion import plan_deletion
-from tests.kit.lake_keeper import keep
+from tests.support.faults.lake_keeper import keep
 
 _NAN, _INF = math.nan, math.inf
 _FILES: dict[str, list[list[float | None]]] = {
@@ -118,7 +118,7 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
         yield connection
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("place", ["directory", "store"])
 def test_results_equal_those_of_native_duckdb_tables(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, place: str

@@ -11,7 +11,7 @@ import pytest
 import lake
 from lake.query import per_file_cache
 from lake.query.engine import QueryLimits, run_internal_query
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 LIMITS = QueryLimits(30.0, 500_000_000)
 

@@ -18,7 +18,7 @@ from edgewater_server.alarms.incremental_reader import stream_query_batches
 from lake.query import connection_cache, distinct_values
 from lake.query.deadline import QueryDeadline
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 _SUM = "SELECT sum(value) AS total FROM readings"
 _FOOTER_BYTES = "SELECT memory_usage_bytes AS size FROM duckdb_memory() WHERE tag = 'OBJECT_CACHE'"

@@ -15,11 +15,11 @@ from lake.query.errors import QueryCancelledError, QueryTimeoutError
 from lake.query.limits import QueryLimits
 from lake.query.table_listing import list_tables
 from stream_jobs.engine.registration import register_job
-from tests.kit.catalog_lake import TABLES, VIEWS, fill_catalog_lake
-from tests.kit.lake_rows import readings
-from tests.kit.registered_jobs import HOURLY, build_job, refresh
+from tests.support.data.catalog_lake import TABLES, VIEWS, fill_catalog_lake
+from tests.support.data.lake_rows import readings
+from tests.support.data.registered_jobs import HOURLY, build_job, refresh
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ from lake.commits import Commits, open_commits
 from lake.query.errors import QueryTimeoutError
 from lake.query.name_resolution import resolve_names
 from stream_jobs.engine.registration import register_job
-from tests.kit.lake_rows import readings
-from tests.kit.oracle.answers import describe_difference, to_answer
-from tests.kit.registered_jobs import build_job, refresh
+from tests.support.data.lake_rows import readings
+from tests.support.data.registered_jobs import build_job, refresh
+from tests.support.oracle.answers import describe_difference, to_answer
 
 # The readings span the end of summer time, when Berlin has a day of 25 hours.
 _STEP_US = 25_500_000_000
@@ -86,14 +86,14 @@ def test_a_view_is_in_utc_for_a_reader_in_another_zone(snapshot: lake.Snapshot) 
     assert _list_materialized(snapshot, "FROM buckets b, days d, zone") == ["days", "zone"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("view", _SAME_EVERYWHERE | _ZONE_DEPENDENT)
 def test_a_view_has_its_utc_rows_and_is_materialized_only_if_it_must_be(all_views: lake.Snapshot, view: str) -> None:
     _assert_same_as_in_utc(all_views, f"FROM {view}")
     assert _list_materialized(all_views, f"FROM {view}") == [view] * (view in _ZONE_DEPENDENT)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "sql",
     [
@@ -114,7 +114,7 @@ def test_a_view_is_not_computed_for_a_word_or_a_description(snapshot: lake.Snaps
     assert snapshot.describe("FROM slow", timezone="Europe/Berlin").names == ["hour"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_computing_a_view_counts_towards_the_time_limit(snapshot: lake.Snapshot) -> None:
     with pytest.raises(QueryTimeoutError, match=r"took longer than 0\.5 s"):
         snapshot.query("FROM slow", timezone="Europe/Berlin", timeout_s=0.5)
@@ -125,7 +125,7 @@ def test_the_hourly_rollup_keeps_utc_hours(snapshot: lake.Snapshot) -> None:
     assert snapshot.query(sql, timezone="Asia/Kolkata").dicts() == [{"a": 30, "b": 0}]
 
 
-@pytest.mark.parametrize("day", [pytest.param("date_trunc('day', ts)", marks=pytest.mark.long), "ts::DATE"])
+@pytest.mark.parametrize("day", [pytest.param("date_trunc('day', ts)", marks=pytest.mark.extended), "ts::DATE"])
 def test_the_rows_of_a_stored_table_that_are_merged_on_read_are_in_utc(tmp_path: Path, day: str) -> None:
     commits = _open_with_readings(tmp_path)
     register_job(commits, build_job(days=f"SELECT {day} AS start, sum(value) AS total FROM readings GROUP BY ALL"))

@@ -59,7 +59,6 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
         yield connection
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "parameters", "files"),
     [
@@ -152,7 +151,6 @@ def test_probes_count_against_the_time_limit(snapshot: lake.Snapshot) -> None:
     assert limits.remaining_s < 100
 
 
-@pytest.mark.slow
 def test_stray_time_does_not_make_a_probe_pivot_the_whole_lake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wide_range, "PERIOD_READINGS_MAX", 100)
     rows = [WIDE_ROWS[0] | {"ts": START + timedelta(days=9)}, *WIDE_ROWS]

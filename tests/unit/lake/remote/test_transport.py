@@ -83,7 +83,7 @@ def test_stream_that_stops_between_batches_fools_arrow_but_not_the_client(server
             list(result)
 
 
-@pytest.mark.parametrize("step", [37, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("step", [37, pytest.param(1, marks=pytest.mark.extended)])
 @pytest.mark.parametrize("framing", ["close", "length", "chunks"])
 def test_response_that_is_cut_off_anywhere_raises(server: HTTPServer, framing: str, step: int) -> None:
     body = b"".join(CHUNKS)

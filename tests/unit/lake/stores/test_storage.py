@@ -14,7 +14,7 @@ import pytest
 from edgewater.errors import RetryError, StopError
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 
 @pytest.fixture

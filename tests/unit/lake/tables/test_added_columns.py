@@ -25,7 +25,7 @@ from lake.tables.schema import (
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Abort, Column, Decision, TableChange
 from lake.transaction_log.schema_rules import evolve_schema, keeps_file_types_consistent
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 A, B = Column("a", "long"), Column("b", "string")
 
@@ -98,7 +98,6 @@ def test_incompatible_column_is_rejected_and_changes_nothing(
     assert _rows(here) == [{"a": 1}]
 
 
-@pytest.mark.slow
 def test_column_limit_counts_existing_and_new_columns(here: lake.Lake) -> None:
     here.commit({"t": pa.table({f"c{i}": [1] for i in range(COLUMNS_MAX - 1)})})
     here.commit({"t": pa.table({"last": [1]})})

@@ -11,7 +11,7 @@ from edgewater.errors import RejectError
 from lake.tables.aggregate import build_merge_sql, partials_from
 from lake.tables.schema import READINGS_1M
 from lake.transaction_log.records import Column
-from tests.kit.lake_rows import START_US, readings
+from tests.support.data.lake_rows import START_US, readings
 
 
 def _one(rows: pa.Table) -> dict[str, object]:

@@ -11,8 +11,8 @@ import pyarrow.compute as pc
 import lake
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import CLOCK_CORRECTIONS
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.pages import blocks_of
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.pages import blocks_of
 
 DAY_US = 86_400_000_000
 PAGE = Path(__file__).parents[4] / "docs" / "query.md"

@@ -62,7 +62,6 @@ def list_stored_files(folder: Path) -> set[str]:
     return set(pa.table(DeltaTable(folder / FOLDER).get_add_actions())["path"].to_pylist())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("last", "first_kept"), [(1, 1), (5, 2), (5, 4), (5, 5)])
 def test_leaders_and_readers_continue_after_early_versions_are_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: int, first_kept: int
@@ -78,7 +77,7 @@ def test_leaders_and_readers_continue_after_early_versions_are_deleted(
     assert leader.list_files(published) == list_stored_files(tmp_path) == name_files(last + 3)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_version_that_a_paused_leader_wrote_into_the_cleaned_range_is_never_used(tmp_path: Path) -> None:
     paused, other = Leader(tmp_path), Leader(tmp_path)
     interval = COMMITS_BETWEEN_CHECKPOINTS_REMOTE

@@ -17,7 +17,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.parquet_writer import STATISTIC_CHARACTERS_MAX, write_file, write_parts
 from lake.tables.schema import READINGS, columns_from_schema, conform_rows
 from lake.transaction_log.records import File
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 
 def _written(tmp_path: Path, rows: pa.Table) -> tuple[File, Path]:

@@ -17,7 +17,7 @@ from lake.tables.schema import (
     find_wider_types,
 )
 from lake.transaction_log.records import Column
-from tests.kit.lake_rows import readings
+from tests.support.data.lake_rows import readings
 
 COLUMNS = (Column("a", "long"), Column("s", "string"), Column("d", "double"), Column("i", "integer"))
 

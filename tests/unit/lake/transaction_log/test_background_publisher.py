@@ -16,7 +16,7 @@ from lake import commits
 from lake.maintenance.scheduler import Maintenance
 from lake.transaction_log import background_publisher
 from lake.transaction_log.background_publisher import NEAR, BackgroundPublisher
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 
 @pytest.fixture

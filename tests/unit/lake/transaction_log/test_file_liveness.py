@@ -13,7 +13,7 @@ from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.file_liveness import FileClassifier, FileState, may_be_decided
 from lake.transaction_log.log_state import LakeParameters
 from lake.transaction_log.records import Blob, Decision, JobState, Outbox, StoredPositionUpdate
-from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
+from tests.support.data.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
 
 
 def _data(name: str, base: int = 0, table: str = "t") -> str:

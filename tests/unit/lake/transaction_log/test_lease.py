@@ -17,7 +17,7 @@ from lake.tables.delta import DeltaLog
 from lake.transaction_log.lease import LEASE_DURATION_MS, RENEWALS_MAX, LeaseMonitor, Renewal
 from lake.transaction_log.log_state import LeaseState
 from lake.transaction_log.records import Lease, Publication
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 
 def _held(sign_number: int = 7, sign_us: int = 0, duration_ms: int = LEASE_DURATION_MS) -> LeaseState:

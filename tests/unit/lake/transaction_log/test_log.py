@@ -28,8 +28,8 @@ from lake.transaction_log.records import (
     RecordBody,
     encode_record,
 )
-from tests.kit.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.lake_log import AT_US, FaultyStorage, HandmadeLog, decision, lease, open_log, staging
+from tests.support.wait import DEADLINE_S
 
 
 def test_writer_with_a_clock_far_ahead_appends_nothing(tmp_path: Path) -> None:

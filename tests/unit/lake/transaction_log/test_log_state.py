@@ -7,7 +7,7 @@ import pytest
 from lake.transaction_log.checkpoint import RECORDS_BETWEEN_MIN, decode_checkpoint, encode_checkpoint, is_checkpoint_due
 from lake.transaction_log.log_state import LakeParameters, LogState, merge_schemas
 from lake.transaction_log.records import Column, Decision, Publication, TableChange
-from tests.kit.lake_log import COLUMNS, HandmadeLog, decision, lease, staging
+from tests.support.data.lake_log import COLUMNS, HandmadeLog, decision, lease, staging
 
 
 def test_commit_advances_the_position_and_adds_files() -> None:
@@ -199,7 +199,6 @@ def test_old_snapshots_and_removed_files_expire_but_the_latest_snapshot_stays() 
     assert log_state.removed == {}
 
 
-@pytest.mark.slow
 def test_expiring_many_removed_files_is_not_quadratic() -> None:
     """With a million files, quadratic time would exceed the test's time limit."""
     handmade = HandmadeLog(LakeParameters(snapshots_kept_s=10))

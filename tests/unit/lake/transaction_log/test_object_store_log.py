@@ -17,7 +17,7 @@ from lake.transaction_log.coordinator import AbortedError, Coordinator
 from lake.transaction_log.log_state import LakeParameters
 from lake.transaction_log.object_store_log import open_transaction_log
 from lake.transaction_log.records import Decision
-from tests.kit.lake_log import MemoryStorage
+from tests.support.data.lake_log import MemoryStorage
 
 
 class CountingStore(MemoryStorage):

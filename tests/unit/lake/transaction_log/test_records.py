@@ -30,9 +30,9 @@ from lake.transaction_log.records import (
     decode_record,
     encode_record,
 )
-from tests.kit.lake_log import AT_US
+from tests.support.data.lake_log import AT_US
 
-GOLDEN = Path(__file__).parents[3] / "golden" / "transaction-log"
+GOLDEN = Path(__file__).parents[3] / "compatibility" / "golden" / "transaction-log"
 HOLDER = "c0ffee00c0ffee00c0ffee00c0ffee00"
 FIRST = "0000000000000001-11111111111111111111111111111111"
 SECOND = "0000000000000003-22222222222222222222222222222222"

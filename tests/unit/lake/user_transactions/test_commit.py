@@ -17,7 +17,7 @@ from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.records import Abort
 from lake.user_transactions import row_deletion
 from lake.user_transactions.predicates import parse_predicate
-from tests.kit.lake_pairs import all_rows, in_block, on_disk, pairs
+from tests.support.data.lake_pairs import all_rows, in_block, on_disk, pairs
 
 
 @pytest.fixture
@@ -60,7 +60,6 @@ def test_conflicting_transaction_with_reads_raises_conflict_error(here: lake.Lak
     assert all_rows(here, "a")[0] == (1, "first")
 
 
-@pytest.mark.slow
 def test_transact_reruns_the_function_after_a_conflict(here: lake.Lake) -> None:
     others = 0
 
@@ -81,7 +80,6 @@ def test_transact_reruns_the_function_after_a_conflict(here: lake.Lake) -> None:
         here.transact(shout, timeout_s=0)
 
 
-@pytest.mark.slow
 def test_conflict_retries_are_limited(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.user_transactions.commit.ATTEMPTS_MAX", 3)
     real = here._commits.prepare

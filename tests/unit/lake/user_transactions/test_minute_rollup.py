@@ -13,8 +13,13 @@ import pytest
 import lake
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.minutes import assert_minutes_match_readings, ingest, list_minutes, open_lake_with_expired_readings
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.data.minutes import (
+    assert_minutes_match_readings,
+    ingest,
+    list_minutes,
+    open_lake_with_expired_readings,
+)
 
 _MINUTE_US = 60_000_000
 
@@ -55,7 +60,6 @@ def _random_condition(rng: random.Random) -> tuple[str, list[object]]:
     )
 
 
-@pytest.mark.slow
 def test_minutes_equal_a_recomputation_after_random_transactions(here: lake.Lake, seed: int) -> None:
     rng = random.Random(seed)
     seqs = iter(range(1000))

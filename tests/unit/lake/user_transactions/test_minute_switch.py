@@ -28,10 +28,13 @@ from lake.user_transactions.minute_switch import MinuteSwitch
 from stream_jobs.engine.erasure import erase_device
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.minutes import assert_minutes_match_readings, ingest, list_minutes, open_lake_with_expired_readings
-
-pytestmark = pytest.mark.slow
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.data.minutes import (
+    assert_minutes_match_readings,
+    ingest,
+    list_minutes,
+    open_lake_with_expired_readings,
+)
 
 MINUTE_US = 60_000_000
 DAY_US = 1440 * MINUTE_US

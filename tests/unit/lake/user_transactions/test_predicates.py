@@ -157,7 +157,6 @@ _ROWS = st.lists(
 )
 
 
-@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(where=_WHERE, files=st.lists(_ROWS, min_size=1, max_size=5))
 def test_pruning_never_drops_a_file_with_a_match(where: str, files: list[list[tuple[Any, Any, Any]]]) -> None:

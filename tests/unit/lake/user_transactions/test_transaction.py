@@ -15,8 +15,8 @@ from lake.tables.schema import READINGS
 from lake.user_transactions import row_deletion
 from lake.user_transactions import transaction as changes
 from lake.user_transactions.predicates import parse_predicate
-from tests.kit.lake_pairs import all_rows, in_block, on_disk, pairs
-from tests.kit.lake_rows import START_US, readings
+from tests.support.data.lake_pairs import all_rows, in_block, on_disk, pairs
+from tests.support.data.lake_rows import START_US, readings
 
 
 def _files(here: lake.Lake, table: str) -> set[str]:

@@ -64,12 +64,12 @@ class PoolHarness:
     def __init__(self, connection_filters_max: int = 0) -> None:
         self.got: list[tuple[int, bytes]] = []
         self.room = 100
-        self.played: list[FakeConnection] = []
+        self.connections: list[FakeConnection] = []
         self.brokers = BrokerPool(["10", "11", "12"], self.receive, self.connect, connection_filters_max)
 
     def connect(self, url: str, receiver: Callable[[str, bytes], bool], _log: object) -> Any:
-        self.played.append(FakeConnection(url, receiver))
-        return self.played[-1]
+        self.connections.append(FakeConnection(url, receiver))
+        return self.connections[-1]
 
     def receive(self, _topic: str, payload: bytes) -> bool:
         self.got.append((self.brokers.source, payload))
@@ -83,16 +83,16 @@ class PoolHarness:
 
 def test_pool_reports_which_broker_delivered_each_message() -> None:
     bench = PoolHarness()
-    for number, played in enumerate(bench.played):
-        played.inbox = [bytes([number])]
+    for number, connection in enumerate(bench.connections):
+        connection.inbox = [bytes([number])]
     bench.exchange()
     assert sorted(bench.got) == [(0, b"\0"), (1, b"\1"), (2, b"\2")]
 
 
 def test_pool_stops_reading_when_full_and_rotates_the_first_broker() -> None:
     bench = PoolHarness()
-    for played in bench.played:
-        played.inbox = [b"x"] * 100
+    for connection in bench.connections:
+        connection.inbox = [b"x"] * 100
     for _ in range(30):
         bench.room = 1
         bench.exchange()
@@ -100,28 +100,30 @@ def test_pool_stops_reading_when_full_and_rotates_the_first_broker() -> None:
     bench.room = 0
     bench.exchange()
     assert len(bench.got) == 30
-    assert not any(played.gave_up for played in bench.played), "a message that waits is no end of a connection"
+    assert not any(connection.gave_up for connection in bench.connections), (
+        "a message that waits is no end of a connection"
+    )
     bench.brokers.exchange({10: select.POLLRDHUP}, 5, lambda: False)
-    assert bench.played[0].gave_up == 1
+    assert bench.connections[0].gave_up == 1
 
 
 def test_publish_drops_for_a_disconnected_broker_and_fails_for_a_full_one() -> None:
     bench = PoolHarness()
-    bench.played[1].state = "unreachable"
-    bench.played[2].takes = False
+    bench.connections[1].state = "unreachable"
+    bench.connections[2].takes = False
     assert [bench.brokers.publish(number, "t", b"") for number in range(3)] == [True, True, False]
-    assert [played.published for played in bench.played] == [["t"], [], ["t"]]
+    assert [connection.published for connection in bench.connections] == [["t"], [], ["t"]]
     assert bench.brokers.connected
     assert bench.brokers.state == "2 of 3 brokers connected"
 
 
 def test_tick_without_connect_only_keeps_open_connections_alive() -> None:
     bench = PoolHarness()
-    bench.played[1].state = "unreachable"
+    bench.connections[1].state = "unreachable"
     bench.brokers.tick(0.0, connect=False)
-    assert [played.ticks for played in bench.played] == [1, 0, 1]
+    assert [connection.ticks for connection in bench.connections] == [1, 0, 1]
     bench.brokers.subscribe({7})
-    assert [played.filters for played in bench.played] == [shard_filters(range(7, 8))] * 3
+    assert [connection.filters for connection in bench.connections] == [shard_filters(range(7, 8))] * 3
 
 
 @pytest.mark.parametrize("limit", [3, 50, 767])
@@ -129,9 +131,9 @@ def test_tick_without_connect_only_keeps_open_connections_alive() -> None:
 def test_each_filter_is_on_one_connection_and_none_exceeds_the_limit(limit: int, shards: range) -> None:
     bench = PoolHarness(limit)
     bench.brokers.subscribe(frozenset(shards))
-    assert max(len(played.filters) for played in bench.played) <= limit
+    assert max(len(connection.filters) for connection in bench.connections) <= limit
     for url in ("10", "11", "12"):
-        filters = [name for played in bench.played if played.name == url for name in played.filters]
+        filters = [name for connection in bench.connections if connection.name == url for name in connection.filters]
         assert sorted(filters) == sorted(shard_filters(shards))
 
 
@@ -142,22 +144,26 @@ def test_limit_below_the_filters_of_one_shard_is_rejected() -> None:
 
 def test_broker_is_connected_only_while_all_its_connections_are() -> None:
     bench = PoolHarness(50)
-    bench.played[5].state = "subscription refused"
+    bench.connections[5].state = "subscription refused"
     assert bench.brokers.state == "2 of 3 brokers connected"
     assert [broker["state"] for broker in bench.brokers.status_fields()][:2] == ["subscription refused", "connected"]
-    bench.played[16].state = bench.played[47].state = "subscription refused"
+    bench.connections[16].state = bench.connections[47].state = "subscription refused"
     assert not bench.brokers.connected
 
 
 def test_messages_to_a_device_use_the_connection_that_has_its_shard() -> None:
     bench = PoolHarness(50)
     bench.brokers.subscribe({100})
-    subscribed = [played for played in bench.played if played.filters]
+    subscribed = [connection for connection in bench.connections if connection.filters]
     assert bench.brokers.publish_to_all(100, "invitation", b"")
     subscribed[1].receiver("hello", b"")
     assert bench.brokers.publish(bench.brokers.source, "reply", b"")
-    assert [played.published for played in subscribed] == [["invitation"], ["invitation", "reply"], ["invitation"]]
-    assert sum(len(played.published) for played in bench.played) == 4
+    assert [connection.published for connection in subscribed] == [
+        ["invitation"],
+        ["invitation", "reply"],
+        ["invitation"],
+    ]
+    assert sum(len(connection.published) for connection in bench.connections) == 4
 
 
 def test_broker_urls_ignores_weights_and_rejects_duplicates_and_too_many() -> None:
@@ -172,7 +178,7 @@ def test_broker_urls_ignores_weights_and_rejects_duplicates_and_too_many() -> No
 def test_connecting_broker_is_read_even_without_capacity() -> None:
     """Otherwise its CONNACK would wait for as long as the log is down."""
     bench = PoolHarness()
-    first = bench.played[0]
+    first = bench.connections[0]
     first.state = "connecting"
     wanted: dict[int, int] = {}
 

@@ -12,7 +12,7 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic
 from stream_jobs.bridge.partition_reader import PartitionReader
 from stream_jobs.bridge.partition_state import BridgePartitionState
 from stream_jobs.kafka_client import AppendCallback
-from tests.kit.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_world import BridgeWorld
 
 
 def send_with_faults(world: BridgeWorld) -> None:
@@ -79,7 +79,7 @@ def run_bridge(seed: int) -> tuple[list[Any], int]:
     return trace, examined.call_count
 
 
-@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, 20))])
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.extended) for part in range(1, 20))])
 def test_consecutive_results_have_the_same_effect_together_as_one_by_one(
     part: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

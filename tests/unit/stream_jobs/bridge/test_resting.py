@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from edgewater.protocol.topics import hello_topic
-from tests.kit.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_world import BridgeWorld
 
 Sleep = Callable[..., float]
 

@@ -27,9 +27,9 @@ from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, decode_checkpoint,
 from stream_jobs.checkpoints.restore import read_checkpoints, try_decode_header
 from stream_jobs.kafka_client import MessageTooLargeError
 from stream_jobs.kafka_connection import KafkaConnection
-from tests.kit.bridge_world import BridgeWorld, FakeDevice
-from tests.kit.fake_log import FakeLogClient
-from tests.kit.worker_world import readings_message
+from tests.support.fakes.bridge_world import BridgeWorld, FakeDevice
+from tests.support.fakes.fake_log import FakeLogClient
+from tests.support.fakes.worker_world import readings_message
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
 from stream_jobs.bridge.log_writer import BridgeLogWriter
-from tests.kit.moves_world import PARTITIONS, MovesWorld
+from tests.support.fakes.moves_world import PARTITIONS, MovesWorld
 
 NAME = "device-0"
 SHARD = shard_of(NAME)
@@ -75,249 +75,251 @@ class MoveScenario:
 
 
 def test_device_continues_in_the_new_partition_after_a_move() -> None:
-    story = MoveScenario()
-    story.device.accepted = 3
-    story.go(0)
-    assert story.device.trimmed == 3
-    story.table(story.new)
-    story.go(0)
-    story.device.accepted = 5
-    story.go(0)
-    assert (story.markers(story.old), story.markers(story.new)) == ([Kind.OUT], [Kind.IN])
-    assert story.dedup(story.new).acknowledged(NAME, story.device.epoch) == 5
-    assert story.dedup(story.old).acknowledged(NAME, story.device.epoch) == 3
-    story.ends_well()
+    scenario = MoveScenario()
+    scenario.device.accepted = 3
+    scenario.go(0)
+    assert scenario.device.trimmed == 3
+    scenario.table(scenario.new)
+    scenario.go(0)
+    scenario.device.accepted = 5
+    scenario.go(0)
+    assert (scenario.markers(scenario.old), scenario.markers(scenario.new)) == ([Kind.OUT], [Kind.IN])
+    assert scenario.dedup(scenario.new).acknowledged(NAME, scenario.device.epoch) == 5
+    assert scenario.dedup(scenario.old).acknowledged(NAME, scenario.device.epoch) == 3
+    scenario.ends_well()
 
 
 def test_paused_bridge_restores_its_state_after_the_out_marker_was_deleted() -> None:
-    story = MoveScenario()
-    story.go(0, 1, device=False)
-    story.table(story.new)
-    story.go(1, device=False)
+    scenario = MoveScenario()
+    scenario.go(0, 1, device=False)
+    scenario.table(scenario.new)
+    scenario.go(1, device=False)
     # The rest of the partition is deduplicated, checkpointed and deleted while bridge 0 sleeps with its old table.
-    story.side(1).write_due_checkpoints(story.world.clock.monotonic_s(), all_changed=True)
-    story.go(1, device=False, rounds=3)
-    story.world.run_worker()
-    end = story.world.log.part(LOG_BATCHES, story.old).synced
-    story.world.log.delete_before(LOG_BATCHES, story.old, end)
-    bridge = story.world.bridges[0]
+    scenario.side(1).write_due_checkpoints(scenario.world.clock.monotonic_s(), all_changed=True)
+    scenario.go(1, device=False, rounds=3)
+    scenario.world.run_worker()
+    end = scenario.world.log.part(LOG_BATCHES, scenario.old).synced
+    scenario.world.log.delete_before(LOG_BATCHES, scenario.old, end)
+    bridge = scenario.world.bridges[0]
     assert bridge is not None
     assert bridge._bridge_log.table_number == 1
-    story.device.accepted = 1
-    bridge.receive(hello_topic(NAME), story.device.connect())
+    scenario.device.accepted = 1
+    bridge.receive(hello_topic(NAME), scenario.device.connect())
     bridge._process_results()
-    bridge.receive(batch_topic(NAME), story.device.message(1))
-    producer = story.world.producers[0]
+    bridge.receive(batch_topic(NAME), scenario.device.message(1))
+    producer = scenario.world.producers[0]
     assert producer is not None
-    assert [request.partition for request in producer.waiting] == [story.old]
-    producer.complete_next(story.world.random)
-    story.world.to_devices.clear()
+    assert [request.partition for request in producer.waiting] == [scenario.old]
+    producer.complete_next(scenario.world.random)
+    scenario.world.to_devices.clear()
     bridge._process_results()
     bridge._flush()
     assert bridge._counters.reloads == 1
-    assert story.world.to_devices == []
-    story.world.check_now()
-    story.ends_well()
+    assert scenario.world.to_devices == []
+    scenario.world.check_now()
+    scenario.ends_well()
 
 
 def test_batch_resent_after_a_move_is_a_duplicate() -> None:
     """The IN marker carries the acknowledged seq to the new partition."""
-    story = MoveScenario()
-    story.device.accepted = 2
-    story.go(0)
-    story.table(story.new)
-    story.go(0)
-    bridge = story.world.bridges[0]
+    scenario = MoveScenario()
+    scenario.device.accepted = 2
+    scenario.go(0)
+    scenario.table(scenario.new)
+    scenario.go(0)
+    bridge = scenario.world.bridges[0]
     assert bridge is not None
     before = bridge._counters.duplicates
-    bridge.receive(batch_topic(NAME), story.device.message(2))
+    bridge.receive(batch_topic(NAME), scenario.device.message(2))
     assert bridge._counters.duplicates == before + 1
     # It is a duplicate even if a bridge appends it anyway.
-    story.world.log.append(LOG_BATCHES, story.new, b"", story.device.message(2))
-    story.go(0)
-    story.ends_well()
+    scenario.world.log.append(LOG_BATCHES, scenario.new, b"", scenario.device.message(2))
+    scenario.go(0)
+    scenario.ends_well()
 
 
 def test_batch_appended_before_the_in_marker_is_fenced_and_resent() -> None:
-    story = MoveScenario()
-    story.device.accepted = 1
-    story.go(0)
-    story.table(story.new)
-    story.world.log.append(LOG_BATCHES, story.new, b"", story.device.message(2))
-    assert story.dedup(story.new).acknowledged(NAME, story.device.epoch) == 0
-    story.device.accepted = 2
-    story.go(0)
-    assert story.dedup(story.new).acknowledged(NAME, story.device.epoch) == 2
-    story.ends_well()
+    scenario = MoveScenario()
+    scenario.device.accepted = 1
+    scenario.go(0)
+    scenario.table(scenario.new)
+    scenario.world.log.append(LOG_BATCHES, scenario.new, b"", scenario.device.message(2))
+    assert scenario.dedup(scenario.new).acknowledged(NAME, scenario.device.epoch) == 0
+    scenario.device.accepted = 2
+    scenario.go(0)
+    assert scenario.dedup(scenario.new).acknowledged(NAME, scenario.device.epoch) == 2
+    scenario.ends_well()
 
 
 def test_repeated_in_and_late_out_markers_are_fenced() -> None:
-    story = MoveScenario()
-    story.device.accepted = 1
-    story.go(0)
-    number = story.table(story.new)
-    story.go(0)
-    out_offset = story.dedup(story.old).out_offset(SHARD)
-    story.device.accepted = 3
-    story.go(0)
+    scenario = MoveScenario()
+    scenario.device.accepted = 1
+    scenario.go(0)
+    number = scenario.table(scenario.new)
+    scenario.go(0)
+    out_offset = scenario.dedup(scenario.old).out_offset(SHARD)
+    scenario.device.accepted = 3
+    scenario.go(0)
     again = encode_marker(
-        Kind.IN, shard=SHARD, table_number=number, out_partition=story.old, out_offset=out_offset,
-        state=story.dedup(story.old).shard_state(SHARD),
+        Kind.IN, shard=SHARD, table_number=number, out_partition=scenario.old, out_offset=out_offset,
+        state=scenario.dedup(scenario.old).shard_state(SHARD),
     )  # fmt: skip
-    story.world.log.append(LOG_BATCHES, story.new, None, again)
-    assert story.dedup(story.new).acknowledged(NAME, story.device.epoch) == 3
-    story.table(story.old)
-    story.go(0)
-    story.world.log.append(LOG_BATCHES, story.old, None, encode_marker(Kind.OUT, shard=SHARD, table_number=number))
-    assert story.dedup(story.old).owns(NAME)
-    story.device.accepted = 4
-    story.go(0)
-    assert story.dedup(story.old).acknowledged(NAME, story.device.epoch) == 4
-    story.ends_well()
+    scenario.world.log.append(LOG_BATCHES, scenario.new, None, again)
+    assert scenario.dedup(scenario.new).acknowledged(NAME, scenario.device.epoch) == 3
+    scenario.table(scenario.old)
+    scenario.go(0)
+    scenario.world.log.append(
+        LOG_BATCHES, scenario.old, None, encode_marker(Kind.OUT, shard=SHARD, table_number=number)
+    )
+    assert scenario.dedup(scenario.old).owns(NAME)
+    scenario.device.accepted = 4
+    scenario.go(0)
+    assert scenario.dedup(scenario.old).acknowledged(NAME, scenario.device.epoch) == 4
+    scenario.ends_well()
 
 
 def test_only_one_of_each_marker_counts_when_two_bridges_move_a_shard() -> None:
-    story = MoveScenario()
-    story.device.accepted = 1
-    story.go(0, 1)
-    story.table(story.new)
+    scenario = MoveScenario()
+    scenario.device.accepted = 1
+    scenario.go(0, 1)
+    scenario.table(scenario.new)
     for index in (0, 1):
-        story.world.clock.advance(0.2)
-        story.world.turn(index)
-    assert [len(p.waiting) for p in story.world.producers if p is not None] == [1, 1]
-    story.go(0, 1)
-    assert story.markers(story.old) == [Kind.OUT, Kind.OUT]
-    assert story.dedup(story.new).owns(NAME)
-    story.ends_well()
+        scenario.world.clock.advance(0.2)
+        scenario.world.turn(index)
+    assert [len(p.waiting) for p in scenario.world.producers if p is not None] == [1, 1]
+    scenario.go(0, 1)
+    assert scenario.markers(scenario.old) == [Kind.OUT, Kind.OUT]
+    assert scenario.dedup(scenario.new).owns(NAME)
+    scenario.ends_well()
 
 
 def test_next_bridge_finishes_a_move_interrupted_between_out_and_in() -> None:
-    story = MoveScenario()
-    story.device.accepted = 2
-    story.go(0)
-    number = story.table(story.new)
-    story.world.clock.advance(0.2)
-    story.world.turn(0)
-    producer = story.world.producers[0]
+    scenario = MoveScenario()
+    scenario.device.accepted = 2
+    scenario.go(0)
+    number = scenario.table(scenario.new)
+    scenario.world.clock.advance(0.2)
+    scenario.world.turn(0)
+    producer = scenario.world.producers[0]
     assert producer is not None
     assert parse_message_header(producer.waiting[0].value).kind is Kind.OUT
-    producer.complete_next(story.world.random)
-    story.world.kill(0)
-    assert not story.dedup(story.old).owns(NAME)
-    assert not story.dedup(story.new).owns(NAME)
-    story.go(1, device=False)
-    assert story.dedup(story.new).table_number(SHARD) == number
-    assert story.dedup(story.new).acknowledged(NAME, story.device.epoch) == 2
-    story.ends_well()
+    producer.complete_next(scenario.world.random)
+    scenario.world.kill(0)
+    assert not scenario.dedup(scenario.old).owns(NAME)
+    assert not scenario.dedup(scenario.new).owns(NAME)
+    scenario.go(1, device=False)
+    assert scenario.dedup(scenario.new).table_number(SHARD) == number
+    assert scenario.dedup(scenario.new).acknowledged(NAME, scenario.device.epoch) == 2
+    scenario.ends_well()
 
 
 def test_checkpoint_preserves_the_out_marker() -> None:
-    story = MoveScenario()
-    story.device.accepted = 2
-    story.go(0)
-    story.table(story.new)
-    story.go(0)
-    story.side(0).write_due_checkpoints(story.world.clock.monotonic_s(), all_changed=True)
-    story.go(0, rounds=3)
-    story.world.run_worker()
-    story.world.kill(0)
-    end = story.world.log.part(LOG_BATCHES, story.old).synced
-    story.world.log.delete_before(LOG_BATCHES, story.old, end)
-    story.go(1, device=False)
-    dedup = story.side(1)._dedups[story.old]
+    scenario = MoveScenario()
+    scenario.device.accepted = 2
+    scenario.go(0)
+    scenario.table(scenario.new)
+    scenario.go(0)
+    scenario.side(0).write_due_checkpoints(scenario.world.clock.monotonic_s(), all_changed=True)
+    scenario.go(0, rounds=3)
+    scenario.world.run_worker()
+    scenario.world.kill(0)
+    end = scenario.world.log.part(LOG_BATCHES, scenario.old).synced
+    scenario.world.log.delete_before(LOG_BATCHES, scenario.old, end)
+    scenario.go(1, device=False)
+    dedup = scenario.side(1)._dedups[scenario.old]
     assert not dedup.owns(NAME)
-    assert dedup.out_offset(SHARD) == story.dedup(story.old).out_offset(SHARD) >= 0
-    story.ends_well()
+    assert dedup.out_offset(SHARD) == scenario.dedup(scenario.old).out_offset(SHARD) >= 0
+    scenario.ends_well()
 
 
 def test_out_marker_lost_by_truncation_is_written_again() -> None:
-    story = MoveScenario()
-    story.device.accepted = 2
-    story.go(0)
-    story.table(story.new)
-    story.go(0)
-    story.device.accepted = 3
-    story.go(0)
+    scenario = MoveScenario()
+    scenario.device.accepted = 2
+    scenario.go(0)
+    scenario.table(scenario.new)
+    scenario.go(0)
+    scenario.device.accepted = 3
+    scenario.go(0)
     for index in (0, 1):
-        story.world.kill(index)
-    story.world.truncate(story.old, story.dedup(story.old).out_offset(SHARD))
+        scenario.world.kill(index)
+    scenario.world.truncate(scenario.old, scenario.dedup(scenario.old).out_offset(SHARD))
     for number in range(PARTITIONS):
-        story.world.log.parts.pop((LOG_CHECKPOINTS, number), None)
-    story.go(1, device=False)
-    assert story.markers(story.old) == [Kind.OUT]
-    assert not story.dedup(story.old).owns(NAME)
-    story.ends_well()
+        scenario.world.log.parts.pop((LOG_CHECKPOINTS, number), None)
+    scenario.go(1, device=False)
+    assert scenario.markers(scenario.old) == [Kind.OUT]
+    assert not scenario.dedup(scenario.old).owns(NAME)
+    scenario.ends_well()
 
 
 def test_worker_writes_nothing_twice_after_truncation_undoes_a_move() -> None:
-    story = MoveScenario()
-    story.device.accepted = 2
-    story.go(0)
-    ends = [story.world.log.part(LOG_BATCHES, number).synced for number in range(PARTITIONS)]
-    story.table(story.new)
-    story.go(0)
-    story.device.accepted = 4
-    story.go(0)
-    story.world.run_worker()
-    assert [seq for _, _, seq, _ in story.world.written] == [1, 2, 3, 4]
+    scenario = MoveScenario()
+    scenario.device.accepted = 2
+    scenario.go(0)
+    ends = [scenario.world.log.part(LOG_BATCHES, number).synced for number in range(PARTITIONS)]
+    scenario.table(scenario.new)
+    scenario.go(0)
+    scenario.device.accepted = 4
+    scenario.go(0)
+    scenario.world.run_worker()
+    assert [seq for _, _, seq, _ in scenario.world.written] == [1, 2, 3, 4]
     for index in (0, 1):
-        story.world.kill(index)
+        scenario.world.kill(index)
     for number, end in enumerate(ends):
-        story.world.truncate(number, end)
-        story.world.log.parts.pop((LOG_CHECKPOINTS, number), None)
-    story.world.log.truncate(LOG_TABLES, 0, 1)
-    story.world.log_may_be_rewound = True
-    story.world.run_worker()
+        scenario.world.truncate(number, end)
+        scenario.world.log.parts.pop((LOG_CHECKPOINTS, number), None)
+    scenario.world.log.truncate(LOG_TABLES, 0, 1)
+    scenario.world.log_may_be_rewound = True
+    scenario.world.run_worker()
     # The device has deleted what the log lost. It reports that in a hello and continues, and the shard is moved again.
-    story.device.accepted = 6
-    story.go(1)
-    story.table(story.new)
-    story.go(1)
-    story.device.accepted = 8
-    story.go(1)
-    story.world.run_worker()
-    assert [(seq, kind) for _, _, seq, kind in story.world.written] == [(n, Kind.BATCH) for n in range(1, 9)]
-    story.world.close()
+    scenario.device.accepted = 6
+    scenario.go(1)
+    scenario.table(scenario.new)
+    scenario.go(1)
+    scenario.device.accepted = 8
+    scenario.go(1)
+    scenario.world.run_worker()
+    assert [(seq, kind) for _, _, seq, kind in scenario.world.written] == [(n, Kind.BATCH) for n in range(1, 9)]
+    scenario.world.close()
 
 
 def test_devices_are_acknowledged_without_a_hello_once_in_is_applied() -> None:
     """Devices that were rejected during the move need not wait for their stall timers."""
-    story = MoveScenario()
-    story.device.accepted = 2
-    story.go(0)
-    bridge = story.world.bridges[0]
+    scenario = MoveScenario()
+    scenario.device.accepted = 2
+    scenario.go(0)
+    bridge = scenario.world.bridges[0]
     assert bridge is not None
     before = bridge._counters.acknowledgements
-    story.table(story.new)
-    story.go(0, device=False)
+    scenario.table(scenario.new)
+    scenario.go(0, device=False)
     assert bridge._counters.acknowledgements > before
-    story.ends_well()
+    scenario.ends_well()
 
 
 def test_hello_between_out_and_in_is_answered_after_in() -> None:
-    story = MoveScenario()
-    story.device.accepted = 2
-    story.go(0)
-    story.table(story.new)
-    story.world.clock.advance(0.2)
-    bridge, producer = story.world.bridges[0], story.world.producers[0]
+    scenario = MoveScenario()
+    scenario.device.accepted = 2
+    scenario.go(0)
+    scenario.table(scenario.new)
+    scenario.world.clock.advance(0.2)
+    bridge, producer = scenario.world.bridges[0], scenario.world.producers[0]
     assert bridge is not None
     assert producer is not None
-    story.world.turn(0)
-    producer.complete_next(story.world.random)
+    scenario.world.turn(0)
+    producer.complete_next(scenario.world.random)
     bridge._process_results()
-    assert not story.side(0)._dedups[story.old].owns(NAME)
-    bridge.receive(hello_topic(NAME), story.device.connect())
-    story.world.to_devices.clear()
+    assert not scenario.side(0)._dedups[scenario.old].owns(NAME)
+    bridge.receive(hello_topic(NAME), scenario.device.connect())
+    scenario.world.to_devices.clear()
     bridge._process_results()
     bridge._flush()
-    assert story.world.to_devices == []
+    assert scenario.world.to_devices == []
     assert len(bridge._hellos) == 1
-    bridge.receive(batch_topic(NAME), story.device.message(2))
+    bridge.receive(batch_topic(NAME), scenario.device.message(2))
     assert bridge._counters.void == 1
-    producer.complete_next(story.world.random)
+    producer.complete_next(scenario.world.random)
     bridge._process_results()
     bridge._flush()
     assert not len(bridge._hellos)
-    assert len(story.world.to_devices) == 1
-    story.ends_well()
+    assert len(scenario.world.to_devices) == 1
+    scenario.ends_well()

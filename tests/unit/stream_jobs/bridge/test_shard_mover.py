@@ -47,7 +47,7 @@ class _Client:
         return PARTITIONS
 
 
-def _story(*moves: tuple[int, int]) -> list[ShardTable]:
+def _scenario(*moves: tuple[int, int]) -> list[ShardTable]:
     """Return table 1, followed by one table for each (shard, partition) move."""
     tables = [first_table(PARTITIONS)]
     for moved, to in moves:
@@ -84,7 +84,7 @@ def _elsewhere(shard: int) -> int:
 
 @pytest.mark.parametrize("left", [0, 1, 2])
 def test_lost_tables_are_rewritten_from_memory_with_an_alert(left: int) -> None:
-    tables, told = _story((7, _elsewhere(7)), (9, _elsewhere(9))), list[str]()
+    tables, told = _scenario((7, _elsewhere(7)), (9, _elsewhere(9))), list[str]()
     client, mover = _Client(*tables), ShardMover(told.append)
     mover.reload_tables(client, None)  # type: ignore[arg-type]
     del client.records[left:]
@@ -96,7 +96,7 @@ def test_lost_tables_are_rewritten_from_memory_with_an_alert(left: int) -> None:
 
 
 def test_table_rewritten_by_another_process_wins() -> None:
-    tables, other, told = _story((7, _elsewhere(7))), _story((8, _elsewhere(8))), list[str]()
+    tables, other, told = _scenario((7, _elsewhere(7))), _scenario((8, _elsewhere(8))), list[str]()
     client, mover = _Client(*tables), ShardMover(told.append)
     mover.reload_tables(client, None)  # type: ignore[arg-type]
     client.records = _Client(*other).records
@@ -106,7 +106,7 @@ def test_table_rewritten_by_another_process_wins() -> None:
 
 
 def test_new_bridge_reconstructs_lost_tables_from_markers() -> None:
-    tables = _story((7, _elsewhere(7)), (9, _elsewhere(9)), (7, (_elsewhere(7) + 1) % PARTITIONS))
+    tables = _scenario((7, _elsewhere(7)), (9, _elsewhere(9)), (7, (_elsewhere(7) + 1) % PARTITIONS))
     dedups, told = _moved(tables), list[str]()
     client, mover = _Client(tables[0]), ShardMover(told.append)
     mover.reload_tables(client, None)  # type: ignore[arg-type]
@@ -125,7 +125,7 @@ def test_new_bridge_reconstructs_lost_tables_from_markers() -> None:
 
 def test_reconstruction_fails_for_a_shard_between_out_and_in() -> None:
     """Only the lost table says where the shard was going."""
-    tables = _story((7, _elsewhere(7)))
+    tables = _scenario((7, _elsewhere(7)))
     dedups = _moved(tables, markers=1)
     client, mover = _Client(tables[0]), ShardMover(lambda text: None)
     mover.reload_tables(client, None)  # type: ignore[arg-type]
@@ -135,7 +135,7 @@ def test_reconstruction_fails_for_a_shard_between_out_and_in() -> None:
 
 
 def test_no_table_is_reconstructed_when_none_is_lost() -> None:
-    tables = _story((7, _elsewhere(7)))
+    tables = _scenario((7, _elsewhere(7)))
     assert reconstruct_lost_tables(tables, _moved(tables, markers=0)) == []
     assert reconstruct_lost_tables(tables, _moved(tables)) == []
     client, mover = _Client(tables[0]), ShardMover(pytest.fail)

@@ -114,7 +114,6 @@ def _opened(dedup: PartitionDedup, device: str, count: int) -> None:
             dedup.apply(dedup.next_offset, at_s * 1000 + lot.randrange(900), parse_message_header(message))
 
 
-@pytest.mark.slow
 def test_shard_with_thirty_days_of_sessions_can_move() -> None:
     """Four devices have 345 KB of state, which the IN marker carries compressed."""
     tables = _tables(0, 1)

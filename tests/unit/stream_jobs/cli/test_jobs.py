@@ -16,7 +16,6 @@ from stream_jobs.cli.jobs import _build_worker_settings
 from stream_jobs.worker.settings import WorkerSettings
 
 
-@pytest.mark.slow
 def test_new_writes_a_job_and_a_passing_test_without_overwriting(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -14,7 +14,7 @@ from lake.tables.row_regions import to_microseconds
 from stream_jobs.engine.steps import feeding, rerun
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.jobs.loader import load_job
-from tests.kit.keyed_steps import FIRST, catch_up, expire, start_steps, table_of
+from tests.support.data.keyed_steps import FIRST, catch_up, expire, start_steps, table_of
 
 JOB = """
 from edgewater import Job
@@ -62,7 +62,6 @@ def world(tmp_path: Path) -> World:
     return World(tmp_path)
 
 
-@pytest.mark.slow
 def test_diff_changes_nothing_and_from_limits_the_backfill(world, capsys) -> None:
     command = ["jobs", "rerun", str(world.file), "--dir", str(world.folder), "--from", "2026-01-02"]
     assert main([*command, "--diff"]) == 0
@@ -73,7 +72,6 @@ def test_diff_changes_nothing_and_from_limits_the_backfill(world, capsys) -> Non
     assert world.column() == [1, 20, 30, 40]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("since", "first"), [(None, 10), (FIRST + timedelta(1), 1)])
 def test_rows_that_arrive_during_a_backfill_count_once(world, since, first) -> None:
     past = world.past(since)
@@ -102,7 +100,6 @@ def test_interrupted_backfill_resumes_only_for_the_same_job_version(world, monke
     assert (world.past().rows, world.past(version="2").rows) == (3, 0)
 
 
-@pytest.mark.slow
 def test_results_of_expired_rows_survive_a_rewind_and_a_backfill(world) -> None:
     for _ in range(2):  # Retention first records its age, and then waits for the job.
         expire(world.lake, timedelta(days=4, hours=18))
@@ -118,7 +115,6 @@ def test_results_of_expired_rows_survive_a_rewind_and_a_backfill(world) -> None:
     assert world.column("SELECT sum FROM sums ORDER BY 1") == [1, 101, 201, 301, 401]
 
 
-@pytest.mark.slow
 def test_job_that_keeps_committing_is_paused_until_the_backfill_is_committed(world, monkeypatch) -> None:
     past, days, commit = world.past(), iter(range(3, 100)), rerun.commit_replacements
 

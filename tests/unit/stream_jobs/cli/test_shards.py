@@ -10,8 +10,8 @@ from edgewater.protocol.shard_tables import ShardTable, encode_table, first_tabl
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.system.clock import ManualClock
 from stream_jobs import kafka_client
-from tests.kit.fake_log import FakeLog, FakeLogClient, FakeLogProducer
-from tests.kit.worker_world import readings_message
+from tests.support.fakes.fake_log import FakeLog, FakeLogClient, FakeLogProducer
+from tests.support.fakes.worker_world import readings_message
 
 PARTITIONS = 3
 
@@ -105,7 +105,6 @@ def test_move_fails_if_another_user_wrote_the_table_first(
     assert log.tables()[-1] == other_table
 
 
-@pytest.mark.slow
 def test_finish_applies_several_pending_tables_in_order(log: FakeLog) -> None:
     table = first_table(PARTITIONS)
     for partition in (2, 0, 1):

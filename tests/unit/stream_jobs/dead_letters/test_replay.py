@@ -23,8 +23,8 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.kit.keyed_steps import catch_up, start_steps
-from tests.kit.worker_world import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
+from tests.support.data.keyed_steps import catch_up, start_steps
+from tests.support.fakes.worker_world import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of
 
 _JOB = """
 import pyarrow.compute as pc
@@ -95,7 +95,6 @@ def _messages(count: int) -> list[bytes]:
     return [readings_message("pi", seq) for seq in range(1, count + 1)]
 
 
-@pytest.mark.slow
 def test_replay_reruns_only_the_failed_step_and_only_once(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     records = records_of(0, _messages(3))
     world.land(records, default_job, load_job(world.job('"much"')))
@@ -115,7 +114,6 @@ def test_replay_reruns_only_the_failed_step_and_only_once(world: World, capsys: 
     assert (world.letters(), len(world.rows("seen")), len(world.rows("readings"))) == (0, 9, 9)
 
 
-@pytest.mark.slow
 def test_stateful_steps_pick_up_replayed_rows(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     (file := world.folder / "counting.py").write_text(COUNTING_JOB)
     messages = [*_messages(3), encode_close(device="pi", epoch=epoch(), seq_last=3)]

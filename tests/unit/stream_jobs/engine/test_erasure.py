@@ -29,12 +29,10 @@ from stream_jobs.engine.sql_engine import DEFAULT_LIMITS, SqlEngine
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.lake_writer import LakeWriter
-from tests.kit.keyed_steps import catch_up, start_steps
-from tests.kit.lake_rows import readings
-from tests.kit.minutes import assert_minutes_match_readings, ingest
-from tests.kit.worker_world import NOW_US, MemoryLog, epoch, readings_message, records_of
-
-pytestmark = pytest.mark.slow
+from tests.support.data.keyed_steps import catch_up, start_steps
+from tests.support.data.lake_rows import readings
+from tests.support.data.minutes import assert_minutes_match_readings, ingest
+from tests.support.fakes.worker_world import NOW_US, MemoryLog, epoch, readings_message, records_of
 
 
 class World:

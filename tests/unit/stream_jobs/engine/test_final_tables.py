@@ -25,9 +25,7 @@ from stream_jobs.engine.final_definitions import adopt_final, plan_final_table, 
 from stream_jobs.engine.final_slicing import FinalSlicer
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from tests.kit.registered_jobs import HOURLY, query
-
-pytestmark = pytest.mark.slow
+from tests.support.data.registered_jobs import HOURLY, query
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NEW_YEAR = datetime(2026, 1, 1, tzinfo=UTC)

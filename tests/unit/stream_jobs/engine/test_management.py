@@ -24,10 +24,8 @@ from stream_jobs.engine.management import delete_job, rename_job
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.state_store import SCHEMA
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
-
-pytestmark = pytest.mark.slow
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.data.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
 
 DAY_S = 86_400
 PRICES = pa.table({"device": ["pi4"], "price": [0.3]})

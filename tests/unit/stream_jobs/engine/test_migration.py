@@ -1,4 +1,4 @@
-"""Tests for adopting the stored tables of an earlier release. tests/released/test_plant.py has a real sample."""
+"""Test adopting the stored tables of an earlier release. tests/compatibility/releases has a real sample."""
 
 from __future__ import annotations
 
@@ -22,9 +22,7 @@ from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.state_store import StateStore
-from tests.kit.registered_jobs import add_step, build_job, list_kinds, query, refresh
-
-pytestmark = pytest.mark.slow
+from tests.support.data.registered_jobs import add_step, build_job, list_kinds, query, refresh
 
 DAY_S = 86_400
 DAILY = "SELECT device, time_bucket(INTERVAL '1 day', ts) AS start, sum(value) AS total FROM readings GROUP BY ALL"

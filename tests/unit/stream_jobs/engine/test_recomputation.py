@@ -20,9 +20,7 @@ from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
-from tests.kit.registered_jobs import HOURLY, add_step, build_job
-
-pytestmark = pytest.mark.slow
+from tests.support.data.registered_jobs import HOURLY, add_step, build_job
 
 FIRST = datetime(2026, 1, 1, tzinfo=UTC)
 SITES = [{"device": "a", "site": "north"}, {"device": "b", "site": "south"}]

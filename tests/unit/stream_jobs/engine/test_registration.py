@@ -18,8 +18,8 @@ from stream_jobs.engine.final_definitions import plan_final_table
 from stream_jobs.engine.registration import plan_registration, register_job
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.job import Job
-from tests.kit.lake_rows import START_US, readings
-from tests.kit.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
+from tests.support.data.lake_rows import START_US, readings
+from tests.support.data.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
 
 DAY_S = 86_400
 DAY_US = DAY_S * 1_000_000

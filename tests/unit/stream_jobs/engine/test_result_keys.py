@@ -6,7 +6,7 @@ import pytest
 
 from stream_jobs.engine.result_keys import list_changed_keys
 from stream_jobs.jobs.queries import check_queries
-from tests.kit.registered_jobs import HOURLY, build_job
+from tests.support.data.registered_jobs import HOURLY, build_job
 
 BUCKET = "time_bucket(INTERVAL '1 hour', ts)"
 

@@ -23,11 +23,9 @@ from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.worker.hosting.table_watch import TableWatch
-from tests.kit.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up
-from tests.kit.registered_jobs import build_job, refresh
-from tests.kit.wait import DEADLINE_S
-
-pytestmark = pytest.mark.slow
+from tests.support.data.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up
+from tests.support.data.registered_jobs import build_job, refresh
+from tests.support.wait import DEADLINE_S
 
 DAY = 1440
 DAY_S = 86_400

@@ -20,9 +20,7 @@ from lake.tables.schema import READINGS
 from stream_jobs.engine import self_check
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
-from tests.kit.registered_jobs import HOURLY, build_job, query
-
-pytestmark = pytest.mark.slow
+from tests.support.data.registered_jobs import HOURLY, build_job, query
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 

@@ -80,7 +80,6 @@ def world(tmp_path, monkeypatch):
         yield world
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("window", "first"),
     [
@@ -172,7 +171,6 @@ def test_late_row_does_not_overwrite_a_window_whose_rows_have_expired(world):
     assert ["frozen by retention" in warning for warning in list_warnings(world.status().progress)] == [True]
 
 
-@pytest.mark.slow
 def test_retention_that_overtakes_lag_also_marks_the_later_results_whose_neighbors_it_deleted(world):
     world.retention_s["readings"] = 86_400
     world.start(USAGE)
@@ -201,7 +199,6 @@ def test_retention_that_overtakes_a_stopped_engine_marks_the_results_incomplete(
     assert "may be incomplete" in list_warnings(world.status().progress)[0]
 
 
-@pytest.mark.slow
 def test_lag_reaches_a_row_that_retention_has_deleted(world):
     world.start(USAGE)
     world.retention_s = {"readings": 8 * 3600}
@@ -216,7 +213,6 @@ def test_lag_reaches_a_row_that_retention_has_deleted(world):
     assert world.read(merged=True) == world.totals() == [None, 10, 30]
 
 
-@pytest.mark.slow
 def test_changed_query_applies_to_the_past_without_mixing_results(world):
     world.start()
     world.write((FIRST, 1), (FIRST + HOUR, 2))
@@ -231,7 +227,6 @@ def test_changed_query_applies_to_the_past_without_mixing_results(world):
     assert world.lake.snapshot().query("FROM sums").columns == ["start", "total"]
 
 
-@pytest.mark.slow
 def test_failing_windows_do_not_block_others_and_are_remembered_after_restart(world):
     query = HOURS.replace("sum(value)", "sum(value::TINYINT)")
     world.start(query)
@@ -244,7 +239,6 @@ def test_failing_windows_do_not_block_others_and_are_remembered_after_restart(wo
     assert (world.totals(), world.status().problem) == ([1, 2], "")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "limits", "why"),
     [
@@ -263,7 +257,6 @@ def test_query_that_exceeds_a_limit_stops_only_its_own_table(world, expression, 
     assert re.fullmatch(rf"the query {why} \[worker\]\)", world.status("a_runaway").problem)
 
 
-@pytest.mark.slow
 def test_table_over_the_view_latest_follows_new_and_late_rows(world):
     world.write((FIRST - 2 * HOUR, 1.0))
     world.start("SELECT ts AS start, value AS total FROM latest")
@@ -272,7 +265,6 @@ def test_table_over_the_view_latest_follows_new_and_late_rows(world):
     assert world.totals() == [2.0]
 
 
-@pytest.mark.slow
 def test_query_over_wide_goes_on_when_the_last_row_of_a_renamed_reading_has_expired(world):
     world.retention_s["readings"] = 86_400
     world.start("SELECT ts AS start, coalesce(temperature, temp) AS total FROM wide")

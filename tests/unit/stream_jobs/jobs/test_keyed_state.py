@@ -178,7 +178,6 @@ class TestState:
         assert [(row["device"], row["row_key"]) for row in results] == [("d", None), ("all", '["d"]')]
 
 
-@pytest.mark.slow
 def test_runner_loads_no_lake_libraries() -> None:
     code = "import sys, stream_jobs.engine.steps.local_runner; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()

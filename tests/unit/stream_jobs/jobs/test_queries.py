@@ -16,8 +16,8 @@ from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.jobs.queries import JobQueryError, check_queries
-from tests.kit.lake_rows import readings
-from tests.kit.registered_jobs import HOURLY, build_job
+from tests.support.data.lake_rows import readings
+from tests.support.data.registered_jobs import HOURLY, build_job
 
 
 def job(name: str = "machines", **queries: str) -> Job:

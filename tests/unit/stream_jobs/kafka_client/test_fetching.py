@@ -8,8 +8,8 @@ from pathlib import Path
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogProducer, ensure_topics
 from stream_jobs.kafka_client.kafka_python import KafkaConsumer, TopicPartition
-from tests.kit.log_thread import log_thread
-from tests.kit.wait import DEADLINE_S
+from tests.support.services.log_thread import log_thread
+from tests.support.wait import DEADLINE_S
 
 
 def test_waiting_fetch_returns_a_new_record_at_once_whatever_its_size(tmp_path: Path, monkeypatch) -> None:

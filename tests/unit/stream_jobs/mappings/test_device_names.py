@@ -6,7 +6,7 @@ import pytest
 
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
-from tests.kit.mapped_rows import RECEIVED_US, make_decoder
+from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime as dt
 import json
-import os
 import re
 from pathlib import Path
 from typing import Any
@@ -14,19 +13,18 @@ import pytest
 from stream_jobs.mappings.config import load_mappings, parse_mappings
 from stream_jobs.mappings.decode import MessageDecoder
 from stream_jobs.mappings.inference import SampledMessage, propose_mappings
+from tests.support.required import SHARED_INPUTS, requires
 
-SHARED = Path(os.environ.get("EDGEWATER_SHARED") or Path(__file__).parents[5] / "shared") / "inputs"
-MISSING = pytest.mark.skipif(not SHARED.exists(), reason=f"no messages at {SHARED}; name them with EDGEWATER_SHARED")
-EXPECTED = json.loads((SHARED / "expected.json").read_text("utf-8")) if SHARED.exists() else {}
+EXPECTED = json.loads((SHARED_INPUTS / "expected.json").read_text("utf-8")) if SHARED_INPUTS.exists() else {}
 RECEIVED_US = 1_790_000_000_000_000
 
 
-@MISSING
-@pytest.mark.parametrize("name", sorted(name for name in EXPECTED if name.startswith("map-")))
+@pytest.mark.parametrize("name", sorted(name for name in EXPECTED if name.startswith("map-")) or [""])
 def test_real_mapping_gives_the_expected_readings(name: str) -> None:
-    decoder = MessageDecoder(load_mappings(SHARED / "files" / f"{name}.toml")[0], 65536)
+    requires("shared-inputs")
+    decoder = MessageDecoder(load_mappings(SHARED_INPUTS / "files" / f"{name}.toml")[0], 65536)
     found, devices = [], set()
-    for line in (SHARED / "files" / f"{name}.txt").read_text("utf-8").splitlines():
+    for line in (SHARED_INPUTS / "files" / f"{name}.txt").read_text("utf-8").splitlines():
         topic, _, payload = line.partition(" ")
         for item in decoder.decode(topic, payload.encode(), RECEIVED_US):
             devices.add(item.device)
@@ -65,9 +63,9 @@ def wrong(message: dict[str, Any], found: list[tuple[str, str, float, str]]) -> 
     return missing
 
 
-@MISSING
 def test_learned_config_decodes_many_systems_without_overlap() -> None:
-    messages = [json.loads(line) for line in (SHARED / "payloads.jsonl").read_text("utf-8").splitlines()]
+    requires("shared-inputs")
+    messages = [json.loads(line) for line in (SHARED_INPUTS / "payloads.jsonl").read_text("utf-8").splitlines()]
     heard = [SampledMessage(message["topic"], message["payload"].encode()) for message in messages]
     decoders = [
         MessageDecoder(mapping, 65536) for mapping in parse_mappings(Path("m.toml"), propose_mappings(heard).text)

@@ -18,8 +18,8 @@ from edgewater.tls.identity import server_context
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.paho_client import ConnectAttempt
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection
-from tests.kit.certificates import Authority
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.certificates import Authority
+from tests.support.wait import DEADLINE_S, until
 
 CONNACK = b"\x20\x02\x00\x00"
 

@@ -40,7 +40,6 @@ def publishes(draw: st.DrawFn) -> Publish:
     )  # fmt: skip
 
 
-@pytest.mark.slow
 @given(st.lists(st.one_of(publishes(), st.just(PINGRESP)), max_size=8), st.data())
 def test_packets_round_trip_however_the_bytes_are_split(sent: list[Publish | bytes], data: st.DataObject) -> None:
     stream = b"".join(bytes_of(one) if isinstance(one, Publish) else one for one in sent)

@@ -16,8 +16,8 @@ from stream_jobs.presence.sharing import SharedPresence
 from stream_jobs.presence.tracker import PresenceRecord, PresenceTracker
 from stream_jobs.shared_status.log_clock import LogClock
 from stream_jobs.shared_status.publisher import DeviceList
-from tests.kit.status_topic import BRIDGE, FakeCluster, FakeReader
-from tests.kit.wait import until
+from tests.support.fakes.status_topic import BRIDGE, FakeCluster, FakeReader
+from tests.support.wait import until
 
 SECOND_US = 1_000_000
 

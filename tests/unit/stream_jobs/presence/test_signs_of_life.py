@@ -26,8 +26,8 @@ from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
-from tests.kit.bridge_world import BridgeWorld
-from tests.kit.worker_world import readings_message
+from tests.support.fakes.bridge_world import BridgeWorld
+from tests.support.fakes.worker_world import readings_message
 
 
 class MappingSetup:

@@ -11,7 +11,7 @@ from edgewater.protocol.topics import batch_topic, report_topic
 from edgewater.protocol.wire import parse_message_header
 from edgewater.system.status_file import STATUS_BYTES_MAX, StatusFile, read_status
 from stream_jobs.presence.tracker import SHOWN_MAX, PresenceTracker
-from tests.kit.bridge_world import BridgeWorld
+from tests.support.fakes.bridge_world import BridgeWorld
 
 
 def _report(*, batches: int = 0, size: int = 0, problem: str = "") -> HealthReport:

@@ -18,7 +18,7 @@ from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.shared_status import publisher as publisher_module
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher
-from tests.kit.wait import until
+from tests.support.wait import until
 
 
 class FakeWriter:

@@ -18,7 +18,7 @@ from stream_jobs.jobs import arrow_columns
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker import body_layouts, decoding
 from stream_jobs.worker.step import PhaseTimer, process_micro_batch
-from tests.kit.worker_world import ALL_MINE, NOW_US, epoch, readings_message, records_of
+from tests.support.fakes.worker_world import ALL_MINE, NOW_US, epoch, readings_message, records_of
 
 NAMES = [("cpu", "ram"), ("ram", "cpu"), ("cpu", "fan"), ("temperature",)]
 
@@ -102,7 +102,7 @@ def process(messages: list[bytes]) -> tuple[dict[str, Any], int]:
     return outcome, decode_body.call_count
 
 
-@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, 10))])
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.extended) for part in range(1, 10))])
 def test_known_layouts_give_the_same_tables_and_dead_letters_as_full_decoding(
     part: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,7 @@ from faust.transport.consumer import Consumer
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.worker.faust_source import FaustSource, _DiscardingOffsetMap, _LakeConsumer, remove_pickle_codecs
 from stream_jobs.worker.settings import WorkerSettings
-from tests.kit.wait import DEADLINE_S
+from tests.support.wait import DEADLINE_S
 
 ROOT = Path(__file__).resolve().parents[4]
 
@@ -56,7 +56,7 @@ def test_overridden_faust_methods_still_exist() -> None:
 
 def test_run_returns_after_close_even_if_faust_does_not_stop(monkeypatch: pytest.MonkeyPatch) -> None:
 
-    async def story() -> None:
+    async def scenario() -> None:
         source = FaustSource(WorkerSettings(), "default")
         for_ever = asyncio.Event()
         for name in ("stop", "wait_until_stopped"):
@@ -67,10 +67,9 @@ def test_run_returns_after_close_even_if_faust_does_not_stop(monkeypatch: pytest
         await source.close(0.0)
         await asyncio.wait_for(running, DEADLINE_S)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-@pytest.mark.slow
 def test_rest_of_the_worker_does_not_import_faust() -> None:
     code = (
         "import sys; import stream_jobs.worker.service, stream_jobs.worker.lake_writer, stream_jobs.cli.worker, "

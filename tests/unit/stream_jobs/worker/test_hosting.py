@@ -34,9 +34,9 @@ from stream_jobs.worker.hosting.runner_socket import RemoteRunner, RunnerServer
 from stream_jobs.worker.hosting.status_files import list_table_failures
 from stream_jobs.worker.hosting.table_watch import FAR_BEHIND_S, TableWatch
 from stream_jobs.worker.settings import WorkerSettings
-from tests.kit.keyed_steps import catch_up, expected, made_job, result, rows_of, table_of
-from tests.kit.ports import free_port
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.data.keyed_steps import catch_up, expected, made_job, result, rows_of, table_of
+from tests.support.ports import free_port
+from tests.support.wait import DEADLINE_S, until
 
 SUMS = "SELECT device, time_bucket(INTERVAL '1 min', ts) AS ts, {} AS n FROM readings GROUP BY ALL"
 
@@ -54,7 +54,6 @@ def register_sums(lake: Commits, aggregate: str = "count(*)") -> None:
     register_job(lake, job)
 
 
-@pytest.mark.slow
 def test_steps_behind_a_socket_give_the_results_of_a_plain_loop(lake: Commits) -> None:
     register_job(lake, job := made_job())
     with closing(RemoteRunner(json.loads(json.dumps(RunnerServer(LocalRunner(job)).fields)))) as runner:
@@ -80,7 +79,6 @@ def test_engine_is_kept_after_an_outage_and_replaced_after_a_bug(monkeypatch: py
     assert (broken.step.call_count, sound.slots, finished) == (2, [3], [sound])
 
 
-@pytest.mark.slow
 def test_engine_process_runs_only_while_the_catalog_has_work_for_it(
     lake: Commits, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,7 +107,6 @@ def report_tables(watch: TableWatch, directory: Path) -> tuple[list[str], list[s
     return report["problems"], [warning["text"] for warning in report["warnings"]]
 
 
-@pytest.mark.slow
 def test_status_warns_of_a_table_that_is_far_behind_until_it_is_refreshed(lake: Commits, tmp_path: Path) -> None:
     register_sums(lake)
     watch = TableWatch(lake, clock := ManualClock(), None)
@@ -123,7 +120,6 @@ def test_status_warns_of_a_table_that_is_far_behind_until_it_is_refreshed(lake: 
     assert report_tables(watch, tmp_path) == ([], [])
 
 
-@pytest.mark.slow
 def test_status_names_a_failing_table_once(lake: Commits, tmp_path: Path) -> None:
     register_sums(lake, "max(device::INTEGER)")
     engine = SqlEngine(lake, clock := ManualClock())
@@ -133,7 +129,6 @@ def test_status_names_a_failing_table_once(lake: Commits, tmp_path: Path) -> Non
     assert "INT32" in problem
 
 
-@pytest.mark.slow
 def test_other_tables_are_refreshed_while_a_slow_one_has_its_second_attempt(
     lake: Commits, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,7 @@ from lake.tables.staging import PositionUpdate
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.job_names import JobNameWatch
-from tests.kit.named_rows import readings_named, stream_rows
+from tests.support.data.named_rows import readings_named, stream_rows
 
 DEFAULT_JOB_LINK = PositionUpdate(
     job="readings", partition=0, origin_transaction=0, offset=1, topic_id="", last_record_crc=0, state=b""

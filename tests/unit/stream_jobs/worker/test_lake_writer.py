@@ -22,7 +22,16 @@ from lake.tables import staging
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.lake_writer import REJECTIONS_MAX, LakeWriter
-from tests.kit.worker_world import NOW_US, Link, MemoryLake, MemoryLog, epoch, readings_message, records_of, value_of
+from tests.support.fakes.worker_world import (
+    NOW_US,
+    Link,
+    MemoryLake,
+    MemoryLog,
+    epoch,
+    readings_message,
+    records_of,
+    value_of,
+)
 
 
 class World:

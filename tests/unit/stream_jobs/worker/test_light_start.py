@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 _PROGRAM = """
 import asyncio, sys
 import lake.derived.guard, lake.maintenance.scheduler
@@ -20,7 +18,6 @@ print(ClientSession.__module__)
 """
 
 
-@pytest.mark.slow
 def test_worker_starts_without_aiohttp_deltalake_and_duckdb_and_a_job_can_still_import_aiohttp() -> None:
     done = subprocess.run([sys.executable, "-c", _PROGRAM], capture_output=True, text=True, check=False)
     assert done.stdout.splitlines() == ["[]", "aiohttp.client"], done.stderr

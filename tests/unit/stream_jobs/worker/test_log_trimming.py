@@ -23,7 +23,7 @@ from stream_jobs.checkpoints.records import (
 from stream_jobs.kafka_client import LogChangedError, LogRecord
 from stream_jobs.worker.log_trimming import INTERVAL_S, LogTrimmer, RetentionBound, find_retention_bound
 from stream_jobs.worker.maintenance_thread import MaintenanceThread
-from tests.kit.wait import until
+from tests.support.wait import until
 
 TOPIC = "a1"
 offsets = st.integers(0, 1000)

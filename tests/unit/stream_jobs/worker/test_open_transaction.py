@@ -7,8 +7,6 @@ import random
 from contextlib import closing
 from pathlib import Path
 
-import pytest
-
 import lake
 from edgewater.protocol import wire
 from edgewater.protocol.columns import float_column, string_column, timestamp_column
@@ -20,8 +18,8 @@ from lake.tables.staging import PositionUpdate
 from stream_jobs.jobs.default_job import job
 from stream_jobs.worker.lake_writer import LakeWriter
 from stream_jobs.worker.open_transaction import MINUTE_CHUNKS_MAX, OpenTransaction
-from tests.kit.lake_rows import readings
-from tests.kit.worker_world import NOW_US, MemoryLog, epoch, records_of
+from tests.support.data.lake_rows import readings
+from tests.support.fakes.worker_world import NOW_US, MemoryLog, epoch, records_of
 
 MINUTES_SQL = "SELECT minute, name, count, nan_count, sum, min, max, last_ts FROM readings_1m ORDER BY ALL"
 ORACLE_SQL = """
@@ -45,7 +43,6 @@ def make_message(generator: random.Random, seq: int) -> bytes:
     )
 
 
-@pytest.mark.slow
 def test_minutes_of_many_micro_batches_are_merged_and_still_match_the_readings(tmp_path: Path, seed: int) -> None:
     generator, log, clock, count = random.Random(seed), MemoryLog(), ManualClock(), 3 * MINUTE_CHUNKS_MAX
     with open_commits(tmp_path, create=True) as commits:

@@ -22,8 +22,8 @@ from stream_jobs.worker.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.threshold_watch import ReadingThresholds, ThresholdWatch, write_thresholds
-from tests.kit.wait import DEADLINE_S, PATIENCE, until_async
-from tests.kit.worker_world import NAMES, Link, MemoryLake, MemoryLog, expected_rows, readings_message
+from tests.support.fakes.worker_world import NAMES, Link, MemoryLake, MemoryLog, expected_rows, readings_message
+from tests.support.wait import DEADLINE_S, PATIENCE, until_async
 
 MIB = 1 << 20
 
@@ -81,13 +81,13 @@ class World:
         return self.lake.row_count("readings") >= sum(rows for _, _, rows in expected)
 
 
-def run(world: World, story: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def run(world: World, scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Run the worker during a test scenario, then stop it."""
 
     async def both() -> None:
         task = asyncio.create_task(world.service.run())
         try:
-            await asyncio.wait_for(story(), DEADLINE_S)
+            await asyncio.wait_for(scenario(), DEADLINE_S)
         finally:
             await world.service.stop()
             await asyncio.wait_for(task, DEADLINE_S)
@@ -99,14 +99,14 @@ def test_offered_records_are_written_and_reported_in_the_status() -> None:
     world = World()
     made = world.batches(10)
 
-    async def story() -> None:
+    async def scenario() -> None:
         assert await world.service.on_assigned([0]) == {0: 0}
         world.positions = {0: 0}
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
         await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 10}, "the position")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows(made)
     assert world.lake.closed == 1
     last = world.reports[-1]
@@ -120,21 +120,21 @@ def test_offered_records_are_written_and_reported_in_the_status() -> None:
 def test_no_status_is_reported_before_the_first_assignment() -> None:
     world = World()
 
-    async def story() -> None:
+    async def scenario() -> None:
         await asyncio.sleep(0.02)
         world.service.write_status()
         assert world.reports == []
         await world.service.on_assigned([])
         assert world.reports[-1]["partitions"] == {}
 
-    run(world, story)
+    run(world, scenario)
 
 
 def test_repeated_records_are_dropped_and_a_skipped_one_causes_a_seek() -> None:
     world = World()
     made = world.batches(6)
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         records = [ConsumedRecord(0, r.offset, r.append_time_ms, r.value) for r in world.log.records(0)]
         for offset in (0, 1, 0, 1, 4, 5):
@@ -143,7 +143,7 @@ def test_repeated_records_are_dropped_and_a_skipped_one_causes_a_seek() -> None:
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows(made)
 
 
@@ -152,7 +152,7 @@ def test_full_buffer_blocks_offer_until_the_lake_recovers() -> None:
     made = world.batches(150, rows=1000)
     world.lake.prepare_errors = [RetryError("disk full")] * 10_000
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         delivery = asyncio.create_task(world.deliver())
         await until_async(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
@@ -166,7 +166,7 @@ def test_full_buffer_blocks_offer_until_the_lake_recovers() -> None:
         await asyncio.wait_for(delivery, DEADLINE_S)
         await until_async(lambda: world.written(made), "the rows")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.row_count("readings") == 150_000
     assert world.reports[-1]["waiting_for"] == ""
 
@@ -175,7 +175,7 @@ def test_fenced_worker_restores_its_partitions_and_writes_no_duplicates() -> Non
     world = World()
     made = world.batches(8)
 
-    async def story() -> None:
+    async def scenario() -> None:
         other = world.worker()
         world.positions = await world.service.on_assigned([0])
         stale = dict(world.positions)
@@ -194,7 +194,7 @@ def test_fenced_worker_restores_its_partitions_and_writes_no_duplicates() -> Non
         await world.deliver()
         await until_async(lambda: world.written([*made, ("dev-0", 5, 3)]), "the last batch")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows([*made, ("dev-0", 5, 3)])
     assert world.reports[-1]["fenced"] == 1
 
@@ -203,7 +203,7 @@ def test_idle_worker_catches_up_with_another_workers_position() -> None:
     world = World()
     made = world.batches(4)
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         other = world.worker()
         await other.on_assigned([0])
@@ -215,7 +215,7 @@ def test_idle_worker_catches_up_with_another_workers_position() -> None:
         world.service._next_idle_check_s = 0.0
         await until_async(lambda: world.sought == [{0: 4}], "the seek to the chain's offset")
 
-    run(world, story)
+    run(world, scenario)
 
 
 def test_revocation_aborts_a_micro_batch_that_waits_for_the_lake() -> None:
@@ -223,7 +223,7 @@ def test_revocation_aborts_a_micro_batch_that_waits_for_the_lake() -> None:
     made = world.batches(4)
     world.lake.decide_errors = [RetryError("no answer")] * 3
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         await world.deliver()
         await until_async(lambda: bool(world.service.writer.waiting_for), "a lake that cannot")
@@ -233,16 +233,15 @@ def test_revocation_aborts_a_micro_batch_that_waits_for_the_lake() -> None:
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows(made)
 
 
-@pytest.mark.slow
 def test_failed_publish_is_retried_without_new_records() -> None:
     world = World()
     made = world.batches(2)
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         await until_async(lambda: world.service.writer._publish_future is not None, "the first applying")
         world.lake.apply_errors = [RetryError("lease"), FencedError("lease")]
@@ -250,19 +249,18 @@ def test_failed_publish_is_retried_without_new_records() -> None:
         await until_async(lambda: world.written(made), "the decision")
         await until_async(lambda: world.lake.applied == 1, "the applying")
 
-    run(world, story)
+    run(world, scenario)
     assert world.reports[-1]["waiting_for"] == ""
 
 
-@pytest.mark.slow
 def test_assignment_retries_an_unavailable_log_until_the_timeout() -> None:
     world = World(lake_timeout_s=DEADLINE_S)
     world.log.failures = 2
 
-    async def story() -> None:
+    async def scenario() -> None:
         assert await world.service.on_assigned([0]) == {0: 0}
 
-    run(world, story)
+    run(world, scenario)
     hasty = World(lake_timeout_s=1.0)
     hasty.log.failures = 1000
 
@@ -284,7 +282,7 @@ def test_new_assignment_aborts_the_pending_one() -> None:
     world = World(2)
     world.log.failures = 10_000
 
-    async def story() -> None:
+    async def scenario() -> None:
         first = asyncio.create_task(world.service.on_assigned([0]))
         await until_async(lambda: world.log.failures < 10_000, "the first attempt")
         second = asyncio.create_task(world.service.on_assigned([1]))
@@ -292,14 +290,14 @@ def test_new_assignment_aborts_the_pending_one() -> None:
         world.log.failures = 0
         assert await second == {1: 0}
 
-    run(world, story)
+    run(world, scenario)
 
 
 def test_rewound_log_raises_an_alert_and_is_reread_without_duplicates() -> None:
     world = World()
     made = world.batches(6)
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
@@ -311,7 +309,7 @@ def test_rewound_log_raises_an_alert_and_is_reread_without_duplicates() -> None:
         await world.deliver()
         await until_async(lambda: world.written([*made, ("dev-0", 4, 3)]), "the new batch")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows([*made, ("dev-0", 4, 3)])
     assert "rewound" in world.reports[-1]["alarms"][0]["text"]
 
@@ -321,14 +319,14 @@ def test_records_dropped_by_the_consumer_are_refetched_when_idle(monkeypatch: py
     monkeypatch.setattr("stream_jobs.worker.service._IDLE_CHECK_INTERVAL_S", 0.01)
     world = World()
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         made = world.batches(3)
         await until_async(lambda: {0: 0} in world.sought, "the seek")
         await world.deliver()
         await until_async(lambda: world.written(made), "the rows")
 
-    run(world, story)
+    run(world, scenario)
 
 
 def test_idle_worker_reports_that_it_cannot_reach_the_log_until_it_can(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -339,21 +337,21 @@ def test_idle_worker_reports_that_it_cannot_reach_the_log_until_it_can(monkeypat
     def refuse(*_: object) -> None:
         raise RetryError("connection refused")
 
-    async def story() -> None:
+    async def scenario() -> None:
         await world.service.on_assigned([0])
         with monkeypatch.context() as outage:
             outage.setattr(world.log, "end", refuse)
             await until_async(lambda: "connection refused" in world.reports[-1]["stalled"], "the report")
         await until_async(lambda: not world.reports[-1]["stalled"], "the recovery")
 
-    run(world, story)
+    run(world, scenario)
 
 
 def test_recreated_topic_is_reread_from_the_start_without_duplicates() -> None:
     world = World()
     made = world.batches(4)
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         await world.deliver()
         await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 4}, "the position")
@@ -363,7 +361,7 @@ def test_recreated_topic_is_reread_from_the_start_without_duplicates() -> None:
         await world.deliver()
         await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 4}, "the position again")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows(made)
     assert world.reports[-1]["alarm_count"] == 1
     assert world.reports[-1]["outcomes"] == {"accepted": 4, "duplicate": 4}
@@ -415,19 +413,19 @@ def test_each_row_is_written_once_despite_random_kills_and_lake_failures(seed: i
 def test_micro_batch_that_is_queued_at_shutdown_is_not_an_error() -> None:
     world = World()
 
-    async def story() -> None:
+    async def scenario() -> None:
         await world.service.on_assigned([0])
         await world.service.stop()
         await asyncio.wait_for(world.service.run(), DEADLINE_S)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_stop_error_in_a_micro_batch_propagates_from_run() -> None:
     world = World()
     world.batches(2)
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         running = asyncio.create_task(world.service.run())
         world.lake.prepare_errors = [StopError("the lake is damaged")]
@@ -436,7 +434,7 @@ def test_stop_error_in_a_micro_batch_propagates_from_run() -> None:
             await asyncio.wait_for(running, DEADLINE_S)
         await world.service.stop()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(("rows", "intervals"), [(1, 4), (8_000, 1)])
@@ -444,7 +442,7 @@ def test_low_traffic_spaces_micro_batches_further_apart(rows: int, intervals: in
     world, clock = World(commit_interval_s=0.05), ManualClock()
     world.service._clock = clock
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         made = world.batches(1)
         await world.deliver()
@@ -457,7 +455,7 @@ def test_low_traffic_spaces_micro_batches_further_apart(rows: int, intervals: in
         clock.advance(due_s - clock.monotonic_s() + 0.001)
         await until_async(lambda: world.lake.row_count("readings") == 3 + rows, "the other rows")
 
-    run(world, story)
+    run(world, scenario)
 
 
 def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch(tmp_path: Path) -> None:
@@ -477,7 +475,7 @@ def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch
         await world.deliver()
         await until_async(lambda: seq - 1 in checked, "the check of the record")
 
-    async def story() -> None:
+    async def scenario() -> None:
         world.positions = await world.service.on_assigned([0])
         await deliver(1)
         await until_async(lambda: world.lake.row_count("readings") == 1, "the first value of the series")
@@ -485,7 +483,7 @@ def test_reading_that_crosses_a_threshold_does_not_wait_for_the_next_micro_batch
         await deliver(3)
         assert (checked, world.lake.row_count("readings")) == ([0, 1, 2], 1)
 
-    run(world, story)
+    run(world, scenario)
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.worker.record_buffer import ConsumedRecord, OfferResult, RecordBuffer
 from stream_jobs.worker.resume_position import AssignedPartition
 from stream_jobs.worker.shard_handover import HandoverTracker, PendingHandover, parse_in_marker
-from tests.kit.wait import until_async
-from tests.kit.worker_world import Link, MemoryLog, epoch, expected_rows, readings_message
+from tests.support.fakes.worker_world import Link, MemoryLog, epoch, expected_rows, readings_message
+from tests.support.wait import until_async
 from tests.unit.stream_jobs.worker.test_service import World, run
 
 DEVICE = next(f"dev-{n}" for n in range(1000) if first_table(2).partitions[shard_of(f"dev-{n}")] == 0)
@@ -49,7 +49,7 @@ def test_partition_waits_at_in_marker_until_the_old_partition_is_written() -> No
     world = World(partitions=2)
     made = _moved(world)
 
-    async def story() -> None:
+    async def scenario() -> None:
         await world.service.on_assigned([1])
         world.positions = {1: 0}
         await world.deliver()
@@ -71,7 +71,7 @@ def test_partition_waits_at_in_marker_until_the_old_partition_is_written() -> No
         await until_async(lambda: world.written(made), "everything")
         other._executor.shutdown()
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows(made)
     seqs = [row["seq"] for row in world.lake.rows("readings") if row["device"] == DEVICE and row["row"] == 0]
     assert seqs == [1, 2, 3, 4, 5]
@@ -81,7 +81,7 @@ def test_out_and_in_markers_in_one_micro_batch_do_not_deadlock() -> None:
     world = World(partitions=2)
     made = _moved(world)
 
-    async def story() -> None:
+    async def scenario() -> None:
         await world.service.on_assigned([0, 1])
         world.positions = {0: 0, 1: 0}
         await world.deliver()
@@ -89,7 +89,7 @@ def test_out_and_in_markers_in_one_micro_batch_do_not_deadlock() -> None:
         await world.deliver()
         await until_async(lambda: world.written(made), "everything")
 
-    run(world, story)
+    run(world, scenario)
     assert world.lake.identities() == expected_rows(made)
 
 

@@ -17,7 +17,7 @@ from lake.tables.staging import PositionUpdate as StoredLink
 from stream_jobs.worker.resume_position import AssignedPartition
 from stream_jobs.worker.step import PhaseTimer
 from stream_jobs.worker.step_commit import AbandonedError, commit_micro_batch, retry_until_aborted
-from tests.kit.worker_world import ALL_MINE, Link, MemoryLake, readings_message
+from tests.support.fakes.worker_world import ALL_MINE, Link, MemoryLake, readings_message
 
 
 def once(action: Callable[[], Any]) -> Any:
@@ -87,7 +87,6 @@ def test_retry_stops_when_the_caller_aborts() -> None:
         retry_until_aborted(action, lambda: True, woken, lambda _: None)
 
 
-@pytest.mark.slow
 def test_large_dedup_state_is_stored_as_deltas_with_periodic_full_copies(tmp_path: Path) -> None:
     with open_commits(tmp_path / "lake", create=True) as lake:
         mine, offset, wholes = partition(0), 0, 0

@@ -17,8 +17,8 @@ from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.job_names import JobNameWatch
 from stream_jobs.worker.view_watch import ViewWatch
-from tests.kit.named_rows import readings_named
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.named_rows import readings_named
+from tests.support.wait import DEADLINE_S
 
 
 @pytest.fixture

@@ -7,9 +7,7 @@ import json
 import pytest
 
 from edgewater_server.alarms.notification import COUNTED, SENT
-from tests.kit.receivers import load_receiver, message, send, web_server
-
-pytestmark = pytest.mark.slow  # apprise loads all of its services.
+from tests.support.services.receivers import load_receiver, message, send, web_server
 
 
 @pytest.mark.parametrize(("url", "key"), [("mmost://{}/token", "text"), ("ntfy://{}/topic?mode=private", "message")])

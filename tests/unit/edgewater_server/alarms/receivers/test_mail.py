@@ -8,7 +8,7 @@ from aiosmtpd.smtp import AuthResult
 from edgewater.cli.main import main
 from edgewater_server.alarms.notification import SENT, Outcome
 from edgewater_server.alarms.receivers import mail
-from tests.kit.receivers import load_receiver, mail_server, message, send, server_tls, trial
+from tests.support.services.receivers import load_receiver, mail_server, message, send, server_tls, trial
 
 # aiosmtpd sets its own deprecated attribute at each login.
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data is deprecated")

@@ -13,9 +13,9 @@ import pytest
 
 from edgewater_server.alarms.notification import SENT, Outcome
 from edgewater_server.alarms.receivers.failures import RetryLaterError
-from tests.kit.certificates import Authority
-from tests.kit.ports import free_port
-from tests.kit.receivers import load_receiver, message, send, server_tls, trial, web_server
+from tests.support.data.certificates import Authority
+from tests.support.ports import free_port
+from tests.support.services.receivers import load_receiver, message, send, server_tls, trial, web_server
 
 
 @pytest.fixture

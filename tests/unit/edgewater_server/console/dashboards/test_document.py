@@ -11,9 +11,9 @@ import pytest
 
 from edgewater.errors import RejectError
 from edgewater_server.console.dashboards.document import decode_dashboard
-from tests.house.sources import ROOT
+from tests.repository.sources import ROOT
 
-SAMPLE = Path(ROOT, "tests/golden/dashboards/version-1.json")
+SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
 def test_sample_of_version_1_is_read_and_written_unchanged() -> None:

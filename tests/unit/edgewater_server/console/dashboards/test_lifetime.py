@@ -25,8 +25,8 @@ from lake.maintenance import hourly_rollup
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import STORED_HOURS
 from lake.tables.staging import PositionUpdate
-from tests.kit.backups import make_stack, run_command
-from tests.kit.lake_rows import readings
+from tests.support.data.backups import make_stack, run_command
+from tests.support.data.lake_rows import readings
 
 DAY_S = 86_400
 END_S = int(time.time()) // 60 * 60
@@ -85,10 +85,8 @@ def check(page: TestClient, written: list[dict[str, pa.Table]], timezone: str) -
     assert (value["values"][0]["value"],) == latest
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("store", "timezone"), [("disk", "Europe/Berlin"), pytest.param("s3", "UTC", marks=pytest.mark.real)]
-)
+@pytest.mark.extended
+@pytest.mark.parametrize(("store", "timezone"), [("disk", "Europe/Berlin"), ("s3", "UTC")])
 def test_dashboard_equals_the_raw_readings_after_late_rows_maintenance_restart_and_restore(
     store: str, timezone: str, seed: int, tmp_path: Path, request, monkeypatch, capsys
 ) -> None:

@@ -11,7 +11,7 @@ import pytest
 from edgewater.errors import RejectError, RetryError
 from edgewater_server.console.dashboards import pacing
 from edgewater_server.console.dashboards.pacing import RefreshPacer
-from tests.kit.wait import DEADLINE_S, until
+from tests.support.wait import DEADLINE_S, until
 
 
 class Displays:

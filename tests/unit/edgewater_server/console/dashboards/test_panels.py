@@ -27,8 +27,8 @@ from lake.devices.registry import update_registry
 from lake.snapshot import Snapshot
 from lake.tables.aggregate import partials_from
 from stream_jobs.engine.erasure import erase_device
-from tests.kit.lake_rows import START_US, readings, receive_on_time
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.lake_rows import START_US, readings, receive_on_time
+from tests.support.wait import DEADLINE_S
 
 START_S = START_US // 1_000_000
 NOW_S = START_S + 30 * 86_400
@@ -145,7 +145,6 @@ def test_alarms_are_the_open_ones_of_the_selection(snapshot: Snapshot, params: A
     assert [alarm["alarm"] for alarm in panel["alarms"]] == numbers
 
 
-@pytest.mark.slow
 def test_failing_sql_affects_only_its_own_panel_and_cannot_write_or_read_files(snapshot: Snapshot) -> None:
     failures = {
         "SELEC 1": "syntax error",
@@ -178,7 +177,7 @@ def test_sql_panels_need_no_slot_of_the_sql_page(snapshot: Snapshot, monkeypatch
     assert query(snapshot, COUNT, device="d01")["panels"][0]["rows"] == [["200"]]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_slow_sql_panels_share_a_time_limit_and_leave_time_for_later_ones(snapshot: Snapshot, monkeypatch) -> None:
     limits, stream = [], Snapshot.stream
 
@@ -227,7 +226,7 @@ def test_invalid_range_or_selection_is_rejected(snapshot: Snapshot, params: Any)
         query(snapshot, **params)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_panels_follow_renamed_moved_retired_and_erased_devices(lake: Commits) -> None:
     reader, pinned = FleetReader(), {**VALUE, "device": "d13"}
     assert query(lake.snapshot(), reader=reader, device="d01")["label"] == "d01"
@@ -244,7 +243,7 @@ def test_panels_follow_renamed_moved_retired_and_erased_devices(lake: Commits) -
     assert data["note"].startswith("There is no device 'd13'.")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_values_that_json_lacks_are_null_and_a_users_table_named_latest_is_ignored(lake: Commits) -> None:
     rows = readings(2, device="odd", values=[-math.inf, math.nan])
     lake.write({"readings": rows, "readings_1m": partials_from(rows), "latest": pa.table({"x": [1]})})

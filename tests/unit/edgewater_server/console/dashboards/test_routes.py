@@ -20,7 +20,7 @@ from edgewater_server.console.dashboards.routes import list_dashboard_routes
 from edgewater_server.console.status_poller import StatusPoller
 from edgewater_server.console.users import ConsoleUsers, set_password
 from lake.tables.aggregate import partials_from
-from tests.kit.lake_rows import START_US, readings
+from tests.support.data.lake_rows import START_US, readings
 
 WORDS = "plum kettle north"
 RANGE = {"from": START_US / 1e6, "to": START_US / 1e6 + 86_400}
@@ -71,8 +71,6 @@ def get_figures(page: TestClient, dashboard_id: str) -> tuple[int, int, float]:
     return int(sql["rows"][0][0]), sum(chart["lines"][0]["count"]), value["values"][0]["value"]
 
 
-@pytest.mark.long
-@pytest.mark.story
 def test_editor_saves_renames_exports_imports_and_deletes_and_a_viewer_only_looks(page: TestClient, tmp_path) -> None:
     assert page.get("/api/dashboards").json() == {"dashboards": []}
     first = {key: value for key, value in save(page, DOCUMENT).json().items() if key in ("id", "revision")}
@@ -106,7 +104,7 @@ def test_every_route_needs_a_user_and_every_post_an_editor(tmp_path: Path) -> No
         assert get_required_role(method, path) == ("change" if method == "POST" else "look")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_panels_read_one_snapshot_while_rows_arrive_and_the_next_refresh_has_them(page, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(pacing, "PAUSE_MAX_S", 0.0)
     write_readings(tmp_path, 10, 1)
@@ -122,7 +120,7 @@ def test_panels_read_one_snapshot_while_rows_arrive_and_the_next_refresh_has_the
     assert get_figures(page, dashboard_id) == (30, 30, 19.0)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_shared_answer_is_not_used_for_another_revision_or_selection(page: TestClient, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(pacing, "PAUSE_MIN_S", pacing.PAUSE_MAX_S)
     dashboard_id = save(page, DOCUMENT).json()["id"]
@@ -140,7 +138,6 @@ def test_shared_answer_is_not_used_for_another_revision_or_selection(page: TestC
     assert (preview["device"], preview["site"], len(preview["panels"])) == ("", "north", 3)
 
 
-@pytest.mark.slow
 def test_dashboard_of_a_newer_release_can_be_exported_and_deleted_but_not_overwritten(page, tmp_path) -> None:
     newer = {"version": 2, "name": "Later", "pages": []}
     row = {"id": "a", "revision": 1, "changed_at": "2026-01-01T00:00:00+00:00", "changed_by": "ben", "name": "Later"}

@@ -24,16 +24,16 @@ from edgewater_server.console.dashboards.store import (
     replace_dashboard,
 )
 from lake.commits import Commits, open_commits
-from tests.kit.backups import make_stack, run_command
-from tests.kit.released import released_environment, released_program
-from tests.kit.released_wheels import RELEASES
-from tests.kit.wait import DEADLINE_S
+from tests.support.data.backups import make_stack, run_command
+from tests.support.services.released import released_environment, released_program
+from tests.support.services.released_wheels import RELEASES
+from tests.support.wait import DEADLINE_S
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 BOILERS, PUMPS = Dashboard(1, "Boilers"), Dashboard(1, "Pumps")
 
 
-@pytest.fixture(params=["disk", pytest.param("s3", marks=pytest.mark.real)])
+@pytest.fixture(params=["disk", "s3"])
 def commits(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Commits]:
     location = str(tmp_path / "lake")
     if request.param == "s3":
@@ -54,7 +54,7 @@ def read_all(commits: Commits) -> set[StoredDashboard]:
     return set(dashboards.values())
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("rival", ["replaces it", "deletes it", "replaces another"])
 def test_change_that_is_overtaken_after_its_check_never_undoes_the_other(
     commits: Commits, rival: str, monkeypatch
@@ -83,7 +83,7 @@ def test_change_that_is_overtaken_after_its_check_never_undoes_the_other(
     assert read_all(commits) == expected
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_dashboards_are_limited_in_number_and_survive_compaction_and_retention(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(store, "DASHBOARDS_MAX", 20)
     with open_commits(tmp_path, create=True) as commits:
@@ -100,7 +100,7 @@ def test_dashboards_are_limited_in_number_and_survive_compaction_and_retention(t
         assert read_all(commits) == {replaced, *others}
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_restored_backup_has_the_dashboards(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with open_commits(make_stack(tmp_path / "old") / "lake") as commits:
         stored = create_dashboard(commits, BOILERS, "anna", NOW)
@@ -111,7 +111,7 @@ def test_restored_backup_has_the_dashboards(tmp_path: Path, capsys: pytest.Captu
         assert replace_dashboard(commits, stored.id, 1, PUMPS, "ben", NOW).revision == 2
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("release", RELEASES)
 def test_earlier_release_maintains_checks_and_queries_a_lake_with_dashboards(tmp_path: Path, release: str) -> None:
     with open_commits(tmp_path, create=True) as commits:

@@ -1,4 +1,4 @@
-"""Tests for continuing from the state of an earlier release. tests/released/test_plant.py has a real sample."""
+"""Test continuing from the state of an earlier release. tests/compatibility/releases has a real sample."""
 
 from __future__ import annotations
 
@@ -7,12 +7,9 @@ from pathlib import Path
 
 import msgspec
 import pyarrow as pa
-import pytest
 
 from stream_jobs.jobs.state_store import StateStore
-from tests.kit.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up, read_status
-
-pytestmark = pytest.mark.slow
+from tests.support.data.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up, read_status
 
 
 def run_as_before(folder: Path, device_of_results: str = "a") -> StepWorld:

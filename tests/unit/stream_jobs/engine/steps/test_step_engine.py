@@ -22,10 +22,8 @@ from stream_jobs.engine.steps.protocol import StepDescription
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.steps.step_input import check_step_input, plan_step_input
-from tests.kit.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up, expire, read_status
-from tests.kit.wait import DEADLINE_S
-
-pytestmark = pytest.mark.slow
+from tests.support.data.keyed_steps import FIRST, TOTALS, StepWorld, Totals, catch_up, expire, read_status
+from tests.support.wait import DEADLINE_S
 
 DAY = 1440
 PICKLE = pickle.dumps, pickle.loads

@@ -10,8 +10,8 @@ import pytest
 
 from edgewater.errors import DecodeError, SettingsError
 from stream_jobs.mappings.formats.detection import detect_format
-from tests.kit.mapped_rows import make_decoder, read_values
-from tests.kit.sparkplug import encode_metric, encode_payload
+from tests.support.data.mapped_rows import make_decoder, read_values
+from tests.support.services.sparkplug import encode_metric, encode_payload
 
 SPARKPLUG = "spBv1.0/g/NDATA/n"
 ALIASED = encode_payload(1, encode_metric(alias=1, int_value=1))

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from edgewater.errors import DecodeError
-from tests.kit.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
+from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 
 ENCODERS = {"msgpack": msgspec.msgpack.encode, "cbor": cbor2.dumps}
 AT = dt.datetime(2026, 1, 2, 2, 4, 5, tzinfo=dt.UTC)

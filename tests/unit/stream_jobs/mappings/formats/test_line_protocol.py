@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from edgewater.errors import DecodeError
-from tests.kit.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
+from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 
 INFLUX = 'topic = "#"\nformat = "influx"\n'
 BY_TOPIC = INFLUX + 'device = "{0}"\n'

@@ -14,10 +14,10 @@ from stream_jobs.mappings.formats.sparkplug_nodes import MissingBirthError
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
 from stream_jobs.mappings.service import _BrokerSession
 from stream_jobs.mappings.settings import MappingSettings
-from tests.kit.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
-from tests.kit.sparkplug import encode_field, encode_metric, encode_payload
+from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
+from tests.support.services.sparkplug import encode_field, encode_metric, encode_payload
 
-GOLDEN = Path(__file__).parents[4] / "golden" / "sparkplug"
+GOLDEN = Path(__file__).parents[4] / "compatibility" / "golden" / "sparkplug"
 """Births written by other libraries, after which the files are named. sparkplug-payload is Eclipse Tahu's."""
 SPARKPLUG = 'format = "sparkplug"\n'
 ONLINE = "sparkplug/online"

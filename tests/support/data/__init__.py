@@ -1,0 +1,1 @@
+"""Build sample rows, files, payloads, certificates and lakes, and read them back."""
