@@ -316,7 +316,8 @@ class Supervisor:
 
     def describe_failure(self, name: str) -> str:
         """Return text to append to a child's name: its last error message, or else the end of its log."""
-        tail, log = self.tail(name), self.log_path(name)
+        tail = self.tail(name)
+        log = self.log_path(name)
         _, prefix, message = tail.rpartition("\n")[2].partition(_ERROR_PREFIX)
         return f": {message}" if prefix else f"; last lines of {log}:\n{tail}"
 

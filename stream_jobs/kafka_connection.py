@@ -96,7 +96,9 @@ class KafkaConnection:
         """The security protocol, with `auto` resolved."""
         if self.security_protocol != "auto":
             return self.security_protocol
-        return "SASL_SSL" if self.sasl_username else "SSL" if self.ca_file or self.identity else "PLAINTEXT"
+        if self.sasl_username:
+            return "SASL_SSL"
+        return "SSL" if self.ca_file or self.identity else "PLAINTEXT"
 
     @property
     def uses_tls(self) -> bool:

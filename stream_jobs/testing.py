@@ -139,7 +139,8 @@ class _Run:
 
     def compute_output(self) -> tuple[dict[str, Any], list[DeadLetter]]:
         if self._output is None:
-            tables, letters = _TablesByName(self.step_tables.rows), [*self.failed_batches]
+            tables = _TablesByName(self.step_tables.rows)
+            letters = [*self.failed_batches]
             if self.needs_lake:
                 result = recompute_tables(self._jobs, self._stream_tables.rows | self.loaded | tables, self._now)
                 tables.update(result.tables)

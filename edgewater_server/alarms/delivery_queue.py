@@ -176,7 +176,8 @@ class NotificationSender:
             since = now - timedelta(seconds=self._clock.monotonic_s() - problem.since_s)
             reason = ": ".join(filter(None, (outbox.book.describe(destination), problem.reason)))
             if (other := self.problems.get(destination.receiver)) is not None:
-                since, reason = min(since, other[0]), f"{other[1]}; {reason}"
+                since = min(since, other[0])
+                reason = f"{other[1]}; {reason}"
             self.problems[destination.receiver] = since, reason
 
     def _to_monotonic(self, at: datetime, outbox: NotificationOutbox) -> float:
@@ -249,7 +250,8 @@ class NotificationSender:
             queue = self._get_queue(destination, outbox)
             if destination in blocked or queue.attempt is not None:
                 continue
-            receiver, waiting = book[destination], outbox.waiting[destination]
+            receiver = book[destination]
+            waiting = outbox.waiting[destination]
             queue.apply_settings(receiver)
             if queue.failure is not None and now_s < queue.failure.due_s:
                 continue

@@ -102,7 +102,8 @@ class DestinationBook:
         """Make the addresses of `receivers` the current destinations."""
         is_new = not self._entries
         known = {(key.receiver, _get_address(entry.settings)): key for key, entry in self._entries.items()}
-        self._current, self._by_address = {name: [] for name in receivers}, {}
+        self._current = {name: [] for name in receivers}
+        self._by_address = {}
         for name, receiver in receivers.items():
             for label, settings in split_receiver(receiver):
                 key = known.get((name, _get_address(settings))) or self._choose_key(name, label)

@@ -115,7 +115,8 @@ class HomeAssistantPublisher:
         for batch in self._rows.select_new(snapshot, _LATEST_VALUE_COLUMNS, clauses):
             self._rows.mark_read(batch)
             for row in batch.to_pylist():
-                device, reading = row["device"], row["name"]
+                device = row["device"]
+                reading = row["name"]
                 details = device_details(device)
                 if not self._device_filter(device, details):
                     continue

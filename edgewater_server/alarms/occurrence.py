@@ -80,10 +80,12 @@ class Occurrence:
         elif self.alarm.text:
             headline = subject = self.alarm.text
         elif self.alarm.kind == "silence":
-            headline, subject = "{name}: silent since {since}", "{name}: silent"
+            headline = "{name}: silent since {since}"
+            subject = "{name}: silent"
         elif self.alarm.kind == "limit" and self.value is not None and self.bound is not None:
             limit = f"{'above' if self.value > self.bound else 'below'} {{bound}}{unit}"
-            headline, subject = f"{{name}}: {{reading}} {{value}}{unit}, {limit}", f"{{name}}: {{reading}} {limit}"
+            headline = f"{{name}}: {{reading}} {{value}}{unit}, {limit}"
+            subject = f"{{name}}: {{reading}} {limit}"
         else:
             subject = f"{{name}}: {sanitize_field(self.alarm.name)}"
             headline = subject if self.value is None else f"{subject}, {{value}}{unit}"

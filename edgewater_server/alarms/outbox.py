@@ -88,7 +88,8 @@ class NotificationOutbox:
             row["message"], _get_destination(row), row["made_at"], fields, position=_get_position(row)
         )
         if row["is_waiting"]:
-            message.failure, message.failed_at = row.get("failure") or "", row.get("failed_at")
+            message.failure = row.get("failure") or ""
+            message.failed_at = row.get("failed_at")
             self.add(message)
         self._update_routes(message, "" if row["is_waiting"] else row["answer"])
 
@@ -178,7 +179,8 @@ class NotificationOutbox:
         """Record why a message is still waiting, so that users can see it, also after a restart."""
         pending = self.waiting[message.destination].get(message.id)
         if pending is not None and pending.through is None and pending.failure != reason:
-            pending.failure, pending.failed_at = reason, pending.failed_at or now
+            pending.failure = reason
+            pending.failed_at = pending.failed_at or now
             self._write(pending, failure=reason, failed_at=pending.failed_at)
 
     def reroute(self, destination: Destination, now: datetime) -> None:

@@ -160,7 +160,8 @@ class QueryEvaluator:
             is_watched = rule is not None and rule.watches(key[1], device_details(key[1]))
             if key not in self._raised and not (rule and is_watched and condition.query == _checksum(rule)):
                 self._forget(key)
-        now, steady = self._timeline.now, self._timeline.steady
+        now = self._timeline.now
+        steady = self._timeline.steady
         for key, occurrence in self._raised.items():
             if key not in self._conditions:  # An older version raised the alarm.
                 lasted = max(now - occurrence.since, timedelta(seconds=occurrence.alarm.hold_s))
@@ -195,7 +196,8 @@ class QueryEvaluator:
         return [*self._raised.values(), *filter(None, ended)]
 
     def _apply_result(self, alarm: AlarmRule, occurrences: list[Occurrence]) -> list[Occurrence | None]:
-        steady, query = self._timeline.steady, _checksum(alarm)
+        steady = self._timeline.steady
+        query = _checksum(alarm)
         current = {occurrence.key: occurrence for occurrence in occurrences}
         ended: list[Occurrence | None] = []
         for key, occurrence in current.items():
@@ -203,7 +205,9 @@ class QueryEvaluator:
             if condition is None or condition.first_false or condition.query != query:
                 self._changed.add(key)
             condition = self._conditions[key] = condition or _Condition(query, occurrence.since, steady, steady)
-            condition.query, condition.last_true, condition.first_false = query, steady, None
+            condition.query = query
+            condition.last_true = steady
+            condition.first_false = None
             if condition.is_raised(alarm) != (key in self._raised):
                 self._changed.add(key)
                 if key in self._raised:  # `for` has been made longer.

@@ -160,7 +160,8 @@ class ReceiverParser:
         return {"headers": {name: headers.text(name) for name in headers.values}, **self._parse_tls(table)}
 
     def _parse_mqtt(self, table: TomlTable) -> dict[str, Any]:
-        text, over = table.text("text"), table.text("over")
+        text = table.text("text")
+        over = table.text("over")
         if bool(text) != bool(over):
             table.fail("text and over must be set together")
         if any(re.search(r"[+#]", topic) for topic in table.texts("mqtt")):

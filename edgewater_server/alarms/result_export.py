@@ -106,7 +106,8 @@ class _DestinationExport:
         except RejectError as error:
             is_warning = is_missing_name_error(snapshot, build_export_query(self._result), error)
             self.problem = "" if is_warning else f"results of {table}: {error}"
-            rows, is_complete = [], True
+            rows = []
+            is_complete = True
         else:
             self.problem = ""
         self._scanned_version = state if is_complete else None

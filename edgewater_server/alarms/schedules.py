@@ -11,7 +11,8 @@ from edgewater.errors import RejectError, quote_value
 __all__ = ["WeeklySchedule"]
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
-_DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]?\d|2[0-3]):[0-5]\d|24:00)"
+_DAY = f"({'|'.join(_DAYS)})"
+_TIME = r"((?:[01]?\d|2[0-3]):[0-5]\d|24:00)"
 _SCHEDULE_PATTERN = re.compile(f"(?:{_DAY}(?:-{_DAY})?)?(?:{_TIME}-{_TIME})?")
 _DAY_MINUTES = 24 * 60
 _WEEK_MINUTES = 7 * _DAY_MINUTES

@@ -269,17 +269,20 @@ class AlarmService:
                 rule = AlarmRule(name=name, kind="own", to=tuple(sorted(to)), text="{why}")
                 yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
 
-        alarms, receivers = self.rules.alarms.values(), self.rules.receivers
+        alarms = self.rules.alarms.values()
+        receivers = self.rules.receivers
         if disconnected and (silence_rules := [alarm for alarm in alarms if alarm.kind == "silence"]):
             text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
             to = {name for rule in silence_rules for name in rule.to if name in receivers and not receivers[name].over}
             yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
         for name, (since, reason) in self._sender.problems.items():
             if any(name in alarm.to for alarm in alarms):
-                to, text = choose_substitutes(self.rules, name), f"Alarms do not reach {name}: {reason}"
+                to = choose_substitutes(self.rules, name)
+                text = f"Alarms do not reach {name}: {reason}"
                 yield from raise_after(f"Edgewater cannot tell {name}", since, RECEIVER_ALARM_DELAY, to, text)
         for name, reason in self._calls.describe_failures().items():
-            to, text = choose_substitutes(self.rules, name), f"A call of {name} failed within the last hour: {reason}"
+            to = choose_substitutes(self.rules, name)
+            text = f"A call of {name} failed within the last hour: {reason}"
             yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
         for name, text in self._describe_deployment_problems(document).items():
             to = {other for rule in alarms for other in rule.to if other in receivers and not receivers[other].over}
@@ -338,7 +341,8 @@ class AlarmService:
             return False
         if version != self._empty_version and _is_empty(locate(self._file)):
             # An editor may be writing the file. Zero rules would end every alarm, so look again in a moment.
-            self._empty_version, self._empty_until_s = version, self._clock.monotonic_s() + INTERVAL_S
+            self._empty_version = version
+            self._empty_until_s = self._clock.monotonic_s() + INTERVAL_S
         if version == self._empty_version and self._clock.monotonic_s() < self._empty_until_s:
             return False
         self._file_version = version

@@ -34,7 +34,9 @@ __all__ = [
     "mute_alarm",
 ]
 
-ALARMS, MESSAGES, CALLS = "edgewater_alarms", "edgewater_messages", "edgewater_calls"
+ALARMS = "edgewater_alarms"
+MESSAGES = "edgewater_messages"
+CALLS = "edgewater_calls"
 TIME = pa.timestamp("us", tz="UTC")
 LISTED_MAX = 1000
 MOVED = "moved"
@@ -79,14 +81,16 @@ def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
     if MESSAGES in snapshot.tables and "number" in {field.name for field in snapshot.columns(MESSAGES)}:
         sql = f"FROM {MESSAGES} WHERE number IN ? AND answer IS DISTINCT FROM ? ORDER BY made_at"
         for message in snapshot.query(sql, [["", *alarms], MOVED]).dicts():
-            latest, key = deliveries[message["number"]], (message["receiver"], message.get("destination") or "")
+            latest = deliveries[message["number"]]
+            key = (message["receiver"], message.get("destination") or "")
             # A message that is failing stays visible while later ones wait behind it.
             if key not in latest or latest[key]["answer"] or not latest[key].get("failure"):
                 latest[key] = message
     if CALLS in snapshot.tables:
         sql = f"FROM {CALLS} WHERE alarm::VARCHAR IN ? ORDER BY call"
         for call in snapshot.query(sql, [["", *alarms]]).dicts():
-            latest, key = deliveries[str(call["alarm"])], (call["receiver"], "")
+            latest = deliveries[str(call["alarm"])]
+            key = (call["receiver"], "")
             if key not in latest or call["outcome"] != "skipped":  # An end that was not needed hides no failed start.
                 latest[key] = {"answer": "sent" if call["outcome"] == "done" else call["outcome"]}
     for number, row in alarms.items():

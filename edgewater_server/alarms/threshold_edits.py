@@ -67,8 +67,10 @@ class EditDetector:
             device: {key: value for key, value in device_details(device).items() if key in keys}
             for device in ({ALL_DEVICES, *registered} if keys else ())
         }
-        previous_digests, previous = self._digests, self._registry
-        self._digests, self._registry = digests, registry
+        previous_digests = self._digests
+        previous = self._registry
+        self._digests = digests
+        self._registry = registry
         if digests != previous_digests:
             self._changes["rules"] = msgspec.msgpack.encode(digests)
         devices = set()

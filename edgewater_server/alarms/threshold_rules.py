@@ -175,7 +175,9 @@ class ThresholdEvaluator:
         evaluations = {key: self._begin_evaluation(key, first_times.get(key)) for key in (*first_times, *due)}
         starts = {key: evaluations[key].start for key in first_times}
         for key, values in self._values.read(snapshot, {key: at - era.back for key, at in starts.items()}):
-            series, rules, start = self._series[key], self._get_rules(key), starts[key]
+            series = self._series[key]
+            rules = self._get_rules(key)
+            start = starts[key]
             for time_us, value, received_us, value_era in values:
                 if (series.is_active or not rules.low <= value <= rules.high) and (
                     at := datetime_from_us(time_us)
@@ -258,9 +260,11 @@ class ThresholdEvaluator:
         replayed = {key: SeriesState(*key) for key in changed}
         last_times: dict[SeriesKey, datetime] = {}
         for key, values in self._values.read(snapshot, starts):
-            series, rules = replayed[key], replays[key]
+            series = replayed[key]
+            rules = replays[key]
             for time_us, value, received_us, era in values:
-                at, received = datetime_from_us(time_us), datetime_from_us(received_us)
+                at = datetime_from_us(time_us)
+                received = datetime_from_us(received_us)
                 if received > self._progress.evaluated_at:
                     first_times[key] = min(at, first_times.get(key, at))
                     continue
@@ -274,7 +278,8 @@ class ThresholdEvaluator:
         self, key: SeriesKey, alarms: list[AlarmRule], summary: SeriesSummary | None
     ) -> tuple[SeriesRules, datetime] | None:
         """Return the rules to replay on a series and the wall time to start at, or None if none of them can hold."""
-        series, now = self._series.get(key), self._timeline.now
+        series = self._series.get(key)
+        now = self._timeline.now
         starts = []
         if series is not None and series.is_active:
             starts.append(series.spans[-1][0] - self._timeline.era.back)

@@ -121,7 +121,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         ended = self.pass_time(rules, at, received, era) if was_active else []
         if era.stepped > self.era.stepped:
             self.projected_until = None
-        self.received, self.era = received, era
+        self.received = received
+        self.era = era
         is_beyond = not rules.low <= value <= rules.high
         for alarm in rules.alarms:
             is_affected = alarm.name in self.runs or (is_beyond and alarm.get_exceeded_threshold(value) is not None)
@@ -149,7 +150,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
                 return None
             run = self.runs[alarm.name] = ThresholdRun(at, bound)
         if bound is not None and not run.raised:
-            run.value, run.bound = value, bound
+            run.value = value
+            run.bound = bound
         is_cleared = alarm.is_cleared_by(value)
         if alarm.times is not None:
             run.recent = (run.recent << 1 | (bound is not None)) % (1 << alarm.times[1])
@@ -158,7 +160,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         elif not run.raised and (alarm.holds or not is_cleared):
             run.raised = at >= run.get_raise_time(alarm)
         if not is_cleared:
-            run.over, run.skipped_over = None, ZERO
+            run.over = None
+            run.skipped_over = ZERO
             return None
         run.over = run.over or at
         if run.raised and at < (run.get_end_time(alarm) or at):
@@ -167,7 +170,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
 
     def pass_time(self, rules: SeriesRules, until: datetime, received: datetime, era: Era) -> list[Occurrence]:
         """Apply the time from the last value to `until`, which the server's clock shows as `received`."""
-        last, skipped = self.spans[-1][1], ZERO
+        last = self.spans[-1][1]
+        skipped = ZERO
         if era != self.era and self.received is not None:
             # Which steps show as a gap depends on whether the device follows the server's clock. Arrival times tell.
             back, forward = era.back - self.era.back, era.forward - self.era.forward
@@ -222,10 +226,12 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         opened = [*self.list_open(rules, self.era)]
         if not (rules.timed and self.is_active and self.received):
             return opened, None
-        last, era = self.spans[-1][1], self.era
+        last = self.spans[-1][1]
+        era = self.era
         until = max(last, self.projected_until or last)
         if present is not None and present.at >= self.received:
-            until, era = max(until, last + (present.at - self.received)), present.era
+            until = max(until, last + (present.at - self.received))
+            era = present.era
         projected = msgspec.structs.replace(self, runs={name: copy.copy(run) for name, run in self.runs.items()})
         ended = projected.pass_time(rules, until, self.received + (until - last), era)
         found = [*ended, *projected.list_open(rules, era)]
@@ -270,7 +276,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         self.held = self.held if replayed.held is None else replayed.held
         start, end = replayed.spans[-1]
         if not self.is_late(end):
-            self.received, self.era = replayed.received, replayed.era
+            self.received = replayed.received
+            self.era = replayed.era
         while self.is_late(start):
             span = self.spans.pop()
             start, end = min(start, span[0]), max(end, span[1])

@@ -71,7 +71,8 @@ class ValueReader:
         """
         if not starts or "readings" not in snapshot.tables:
             return
-        keys, oldest = [*starts], min(starts.values())
+        keys = [*starts]
+        oldest = min(starts.values())
         columns = [[*range(len(keys))], *zip(*keys, strict=True), [*starts.values()]]
         wanted = pa.table(columns, names=[column.name for column in _START_COLUMNS])
         sql = f"""SELECT w.series, epoch_us({EVENT_TIME_SQL}) AS time, r.value, epoch_us(r.received_at), r.epoch, r.seq

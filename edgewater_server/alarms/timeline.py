@@ -107,7 +107,8 @@ class Timeline:
 
     def advance(self, last_seqs: Mapping[_Session, int]) -> bool:
         """Read the clock, and return True if it has stepped. `last_seqs` says which readings have been read so far."""
-        previous, previous_s = self.now, self._monotonic_s
+        previous = self.now
+        previous_s = self._monotonic_s
         self.now, self._monotonic_s = self._read_clock()
         size = self.now - previous - timedelta(seconds=self._monotonic_s - previous_s)
         if abs(size) <= _TOLERANCE:
@@ -118,7 +119,8 @@ class Timeline:
     def _read_clock(self) -> tuple[datetime, float]:
         # A pause between reading the two clocks would look like a step.
         while True:
-            monotonic_s, now = self._clock.monotonic_s(), read_utc(self._clock)
+            monotonic_s = self._clock.monotonic_s()
+            now = read_utc(self._clock)
             if self._clock.monotonic_s() - monotonic_s < _READ_S_MAX:
                 return now, monotonic_s
 
@@ -137,11 +139,15 @@ class Timeline:
 
         For the arrival time of a row, `position` is its session and seq.
         """
-        steps, era, latest = self._steps, self.era, self.now
+        steps = self._steps
+        era = self.era
+        latest = self.now
         if position is not None:
             for index, step in enumerate(steps):
                 if position[1] <= step.last_seqs.get(position[0], -1):
-                    steps, era, latest = steps[:index], step.before, step.old_until
+                    steps = steps[:index]
+                    era = step.before
+                    latest = step.old_until
                     break
         # A time after the end of an era belongs to an earlier one, if the clock has ever shown it.
         was_shown = any(step.is_back and at <= step.old_until + _TOLERANCE for step in steps)
@@ -154,7 +160,8 @@ class Timeline:
                     self.is_changed = True
             elif at >= step.new_from and not (is_after_era and was_shown):
                 break
-            era, latest = step.before, step.old_until
+            era = step.before
+            latest = step.old_until
         return era
 
     def find_earliest(self, since: datetime) -> datetime:

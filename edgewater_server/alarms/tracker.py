@@ -171,7 +171,8 @@ class AlarmTracker:
         unmatched = defaultdict[str, list[AlarmRecord]](list)
         # If late values join two alarms, the one that nobody has closed remains.
         for record in sorted(history, key=lambda record: (bool(record.closed_by), record.condition_since)):
-            until, start = record.condition_until, evaluation.starts.get(record.rule, evaluation.start)
+            until = record.condition_until
+            start = evaluation.starts.get(record.rule, evaluation.start)
             if record.rule in rules and (until is None or until >= start) and not is_settled(record.rule, until):
                 unmatched[record.rule].append(record)
         new = sorted(evaluation.found, key=is_past)
@@ -183,7 +184,8 @@ class AlarmTracker:
             if evaluation.is_edit or entry.closed_by:
                 self._end(entry, now, RULE_CHANGED)
             else:
-                entry.reason, entry.condition_until = "readings that came late", entry.condition_since
+                entry.reason = "readings that came late"
+                entry.condition_until = entry.condition_since
                 self._announce_end(entry, "taken back", f"Taken back, by {entry.reason}: {entry.text}")
         for occurrence in new:
             self._create_alarm(occurrence, now)
@@ -264,7 +266,8 @@ class AlarmTracker:
             del self.closed[entry.key]
 
     def _announce_over(self, entry: AlarmRecord, until: datetime, reason: str | None) -> None:
-        entry.until, entry.reason = max(until, entry.since), reason
+        entry.until = max(until, entry.since)
+        entry.reason = reason
         period = " to ".join(format_alarm_time(at, self._rules.message_zone) for at in (entry.since, entry.until))
         self._announce_end(entry, "ended", f"Over: {entry.subject}, {period}" + (f" ({reason})" if reason else ""))
 

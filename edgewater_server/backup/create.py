@@ -103,7 +103,8 @@ def _write_backup(stack: StackIdentity, partial: Path, folder: Path, warn: Calla
 
 def _find_previous(folder: Path, stack: StackIdentity) -> tuple[int, EarlierCopy | None]:
     """Return the new backup's sequence number, and the backup to link files from."""
-    sequence, candidates = 1, []
+    sequence = 1
+    candidates = []
     for backup in read_backups(folder):
         if backup.manifest and backup.manifest.lake_id == stack.lake_id:
             sequence = backup.manifest.sequence + 1
@@ -165,7 +166,8 @@ def _copy_tables_and_log(
     stack: StackIdentity, target: Path, earlier: EarlierCopy | None, warn: Callable[[str], None]
 ) -> tuple[int, CopiedFiles]:
     """Return the number of the lake's last transaction, and its data files."""
-    log, last_missing = stack.directory / "log", ""
+    log = stack.directory / "log"
+    last_missing = ""
     for _ in range(COPY_ATTEMPTS):
         for name in ("lake", "log"):
             shutil.rmtree(target / name, ignore_errors=True)

@@ -41,7 +41,8 @@ __all__ = [
 ]
 
 MANIFEST = "backup.json"
-FORMAT, VERSION = "edgewater-backup", 2
+FORMAT = "edgewater-backup"
+VERSION = 2
 _PROBLEMS_SHOWN = 10
 
 _Mode = Annotated[int, msgspec.Meta(ge=0, le=0o777)]
@@ -144,7 +145,8 @@ def _check_listing(manifest: Manifest) -> None:
 
 def list_contents(backup: Path, checksums: Mapping[str, Checksum]) -> tuple[dict[str, int], dict[str, FileEntry]]:
     """Return the folders and files for a manifest. Files that are not in `checksums` are read."""
-    folders, files = {".": 0o755}, {}
+    folders = {".": 0o755}
+    files = {}
     for path, status in _walk(backup):
         mode = status.st_mode & 0o777
         if stat.S_ISDIR(status.st_mode):
@@ -167,7 +169,8 @@ def _walk(folder: Path, prefix: str = "") -> Iterator[tuple[str, os.stat_result]
 
 def verify_backup(backup: Path) -> VerifiedBackup:
     """Read every file of `backup`, and raise StopError if one is missing or damaged. Nothing is written."""
-    manifest, notes = read_manifest(backup), []
+    manifest = read_manifest(backup)
+    notes = []
     if manifest.version == 1:
         folders, files = list_contents(backup, {})
         manifest = msgspec.structs.replace(manifest, folders=folders, files=files)

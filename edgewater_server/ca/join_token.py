@@ -25,7 +25,8 @@ def create_join_command(authority: CertificateAuthority, life_s: int, now_s: int
     Raise SettingsError if the addresses of the CA and the broker have not been recorded yet. `edgewater up --host
     0.0.0.0` starts a broker that other machines can reach, records both addresses and prints this command.
     """
-    url, broker_address = authority.store.setting("url"), authority.store.setting("mqtt")
+    url = authority.store.setting("url")
+    broker_address = authority.store.setting("mqtt")
     if not url or not broker_address:
         raise SettingsError(
             "no broker for other machines runs beside this CA; `edgewater up --host 0.0.0.0` starts one and prints the "

@@ -29,7 +29,8 @@ class FailureRateLimiter:
     def record_failure(self, address: str, now_s: float) -> None:
         since_s, count = self._failures.pop(address, (now_s, 0))
         if now_s >= since_s + WINDOW_S:
-            since_s, count = now_s, 0
+            since_s = now_s
+            count = 0
         while len(self._failures) >= ADDRESSES_MAX:
             del self._failures[next(iter(self._failures))]
         self._failures[address] = since_s, count + 1

@@ -32,7 +32,8 @@ DIRECTORY_DEFAULT = Path("edgewater-ca")
 STACK_CA_DIRECTORY = Path("edgewater-data") / "ca"
 """The CA that `edgewater up --host` creates. It is the default if DIRECTORY_DEFAULT does not exist."""
 CERTIFICATE_LIFE = "90d"
-TOKEN_LIFETIME, JOIN_COMMAND_LIFETIME = "1h", "1d"
+TOKEN_LIFETIME = "1h"  # noqa: S105 - a duration, not a secret
+JOIN_COMMAND_LIFETIME = "1d"
 _THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
 _CERTIFICATE_LIFE_MIN_S = 10
 _CERTIFICATE_LIFE_MAX_S = 5 * 365 * 24 * 3600
@@ -238,7 +239,8 @@ def _enroll(arguments: argparse.Namespace) -> int:
         line = f"edgewater login {LoginToken(controller, token).text()}"
         advice = "whoever runs it can deploy any code to the devices that accept deployments"
     else:
-        line, advice = token.text(), "on the device: edgewater agent enroll TOKEN --identity DIR"
+        line = token.text()
+        advice = "on the device: edgewater agent enroll TOKEN --identity DIR"
     print(line, flush=True)
     print(f"valid once, until {format_utc_minute(now_s + life_s)}; {advice}", file=sys.stderr)
     if host in _THIS_MACHINE:

@@ -94,7 +94,8 @@ def _run(arguments: argparse.Namespace) -> int:
 
     flags = flags_from(arguments, ConsoleSettings)
     settings = load_settings(ConsoleSettings, "console", file=arguments.config, flags=flags)
-    proxy, timezone = parse_proxy_config(settings), load_timezone(arguments.config)
+    proxy = parse_proxy_config(settings)
+    timezone = load_timezone(arguments.config)
     for line in create_first_user(arguments.dir, arguments.host, settings):
         print(line, flush=True)
 

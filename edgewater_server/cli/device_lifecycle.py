@@ -54,7 +54,8 @@ def add_lifecycle_commands(commands: Any) -> None:
 def _remove(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
 
-    device, authority = check_device(arguments.device), _open_authority(arguments)
+    device = check_device(arguments.device)
+    authority = _open_authority(arguments)
     with open_stack_lake(arguments.dir) as lake:
         _confirm_revocation(arguments, lake, authority, f"Retire {device}?")
         if authority is None:
@@ -70,7 +71,8 @@ def _replace(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
     from lake.devices.registry import read_registry
 
-    device, authority = check_device(arguments.device), _open_authority(arguments)
+    device = check_device(arguments.device)
+    authority = _open_authority(arguments)
     if authority is None or not authority.store.setting("url"):
         raise StopError(
             f"no CA has served in {arguments.ca or arguments.dir}. Name its directory with --ca; without certificates, "

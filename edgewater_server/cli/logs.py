@@ -116,11 +116,13 @@ def _print_device_log(arguments: argparse.Namespace, device: str) -> int:
             return 0
         time.sleep(1)
         try:
-            lines, is_offline = fetch_lines(last_id), False
+            lines = fetch_lines(last_id)
+            is_offline = False
         except (StopError, RetryError) as error:
             if not is_offline:
                 print(f"({error})", file=sys.stderr)
-            lines, is_offline = [], True
+            lines = []
+            is_offline = True
 
 
 def _is_remote(arguments: argparse.Namespace) -> bool:

@@ -29,7 +29,8 @@ from .controller_options import print_line, print_rows
 
 __all__ = ["describe_devices", "explain_unreached", "follow_rollout", "print_dry_run", "report_change"]
 
-_POLL_MIN_S, _POLL_MAX_S = 0.2, 2.0
+_POLL_MIN_S = 0.2
+_POLL_MAX_S = 2.0
 _UNREACHABLE_MAX_S = 120.0
 _NAMES_SHOWN = 3
 _PROBLEMS_SHOWN = 10
@@ -44,7 +45,9 @@ def _format_names(names: Sequence[str]) -> str:
 
 
 def _get_target_state(device: TargetDevice) -> str:
-    return "not accepting deployments" if not device.accepts else "online" if device.online else "offline"
+    if not device.accepts:
+        return "not accepting deployments"
+    return "online" if device.online else "offline"
 
 
 def describe_devices(devices: Sequence[TargetDevice]) -> str:
@@ -214,7 +217,8 @@ class _ProgressPrinter:
                 outcome = "failed"
             outcome += f" in {format_duration(stage.ended_at - stage.started_at)}"
             if members and stage.passed:
-                rows, errors = sum(d.after.rows for d in members), sum(d.after.errors for d in members)
+                rows = sum(d.after.rows for d in members)
+                errors = sum(d.after.errors for d in members)
                 outcome += f": {count_of(rows, 'row')}, {count_of(errors, 'error')}"
             who = _format_names([device.device for device in members]) or count_of(stage.devices, "device")
             self.print(f"stage {number}/{rollout.stage_count}  {who}  {outcome}")

@@ -261,7 +261,8 @@ class ConsoleApp:
         return _encode_response(fetch_device_status(self._poller.directory, request.query_params.get("id", "")))
 
     async def _post_rollout_change(self, request: Request) -> Response:
-        action, body = request.url.path.rpartition("/")[2], await _read_body(request)
+        action = request.url.path.rpartition("/")[2]
+        body = await _read_body(request)
         await run_in_threadpool(change_rollout, self._poller.directory, action, body, request.scope["user"])
         return JSONResponse({})
 
@@ -272,7 +273,8 @@ class ConsoleApp:
 
         document = self._poller.get_status()
         jobs = [] if document is None else list_jobs(document)
-        snapshot, now_us = self.get_snapshot(), int(datetime.now(UTC).timestamp() * 1e6)
+        snapshot = self.get_snapshot()
+        now_us = int(datetime.now(UTC).timestamp() * 1e6)
         tables = [table.to_json(now_us) for table in describe_tables(snapshot)]
         return JSONResponse({"jobs": jobs, "tables": tables, "letters": group_dead_letters(snapshot)})
 

@@ -52,7 +52,8 @@ class ArrowApi:
             await response.send_all(send)
             return
         running = asyncio.create_task(self._run_in_slot(body, scope["user"], response))
-        sending, disconnect = asyncio.create_task(response.send_all(send)), asyncio.ensure_future(receive())
+        sending = asyncio.create_task(response.send_all(send))
+        disconnect = asyncio.ensure_future(receive())
         try:
             await asyncio.wait([sending, disconnect], return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -148,10 +149,13 @@ class _Response:
 
 async def _read_body(receive: Receive) -> bytes:
     """Return the request's body. One that is too large is read to its end, or the client would not see the error."""
-    body, size, more = b"", 0, True
+    body = b""
+    size = 0
+    more = True
     while more:
         message = await receive()
-        chunk, more = message.get("body", b""), message.get("more_body", False)
+        chunk = message.get("body", b"")
+        more = message.get("more_body", False)
         size += len(chunk)
         if size <= BODY_BYTES_MAX:
             body += chunk

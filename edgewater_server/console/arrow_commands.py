@@ -99,7 +99,8 @@ def _provide(table: pa.Table) -> AbstractContextManager[BatchStream]:
 
 def encode_stream(result: BatchStream) -> Iterator[bytes]:
     """Yield the result as a compressed Arrow stream, whose last batch says whether the result is complete."""
-    output, outcome = io.BytesIO(), b""
+    output = io.BytesIO()
+    outcome = b""
     # Arrow's own threads would compete with the query's, and hold on to memory.
     options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
     with pa.ipc.new_stream(output, result.schema, options=options) as writer:

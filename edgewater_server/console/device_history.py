@@ -48,7 +48,8 @@ _HOUR_S = 3600
 _DAY_S = 86_400
 _STEPS = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, _DAY_S)
 _LIMITS = QueryLimits(TIMEOUT_S, MEMORY_BYTES)
-_MINUTES, _ROWS = "readings_1m", "readings"
+_MINUTES = "readings_1m"
+_ROWS = "readings"
 _AGGREGATE_SQL = {
     _MINUTES: ("minute", 'sum("count")::BIGINT', 'sum("sum")', 'min("min")', 'max("max")', '"count" > 0'),
     HOURS: ("hour", 'sum("count")::BIGINT', 'sum("sum")', 'min("min")', 'max("max")', '"count" > 0'),
@@ -134,8 +135,10 @@ def _split_into_lines(buckets: pa.Table) -> dict[tuple[str, str], dict[str, list
 def _query_buckets(
     snapshot: Snapshot, table: str, device_range: tuple[Sequence[str], int, int], step: int, names: Sequence[str]
 ) -> pa.Table:
-    devices, start, end = device_range[0], *(datetime.fromtimestamp(at, UTC) for at in device_range[1:])
-    time, row_filter = _AGGREGATE_SQL[table][0], _AGGREGATE_SQL[table][-1]
+    devices = device_range[0]
+    start, end = (datetime.fromtimestamp(at, UTC) for at in device_range[1:])
+    time = _AGGREGATE_SQL[table][0]
+    row_filter = _AGGREGATE_SQL[table][-1]
     device_filter = f"device IN ({', '.join('?' * len(devices))})"
     name_filter = f"AND name IN ({', '.join('?' * len(names))})" if names else ""
     select = f"SELECT {_build_bucket_columns(table, step)}"

@@ -93,7 +93,8 @@ def _iter_points(reading: Mapping[str, Any], step: int) -> Iterator[tuple[int, d
     intervals = sorted(after - before for before, after in itertools.pairwise(at))
     median_interval = intervals[len(intervals) // 2] if intervals else step
     for index, start in enumerate(at):
-        count, total = reading["count"][index], reading["sum"][index]
+        count = reading["count"][index]
+        total = reading["sum"][index]
         mean = None if total is None else total / count
         yield start, {"mean": mean, "min": reading["min"][index], "max": reading["max"][index], "count": count}
         if index + 1 < len(at) and at[index + 1] - start > _GAP_FACTOR * median_interval:
@@ -161,7 +162,8 @@ def list_reading_names(devices: Iterable[ListedDevice], selected: Sequence[str])
 
 def build_status_rows(overview: Overview) -> list[dict[str, Any]]:
     """Return the key numbers of the overview page as a single row."""
-    flow, devices = overview["lake"], overview["devices"]
+    flow = overview["lake"]
+    devices = overview["devices"]
     return [
         {
             "problems": len(overview["needs"]),

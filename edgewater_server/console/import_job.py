@@ -152,7 +152,8 @@ class UploadedFile:
         lines: deque[str] = deque(maxlen=ERROR_LINES_MAX)
         for line in process.stderr:
             if (share := _PROGRESS_PATTERN.search(line)) is not None:
-                self.share, self.said = int(share[1]) / 100, line[share.start() + 1 :].strip()
+                self.share = int(share[1]) / 100
+                self.said = line[share.start() + 1 :].strip()
             else:
                 lines.append(line.removeprefix("edgewater: "))
         output = process.stdout.read()  # a few lines at the end

@@ -77,19 +77,18 @@ def _describe_columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
     columns: list[dict[str, Any]] = []
     for index, name in enumerate(plan.header[:COLUMNS_SHOWN]):
         reading = readings.get(index)
-        meaning = (
-            "time"
-            if index in plan.time.indexes
-            else "device"
-            if index == plan.device_index
-            else "name"
-            if index in plan.name_indexes
-            else "left out"
-            if reading is None
-            else "value"
-            if plan.name_index is not None
-            else "reading"
-        )
+        if index in plan.time.indexes:
+            meaning = "time"
+        elif index == plan.device_index:
+            meaning = "device"
+        elif index in plan.name_indexes:
+            meaning = "name"
+        elif reading is None:
+            meaning = "left out"
+        elif plan.name_index is not None:
+            meaning = "value"
+        else:
+            meaning = "reading"
         label = reading.name if reading is not None and plan.name_index is None else name or f"column {index + 1}"
         columns.append(
             {

@@ -47,7 +47,8 @@ def query_latest_values(snapshot: Snapshot, devices: Sequence[str]) -> dict[str,
     values: dict[str, dict[str, float | str]] = {}
     relations = build_latest_relations(snapshot, unread)
     for row in run_query(relations, sql, [list(devices), arrival_us, time_us], _LIMITS).dicts():
-        value, text = row["value"], row["text"]
+        value = row["value"]
+        text = row["text"]
         if value is None:
             value = text if len(text) <= TEXT_CHARACTERS_MAX else text[:TEXT_CHARACTERS_MAX] + "…"
         elif not math.isfinite(value):

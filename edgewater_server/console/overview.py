@@ -142,7 +142,8 @@ def _sum_rates(services: Iterable[BridgeStats | WorkerStats]) -> float | None:
 def build_overview(document: StatusReport) -> Overview:
     """Return the overview, without the history and start times that `StatusPoller` adds."""
     workers = _list_ingest_workers(document)
-    stack, devices = document["stack"], document["devices"]
+    stack = document["stack"]
+    devices = document["devices"]
     into_log, into_lake = get_row_rates(document)
     freshness = [item["freshness_p50_s"] for item in workers if item["freshness_p50_s"] is not None]
     return {

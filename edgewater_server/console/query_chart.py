@@ -63,7 +63,8 @@ class QueryChart:
                 continue
             key = " ".join(text[row] or "" for text in texts)[:_KEY_CHARACTERS_MAX]
             for index, values in numbers.items():
-                lines, value = self._lines[index], values[row]
+                lines = self._lines[index]
+                value = values[row]
                 if value is None or not math.isfinite(value):
                     continue
                 if key not in lines and len(lines) == LINES_MAX:

@@ -125,19 +125,25 @@ class ControllerApp:
     ) -> None:
         """Handle one HTTP request."""
         try:
-            status, result = HTTPStatus.OK, await self._dispatch(scope, receive)
+            status = HTTPStatus.OK
+            result = await self._dispatch(scope, receive)
         except _RefusedError as refusal:
-            status, result = refusal.args[0], ErrorResponse(refusal.args[1])
+            status = refusal.args[0]
+            result = ErrorResponse(refusal.args[1])
         except RejectError as error:
-            status, result = HTTPStatus.BAD_REQUEST, ErrorResponse(str(error))
+            status = HTTPStatus.BAD_REQUEST
+            result = ErrorResponse(str(error))
         except RetryError as error:
-            status, result = HTTPStatus.SERVICE_UNAVAILABLE, ErrorResponse(str(error))
+            status = HTTPStatus.SERVICE_UNAVAILABLE
+            result = ErrorResponse(str(error))
         except OSError as error:
             reason = f"the controller cannot use its folder: {error.strerror}; check its disk"
-            status, result = HTTPStatus.SERVICE_UNAVAILABLE, ErrorResponse(reason)
+            status = HTTPStatus.SERVICE_UNAVAILABLE
+            result = ErrorResponse(reason)
         except Exception:
             log.exception("%s %s failed", scope["method"], quote_value(scope["path"]))
-            status, result = HTTPStatus.INTERNAL_SERVER_ERROR, ErrorResponse("the controller failed; its log says why")
+            status = HTTPStatus.INTERNAL_SERVER_ERROR
+            result = ErrorResponse("the controller failed; its log says why")
         body = result if isinstance(result, bytes) else msgspec.json.encode(result)
         headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
         await send({"type": "http.response.start", "status": int(status), "headers": headers})
@@ -152,7 +158,10 @@ class ControllerApp:
         if any(name in (b"origin", b"sec-fetch-site") for name, _ in scope["headers"]):
             raise _RefusedError(HTTPStatus.FORBIDDEN, "web pages may not use the controller")
         match = _ROUTE.fullmatch(scope["path"])
-        route = f"{scope['method']} {match[1]}{'/*' if match[2] else ''}{match[3] or ''}" if match else ""
+        route = ""
+        if match:
+            placeholder = "/*" if match[2] else ""
+            route = f"{scope['method']} {match[1]}{placeholder}{match[3] or ''}"
         if match is None or route not in self._user_routes:
             raise _RefusedError(HTTPStatus.NOT_FOUND, f"the controller has no route {quote_value(scope['path'])}")
         if not is_user(caller) and route not in self._console_routes:

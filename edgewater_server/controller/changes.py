@@ -44,7 +44,8 @@ def deploy(fleet: Fleet, name: str, user: str, request: DeployRequest) -> Change
         if not request.dry_run:
             raise
         release = Blob(request.release, 0)
-    spec, number = _get_head_spec(fleet, name), _choose_number(fleet, name)
+    spec = _get_head_spec(fleet, name)
+    number = _choose_number(fleet, name)
     to = None if request.to is None else parse_selector(request.to)
     if to is None and not spec.releases:
         raise RejectError(f"{name} has no targets yet; name them with --to: all, device names, or site=NAME")
@@ -99,7 +100,8 @@ def _suggest(name: str, candidates: list[str], otherwise: str) -> str:
 
 def remove(fleet: Fleet, name: str, user: str, request: RemoveRequest) -> ChangeResult:
     """Remove a deployment from devices, all at once. Its configuration stays, for a rollback or a later `deploy`."""
-    deployment, to = fleet.require_deployment(name), parse_selector(request.to)
+    deployment = fleet.require_deployment(name)
+    to = parse_selector(request.to)
     spec = deployment.head_spec.with_release(to, None, _choose_number(fleet, name))
     if spec.releases and deployment.newest.rollout.is_active:
         raise _still_rolling_out_error(deployment)
@@ -124,7 +126,8 @@ def roll_back(fleet: Fleet, name: str, user: str, request: RollbackRequest) -> C
         fleet.store.files.check_release(release.digest)
     change = f"rollback to revision {target.number}" if target else f"rollback of revision {newest.number}"
     revision = replace(_draft(fleet, name, user, change, spec, _NOW), is_rollback=True)
-    rollout, reason = copy.deepcopy(newest.rollout), f"undone by {user}"
+    rollout = copy.deepcopy(newest.rollout)
+    reason = f"undone by {user}"
     if rollout.is_active:
         rollout.roll_back(reason, fleet.get_now())
     elif request.revision is None:
@@ -139,7 +142,8 @@ def roll_back(fleet: Fleet, name: str, user: str, request: RollbackRequest) -> C
 
 
 def _find_revision_before_rollout(deployment: Deployment) -> Revision | None:
-    newest, name = deployment.newest, deployment.name
+    newest = deployment.newest
+    name = deployment.name
     if newest.rollout.is_active:
         return deployment.complete
     if newest.is_rollback or newest.rollout.state != "complete":
@@ -212,7 +216,8 @@ def _revise(
     fleet: Fleet, revision: Revision, to: Selector | None, *, dry_run: bool = False, among: Spec | None = None
 ) -> ChangeResult:
     """Commit `revision` unless it changes nothing. The result lists the devices of `to` that `among` targets."""
-    name, deployment = revision.deployment, fleet.deployments.get(revision.deployment)
+    name = revision.deployment
+    deployment = fleet.deployments.get(revision.deployment)
     devices = list_targets(fleet, name, to, revision.spec if among is None else among)
     changed = [revision]
     if deployment is not None:
@@ -237,7 +242,8 @@ def _is_repetition(fleet: Fleet, deployment: Deployment, revision: Revision) -> 
         return revision.rollout.trial == deployment.newest.rollout.trial
     if deployment.newest is not deployment.head:
         return False  # The last rollout was rolled back, and the caller expects to follow a complete one.
-    index, registry = SpecIndex(revision.spec), fleet.require_registry()
+    index = SpecIndex(revision.spec)
+    registry = fleet.require_registry()
     for device in fleet.devices.by_name.values():
         rule = index.find_code_rule(device.name, registry.get_values(device.name))
         report = device.get_deployment(deployment.name)
@@ -249,7 +255,9 @@ def _is_repetition(fleet: Fleet, deployment: Deployment, revision: Revision) -> 
 
 def _check_nothing_untried(fleet: Fleet, deployment: Deployment, revision: Revision) -> None:
     """Refuse a revision without stages if it would take along code or configuration that is still on trial."""
-    spec, head, complete = revision.spec, deployment.head_spec, deployment.complete
+    spec = revision.spec
+    head = deployment.head_spec
+    complete = deployment.complete
     assert spec is not None, "a new revision has a spec"
     if revision.rollout.trial is not None:
         return
@@ -289,7 +297,8 @@ def _can_send(value: object, depth: int) -> bool:
 
 def _check_limits(fleet: Fleet, name: str, spec: Spec) -> None:
     """Refuse a spec that a known device could not be given. A device that matches later is shown as blocked."""
-    index, registry = SpecIndex(spec), fleet.require_registry()
+    index = SpecIndex(spec)
+    registry = fleet.require_registry()
     others = [deployment.head_index for deployment in fleet.deployments.values() if deployment.name != name]
     for device in fleet.devices.by_name:
         values = registry.get_values(device)

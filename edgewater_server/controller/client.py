@@ -91,7 +91,8 @@ def find_controller(directory: Path, url: str = "", identity: Path | None = None
 
 def find_console_client(directory: Path) -> ControllerClient | None:
     """Return the console's client for the stack in `directory`, or None if it knows no controller."""
-    url, identity = _find_stack_url(directory), directory / IDENTITIES / "console"
+    url = _find_stack_url(directory)
+    identity = directory / IDENTITIES / "console"
     return ControllerClient(url, identity) if url and identity.is_dir() else None
 
 
@@ -215,7 +216,8 @@ class ControllerClient:
         try:
             connection.request(method, "/v1" + path, body, {"Content-Length": str(size)})
             with connection.getresponse() as response:
-                status, content = response.status, response.read()
+                status = response.status
+                content = response.read()
         except ServerRefusedError as error:
             raise StopError(f"{redact_url(self.url)} is not trusted as the controller: {error}") from None
         except (OSError, http.client.HTTPException) as error:

@@ -9,8 +9,17 @@ from __future__ import annotations
 
 __all__ = ["KEY_DERIVATION_INFO", "encode_envelope"]
 
-_INTEGER, _BIT_STRING, _OCTET_STRING, _OBJECT_ID, _SEQUENCE, _SET = 0x02, 0x03, 0x04, 0x06, 0x30, 0x31
-_FIELD_0, _FIELD_1, _FIELD_2, _PRIMITIVE_FIELD_0 = 0xA0, 0xA1, 0xA2, 0x80
+# ASN.1 tags.
+_INTEGER = 0x02
+_BIT_STRING = 0x03
+_OCTET_STRING = 0x04
+_OBJECT_ID = 0x06
+_SEQUENCE = 0x30
+_SET = 0x31
+_FIELD_0 = 0xA0
+_FIELD_1 = 0xA1
+_FIELD_2 = 0xA2
+_PRIMITIVE_FIELD_0 = 0x80
 
 
 def _der(tag: int, *parts: bytes) -> bytes:

@@ -85,9 +85,13 @@ class DeviceTable:
                 advice = "retire unused ones with `edgewater devices remove`"
                 raise LimitError("the number of devices with deployments", len(self.by_name) + 1, DEVICES_MAX, advice)
             device = self.by_name[name] = Device(name, report, now_at, online=True)
-        device.report, device.broker, device.online = report, broker, not report.stopping
+        device.report = report
+        device.broker = broker
+        device.online = not report.stopping
         device.failed_revisions = _update_failures(device.failed_revisions, report)
-        device.seen_at, device.seen_s, device.ask_at_s = now_at, now_s, now_s + self.offline_after_s / 2
+        device.seen_at = now_at
+        device.seen_s = now_s
+        device.ask_at_s = now_s + self.offline_after_s / 2
         self._awaited.discard(name)
         (self.changed if is_news else self.seen).add(name)
         return is_news

@@ -48,7 +48,8 @@ class FileStore:
 
     async def add(self, digest: str, chunks: AsyncIterator[bytes]) -> None:
         """Store a file. Raise RejectError if it is too large or does not match `digest`."""
-        path, temporary = self._folder / check_digest(digest), self._folder / f"{secrets.token_hex(8)}.tmp"
+        path = self._folder / check_digest(digest)
+        temporary = self._folder / f"{secrets.token_hex(8)}.tmp"
         checksum = hashlib.sha256()
         with open_replacement(path, Sync.FILE_AND_FOLDER, mode=0o600, temporary=temporary) as file:
             async for chunk in chunks:

@@ -141,7 +141,8 @@ class Fleet:
         A client without a valid certificate is left out, because it cannot try anything. If there are only such
         clients, they stay in, so that the rollout pauses with the reason instead of completing untried.
         """
-        registry, rollout = self.require_registry(), deployment.newest.rollout
+        registry = self.require_registry()
+        rollout = deployment.newest.rollout
         changed = {
             name: device
             for name, device in self.devices.by_name.items()

@@ -73,16 +73,17 @@ class DeploymentHealth:
 
 def _list_failed(fleet: Fleet, deployment: Deployment, before: list[DeviceDeployment]) -> list[DeviceDeployment]:
     """Return the devices that do not run their revision. One that cannot report at the moment keeps its last state."""
-    known = {(row.device, row.desired): row for row in before}
+    previous_rows = {(row.device, row.desired): row for row in before}
     rows = [
-        known.get((row.device, row.desired), row) if row.state in ("updating", "offline") else row
+        previous_rows.get((row.device, row.desired), row) if row.state in ("updating", "offline") else row
         for row in list_device_states(fleet, deployment)
     ]
     return [row for row in rows if row.state in ("failed", "inconclusive", "blocked")]
 
 
 def _find_conditions(fleet: Fleet, deployment: Deployment, rows: list[DeviceDeployment]) -> Iterator[_Condition]:
-    name, rollout = deployment.name, deployment.newest.rollout
+    name = deployment.name
+    rollout = deployment.newest.rollout
     if rollout.state == "paused" and not rollout.paused_by_user:
         text = f"is paused at revision {rollout.revision}: {rollout.reason}; see: edgewater deployments status {name}"
         yield _Condition(name, rollout.revision, "paused", text)

@@ -53,7 +53,8 @@ def is_left_alone(deployment: Deployment, rule: CodeRule | None, report: Deploym
 
 def is_changed_by_rollout(deployment: Deployment, device: Device, values: Mapping[str, str]) -> bool:
     """Return True if the revision that is rolling out gives the device something to try."""
-    rule, report = deployment.head_index.find_code_rule(device.name, values), device.get_deployment(deployment.name)
+    rule = deployment.head_index.find_code_rule(device.name, values)
+    report = device.get_deployment(deployment.name)
     new, old = (index.resolve(device.name, values) for index in (deployment.head_index, deployment.complete_index))
     if rule is None or new is None or is_left_alone(deployment, rule, report):
         return False
@@ -93,7 +94,8 @@ def plan_device(
 
 def _assign(deployment: Deployment, device: Device, values: Mapping[str, str]) -> Assignment | None:
     revision, index = deployment.choose_revision(device.name)
-    rule, report = index.find_code_rule(device.name, values), device.get_deployment(deployment.name)
+    rule = index.find_code_rule(device.name, values)
+    report = device.get_deployment(deployment.name)
     if is_left_alone(deployment, rule, report):
         return None
     if revision is None or rule is None or (content := index.resolve(device.name, values)) is None:
@@ -131,7 +133,8 @@ def _has_content(
 def _choose_trial(
     deployment: Deployment, revision: Revision, rule: CodeRule, report: DeploymentReport | None
 ) -> TrialOptions | None:
-    passed, trial = report.current_revision if report else 0, revision.rollout.trial
+    passed = report.current_revision if report else 0
+    trial = revision.rollout.trial
     if report is not None and report.revision > revision.number and passed >= revision.number:
         return None  # The device returns from a revision that was rolled back or superseded.
     code_trial = deployment.revisions[rule.revision].rollout.trial if passed < rule.revision else None

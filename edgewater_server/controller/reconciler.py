@@ -27,7 +27,8 @@ __all__ = ["Reconciler"]
 _RESEND_S = 2.0
 """The same state is not sent more often than this, so a device that refuses it causes no loop."""
 _ADVANCE_S = 5.0
-_SAVE_CHANGED_S, _SAVE_SEEN_S = 2.0, 600.0
+_SAVE_CHANGED_S = 2.0
+_SAVE_SEEN_S = 600.0
 _COLLECT_S = 6 * 3600.0
 _WARNING_S = 60.0
 
@@ -60,7 +61,8 @@ class Reconciler:
         if not payload:
             return  # `agent doctor` tests the broker's rules with an empty message.
         try:
-            name, message = protocol.device_of_reported_topic(topic), protocol.decode_from_device(payload)
+            name = protocol.device_of_reported_topic(topic)
+            message = protocol.decode_from_device(payload)
         except RejectError as error:
             if self._is_due("warning", _WARNING_S):
                 log.warning("ignored a message on %s: %s", quote_value(topic), quote_value(str(error)))
@@ -98,8 +100,10 @@ class Reconciler:
             self._send_state_if_behind(fleet.devices.by_name[name])
 
     def _send_state_if_behind(self, device: Device) -> None:
-        fleet, nonce = self._fleet, device.report.nonce
-        plan, now_s = fleet.get_plan(device), fleet.clock.monotonic_s()
+        fleet = self._fleet
+        nonce = device.report.nonce
+        plan = fleet.get_plan(device)
+        now_s = fleet.clock.monotonic_s()
         # A device that was sent another state may have accepted it since its last report.
         is_current = device.report.state_id == plan.state_id and (
             device.sent[1] != nonce or device.sent[0] == plan.state_id
@@ -120,7 +124,8 @@ class Reconciler:
             return
         if device.sent != (plan.state_id, nonce):
             device.ask_at_s = min(device.ask_at_s, now_s + CONFIRM_S)
-        device.sent, device.sent_s = (plan.state_id, nonce), now_s
+        device.sent = (plan.state_id, nonce)
+        device.sent_s = now_s
         self._send(device.broker, protocol.desired_topic(device.name), payload)
 
     def _build_entry(self, device: Device, name: str, assignment: Assignment) -> DesiredDeployment:
@@ -135,7 +140,8 @@ class Reconciler:
 
     def tick(self, *, is_connected: bool, is_registry_current: bool) -> bool:
         """Do what is due. Return True if the state of a rollout or of a device may have changed."""
-        fleet, now_s = self._fleet, self._fleet.clock.monotonic_s()
+        fleet = self._fleet
+        now_s = fleet.clock.monotonic_s()
         is_settled = is_connected and fleet.devices.is_settled(now_s)
         if is_settled:
             self._has_news |= fleet.devices.mark_silent_offline(now_s)

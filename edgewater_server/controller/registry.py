@@ -76,7 +76,8 @@ class RegistryWatcher:
                     return
                 if self.problem or version != self._version or time.monotonic() - self._read_at_s > age_max_s:
                     self.registry = await self._read()
-                    self._version, self._read_at_s = version, time.monotonic()
+                    self._version = version
+                    self._read_at_s = time.monotonic()
                     self._backoff.reset()
                 self.problem = ""
             except (EdgewaterError, OSError) as error:

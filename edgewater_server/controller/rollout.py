@@ -114,7 +114,10 @@ class Rollout(msgspec.Struct, omit_defaults=True):
     def pause(self, reason: str) -> None:
         """Give the revision to no further device. Trials in progress go on, and can still cause a rollback."""
         self._require_active("pause")
-        self.state, self.reason, self.paused_by_user, self.stuck = "paused", reason, True, []
+        self.state = "paused"
+        self.reason = reason
+        self.paused_by_user = True
+        self.stuck = []
 
     def resume(self, devices: Mapping[str, DeviceProgress]) -> None:
         """End a pause. Repeat inconclusive trials, and draw other devices for those that are offline or blocked."""
@@ -124,7 +127,10 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             if report is None or report.state != INCONCLUSIVE or not devices[name].connected:
                 self.stages[-1].members[name].outcome = "skipped"
         self.attempt += bool(self.stuck)
-        self.state, self.reason, self.paused_by_user, self.stuck = "running", "", False, []
+        self.state = "running"
+        self.reason = ""
+        self.paused_by_user = False
+        self.stuck = []
 
     def roll_back(self, reason: str, now: float) -> None:
         """End the rollout, so that its devices return to the last completed revision."""
@@ -141,7 +147,9 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             raise RejectError(f"cannot {action} the rollout of revision {self.revision}: it is {self.state}")
 
     def _end(self, state: Literal["complete", "rolled back", "superseded"], reason: str, now: float) -> None:
-        self.state, self.reason, self.stuck = state, reason, []
+        self.state = state
+        self.reason = reason
+        self.stuck = []
         if self.stages and self.stages[-1].ended_at is None:
             self.stages[-1].ended_at = now
 
@@ -222,10 +230,13 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         stuck = sorted(name for name, obstacle in obstacles.items() if obstacle)
         if 10 * len(stuck) > len(members):
             others = f" ({count_of(len(stuck) - 1, 'more device')} cannot finish either)" if stuck[1:] else ""
-            self.state, self.stuck = "paused", stuck
+            self.state = "paused"
+            self.stuck = stuck
             self.reason = f"stage {len(self.stages)} cannot end: {stuck[0]} {obstacles[stuck[0]]}{others}"
             return False
-        self.state, self.reason, self.stuck = "running", "", []
+        self.state = "running"
+        self.reason = ""
+        self.stuck = []
         if devices and not any(stage.count("passed") for stage in self.stages) and not members:
             # Nobody has tried the revision, and nobody is left to draw.
             untried = sorted(name for name in devices if not self.includes(name))
@@ -238,9 +249,11 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         stage = self.stages[-1]
         sizes = [report.downloaded_bytes for report in reports if report is not None and report.state == DOWNLOADING]
         if not sizes:
-            stage.downloaded_bytes, stage.download_at = 0, 0.0
+            stage.downloaded_bytes = 0
+            stage.download_at = 0.0
         elif sum(sizes) != stage.downloaded_bytes or not stage.download_at:
-            stage.downloaded_bytes, stage.download_at = sum(sizes), now
+            stage.downloaded_bytes = sum(sizes)
+            stage.download_at = now
 
     def _find_obstacle(self, device: DeviceProgress, member: StageMember, now: float) -> str:
         assert self.trial is not None, "a rollout without a trial has no stages"

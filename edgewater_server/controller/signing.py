@@ -70,7 +70,9 @@ class Signer:
             raise SettingsError(f"the identity {folder} is {quote_value(name)}, which devices do not accept; {hint}")
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
             raise SettingsError(f"the key in {folder} is not the EC key of its certificate; {hint}")
-        self._key, self._authorities, self._revoked = key, authorities, revoked
+        self._key = key
+        self._authorities = authorities
+        self._revoked = revoked
         self._checked: dict[str, tuple[str, str, float]] = {}
         self._certificate_pem = certificate.public_bytes(Encoding.PEM).decode()
 
@@ -114,7 +116,8 @@ class Signer:
         assert isinstance(recipient, ec.EllipticCurvePublicKey), "the certificate has been checked"
         sender = ec.generate_private_key(recipient.curve)
         wrapping_key = X963KDF(hashes.SHA256(), 32, KEY_DERIVATION_INFO).derive(sender.exchange(ec.ECDH(), recipient))
-        content_key, iv = os.urandom(32), os.urandom(16)
+        content_key = os.urandom(32)
+        iv = os.urandom(16)
         padder = padding.PKCS7(128).padder()
         encryptor = Cipher(algorithms.AES(content_key), modes.CBC(iv)).encryptor()
         return encode_envelope(

@@ -96,7 +96,8 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def without_values(self, to: Selector, keys: Iterable[str]) -> Spec:
         """Delete values that were set for exactly these targets. Raise RejectError if a key has none."""
-        scopes, remaining = set(_split(to)), self.values
+        scopes = set(_split(to))
+        remaining = self.values
         for key in dict.fromkeys(keys):
             set_for = [rule.to for rule in remaining if rule.key == key]
             if scopes.isdisjoint(set_for):

@@ -123,7 +123,8 @@ def list_config(deployment: Deployment) -> list[ConfigValue]:
 
 def list_targets(fleet: Fleet, name: str, to: Selector | None, among: Spec | None) -> list[TargetDevice]:
     """Return the devices that match `to` and get code from the spec `among`. None is no restriction."""
-    registry, index = fleet.require_registry(), None if among is None else SpecIndex(among)
+    registry = fleet.require_registry()
+    index = None if among is None else SpecIndex(among)
     selectors = [*([to] if to else []), *(rule.to for rule in (among.code if among else ()))]
     targets = []
     for device_name in _list_names(fleet, selectors):
@@ -185,12 +186,14 @@ def _describe(fleet: Fleet, deployment: Deployment, name: str) -> DeviceDeployme
         return DeviceDeployment(
             device=name, deployment=deployment.name, desired=None, reported=None, state="not accepting"
         )
-    assignment, report = fleet.get_plan(device).assignments.get(deployment.name), device.get_deployment(deployment.name)
+    assignment = fleet.get_plan(device).assignments.get(deployment.name)
+    report = device.get_deployment(deployment.name)
     if assignment is None and report is not None:
         return _describe_unknown(device, report)
     if assignment is None and not is_target:
         return None
-    current, rollout = fleet.get_current_report(device, deployment.name), deployment.newest.rollout
+    current = fleet.get_current_report(device, deployment.name)
+    rollout = deployment.newest.rollout
     state, detail = _describe_progress(current)
     # Rollouts wait longer for a missing device, but a command that follows `--now` need not.
     if not device.online or fleet.devices.is_missing(device, fleet.clock.monotonic_s()):
@@ -243,7 +246,8 @@ def _get_running_revision(report: protocol.DeploymentReport | None) -> int | Non
 
 
 def _find_installed_release(fleet: Fleet, name: str, device: Device) -> str:
-    report, deployment = device.get_deployment(name), fleet.deployments.get(name)
+    report = device.get_deployment(name)
+    deployment = fleet.deployments.get(name)
     revision = deployment.revisions.get(report.current_revision) if report and deployment else None
     if report is None or not report.version or revision is None or revision.spec is None:
         return ""

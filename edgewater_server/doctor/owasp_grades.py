@@ -20,7 +20,10 @@ from .evidence import SecurityEvidence, ServerPort
 
 __all__ = ["CATEGORIES", "FAILED", "OK", "UNCHECKED", "WEAK", "grade_deployment", "worst_grade"]
 
-OK, WEAK, FAILED, UNCHECKED = "ok", "weak", "failed", "not checked"
+OK = "ok"
+WEAK = "weak"
+FAILED = "failed"
+UNCHECKED = "not checked"
 _GRADES_BY_SEVERITY = (UNCHECKED, OK, WEAK, FAILED)
 DAYS_LEFT_MIN = 14
 

@@ -49,7 +49,8 @@ _ROUTE = re.compile(r"((?:/d/([^/]+)|/site/([^/]+))?/f/([^/]+))(/.*)?")
 _TRACEPARENT = re.compile(r"00-(?!0{32})([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
 _GATEWAY_HEADERS = re.compile(r"(?i)expect|content-length|date|edgewater-.*")
 """Headers that the gateway handles or sets itself."""
-_NAME, _VALUE = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII), re.compile(r"[\t\x20-\x7e\x80-\xff]*")
+_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+_VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 _CONSOLE_COOKIE = re.compile(r"\s*edgewater-\d")
 """Cookies are shared across ports, so browsers send the console's cookies here too. Devices must not get them."""
 

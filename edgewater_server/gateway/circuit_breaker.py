@@ -17,7 +17,8 @@ FAILURES_MAX = 3
 RETRY_BUDGET_MAX = 10.0
 RETRIES_PER_CALL = 0.2
 _COOL_DOWN_BACKOFF = Backoff(1.0, 30.0)
-_SLOW_TIMES, _SLOW_S = 5, 0.05
+_SLOW_TIMES = 5
+_SLOW_S = 0.05
 """A call is slow if it takes longer than both _SLOW_TIMES the median of the recent calls and _SLOW_S."""
 
 

@@ -73,7 +73,8 @@ def read_cluster_status(directory: Path) -> KafkaStatus | None:
         file = read_status(directory / "run", "kafka") or {}
     except OSError as error:
         raise StopError(f"{directory / 'run' / 'kafka.json'} cannot be read ({error}); remove it") from None
-    pid, at_s = as_int(file.get("pid")), as_number(file.get("at")) or 0.0
+    pid = as_int(file.get("pid"))
+    at_s = as_number(file.get("at")) or 0.0
     if pid <= 0 or not is_alive(pid, at_s):
         return None
 

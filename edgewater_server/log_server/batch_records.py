@@ -137,7 +137,7 @@ def filter_batch(
         retained.append(record)
     has_tombstones = any(record.tombstone for record in retained)
     new_horizon = horizon_ms if has_tombstones and not has_horizon else 0
-    horizon = (header.base_timestamp if has_horizon else new_horizon) if has_tombstones else 0
+    horizon = header.base_timestamp if has_tombstones and has_horizon else new_horizon
     if len(retained) == header.records and not new_horizon:
         return FilteredBatch(batch, header.records, horizon)
     if not retained:

@@ -59,7 +59,8 @@ class ViolationTracker:
         if now_s - counter.last_s >= WINDOW_S:
             counter.since_quiet = 0
         if now_s - counter.window_from_s >= WINDOW_S:
-            counter.window_from_s, counter.in_window = now_s, 0
+            counter.window_from_s = now_s
+            counter.in_window = 0
         counter.total += 1
         counter.in_window += 1
         counter.since_quiet += 1

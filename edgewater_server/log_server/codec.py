@@ -174,7 +174,9 @@ class UnsupportedRequestError(DecodeError):
 
     def __init__(self, key: int, version: int, correlation_id: int) -> None:
         super().__init__(f"request {key} in version {version} is not supported")
-        self.key, self.version, self.correlation_id = key, version, correlation_id
+        self.key = key
+        self.version = version
+        self.correlation_id = correlation_id
 
 
 @dataclass(frozen=True, slots=True)

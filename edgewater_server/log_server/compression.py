@@ -90,7 +90,8 @@ def _decompress_snappy(data: bytes, bytes_max: int) -> bytes:
     if not data.startswith(_XERIAL_MAGIC):
         return _decompress_snappy_block(data, bytes_max)
     parts: list[bytes] = []
-    position, remaining = len(_XERIAL_HEADER), bytes_max
+    position = len(_XERIAL_HEADER)
+    remaining = bytes_max
     while position < len(data):
         (length,) = struct.unpack_from(">I", data, position)
         position += 4

@@ -83,7 +83,8 @@ class ConnectionPool:
     def close_timed_out(self, now_s: float) -> None:
         """Close the connections that have timed out. Call this about twice a second."""
         settings = self.settings
-        stall_s, idle_s = settings.client_stall_ms / 1000, settings.connections_idle_ms / 1000
+        stall_s = settings.client_stall_ms / 1000
+        idle_s = settings.connections_idle_ms / 1000
         contended = any(budget.waiters or not budget.available for budget in self._budgets)
         contended_stall_s = min(stall_s, CONTENDED_STALL_S)
         for client in list(self.open):

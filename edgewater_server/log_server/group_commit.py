@@ -99,7 +99,8 @@ class GroupCommitter:
         dirty, self._dirty = self._dirty, {}
         jobs = [job for partition in dirty if (job := partition.begin_sync()) is not None]
         if jobs:
-            self._round, self._round_began_s = jobs, time.monotonic()
+            self._round = jobs
+            self._round_began_s = time.monotonic()
             self._queue.put(jobs)
         else:
             self._notify_drained()

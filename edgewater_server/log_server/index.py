@@ -76,6 +76,8 @@ class SparseIndex:
             values.byteswap()
         entries = len(values) // 3
         index = cls()
-        index._offsets, index._positions = values[:entries], values[entries : 2 * entries]
-        index._largest_before, index.max_timestamp = values[2 * entries : 3 * entries], values[-1]
+        index._offsets = values[:entries]
+        index._positions = values[entries : 2 * entries]
+        index._largest_before = values[2 * entries : 3 * entries]
+        index.max_timestamp = values[-1]
         return index

@@ -224,7 +224,8 @@ class LogMaintenance:
             partition.topic, partition.number, offset_map.end_offset, current_pass.horizon_ms
         )
         crash_point("log.compaction.noted")
-        partition.clean_offset, partition.horizon_ms = offset_map.end_offset, current_pass.horizon_ms
+        partition.clean_offset = offset_map.end_offset
+        partition.horizon_ms = current_pass.horizon_ms
         self.counts.passes += 1
         self.counts.records_removed += current_pass.counts.records_removed
         self.counts.bytes_removed += current_pass.counts.bytes_removed

@@ -107,7 +107,8 @@ class FrameReader:
             self._start = 0
             self._borrowed = False
         elif not self._buffered_bytes:
-            self._buffer, self._start = _NO_BYTES, 0
+            self._buffer = _NO_BYTES
+            self._start = 0
 
     def next_key(self) -> int | None:
         """Return the API key of the next frame if it is complete, else None. Raise DecodeError if its length is
@@ -155,7 +156,8 @@ class FrameReader:
         self.waits_for_budget = not self.budget.try_acquire(length)
         if self.waits_for_budget:
             return
-        self._large, self._length = memoryview(bytearray(min(length, INITIAL_ALLOCATION_BYTES))), length
+        self._large = memoryview(bytearray(min(length, INITIAL_ALLOCATION_BYTES)))
+        self._length = length
         begin = self._start + _LENGTH_BYTES
         self._filled = len(self._buffer) - begin
         self._large[: self._filled] = self._buffer[begin:]

@@ -31,7 +31,8 @@ ELEMENTS_MAX = 50_000
 """Enough for a fetch of 20,000 partitions of as many topics."""
 TAGGED_MAX = 16
 """The maximum number of structures with tagged fields in one request."""
-_SHORT, _INT = struct.Struct(">h"), struct.Struct(">i")
+_SHORT = struct.Struct(">h")
+_INT = struct.Struct(">i")
 _VARINT_BYTES_MAX = 5
 
 
@@ -123,9 +124,11 @@ class _LayoutValidator:
             size, position = self._read_varint(position)
             size -= 1
         elif isinstance(step, StringField) and not step.wide:
-            size, position = _SHORT.unpack_from(self._frame, position)[0], position + 2
+            size = _SHORT.unpack_from(self._frame, position)[0]
+            position = position + 2
         else:
-            size, position = _INT.unpack_from(self._frame, position)[0], position + 4
+            size = _INT.unpack_from(self._frame, position)[0]
+            position = position + 4
         if size < -1 or (size == -1 and not step.nullable):
             raise DecodeError(f"request has a length of {size}; expected {0 - step.nullable} or more")
         return max(0, size), position

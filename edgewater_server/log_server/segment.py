@@ -57,12 +57,15 @@ def scan_batches(
     A batch is intact if it is complete, its checksum matches, and its offsets continue those of the previous batch.
     With `gaps`, for a compacted segment, it may also start at a later offset.
     """
-    window, window_start = b"", start
+    window = b""
+    window_start = start
     position = start
     while end - position >= HEADER_BYTES:
         offset = position - window_start
         if len(window) - offset < HEADER_BYTES:
-            window, window_start, offset = os.pread(descriptor, min(SCAN_BYTES, end - position), position), position, 0
+            window = os.pread(descriptor, min(SCAN_BYTES, end - position), position)
+            window_start = position
+            offset = 0
         try:
             header = parse_header(window, offset)
         except DecodeError:
@@ -72,7 +75,9 @@ def scan_batches(
             return
         if len(window) - offset < header.size:
             length = min(max(SCAN_BYTES, header.size), end - position)
-            window, window_start, offset = os.pread(descriptor, length, position), position, 0
+            window = os.pread(descriptor, length, position)
+            window_start = position
+            offset = 0
         if len(window) - offset < header.size or compute_checksum(window, offset, header.size) != header.crc:
             return
         yield position, header
@@ -180,7 +185,8 @@ class LogSegment:
         """Append one batch. On OSError, truncate the file to its previous size if possible, and re-raise."""
         crash_point("log.append.before")
         parts: list[bytes | memoryview] = [packed_header, batch[HEADER_BYTES:]]
-        written, total = 0, header.size
+        written = 0
+        total = header.size
         try:
             while written < total:
                 written += os.pwritev(self.descriptor, parts, self.size + written)
@@ -223,11 +229,14 @@ class LogSegment:
 
     def _iter_headers(self, position: int) -> Iterator[tuple[int, BatchHeader]]:
         """Yield (position, header) for the synced batches from `position` on, without verifying checksums."""
-        window, window_start = b"", position
+        window = b""
+        window_start = position
         while position < self.synced_size:
             offset = position - window_start
             if len(window) - offset < HEADER_BYTES:
-                window, window_start, offset = self.read_at(position, _WALK_BYTES), position, 0
+                window = self.read_at(position, _WALK_BYTES)
+                window_start = position
+                offset = 0
             header = parse_header(window, offset)
             yield position, header
             position += header.size

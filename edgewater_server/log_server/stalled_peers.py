@@ -30,6 +30,8 @@ class StallDetector:
         transferred on the connection.
         """
         if self._since_s is None or task != self._task or moved - self._moved >= MIN_PROGRESS_BYTES:
-            self._since_s, self._task, self._moved = now_s, task, moved
+            self._since_s = now_s
+            self._task = task
+            self._moved = moved
             return False
         return now_s - self._since_s >= period_s

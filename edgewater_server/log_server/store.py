@@ -183,7 +183,8 @@ class LogStore:
             if self._settings.bytes_max:
                 size = min(size, max(share_bytes, _SEGMENT_BYTES_MIN))
             for partition in topic.partitions:
-                partition.segment_bytes, partition.segment_ms = size, topic.config.segment_ms
+                partition.segment_bytes = size
+                partition.segment_ms = topic.config.segment_ms
 
     def topic(self, name: str) -> LogTopic:
         """Return the topic. Raise ProtocolError (UNKNOWN_TOPIC_OR_PARTITION) if it does not exist."""
@@ -289,7 +290,8 @@ class LogStore:
         topic = self.topic(name)
         checked = check_configs(configs)
         self.catalog.set_configs(name, checked)
-        topic.configs, topic.config = checked, TopicConfig.from_configs(checked, self._settings)
+        topic.config = TopicConfig.from_configs(checked, self._settings)
+        topic.configs = checked
         self._update_segment_limits()
 
     def delete_topic(self, name: str) -> None:

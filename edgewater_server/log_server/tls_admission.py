@@ -60,7 +60,8 @@ class TlsAdmission:
             return
         self._files_state = state
         try:
-            self.context, self.alert = server_context(self._directory), ""
+            self.context = server_context(self._directory)
+            self.alert = ""
         except SettingsError as error:
             self.alert = f"{error}; the log keeps using the previous certificate"
             _LOG.error("%s", self.alert)

@@ -164,7 +164,8 @@ class TlsServerProtocol(asyncio.BufferedProtocol):
 
     def deliver_plaintext(self) -> None:
         """Pass decrypted bytes to the connection until there are no more or it pauses reading."""
-        connection, transport = self._connection, self._plain_transport
+        connection = self._connection
+        transport = self._plain_transport
         if connection is None or transport is None or self._reading:
             return
         self._reading = True

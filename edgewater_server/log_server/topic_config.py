@@ -16,8 +16,16 @@ from .settings import LogSettings
 
 __all__ = ["CONFIG_TYPES", "TopicConfig", "check_configs", "get_topic_defaults"]
 
-_INT, _LONG, _LIST, _STRING, _DOUBLE, _BOOLEAN = 3, 5, 7, 2, 6, 1
-_INT_MAX, _LONG_MAX = (1 << 31) - 1, (1 << 63) - 1
+# Kafka's codes for the types of settings.
+_INT = 3
+_LONG = 5
+_LIST = 7
+_STRING = 2
+_DOUBLE = 6
+_BOOLEAN = 1
+
+_INT_MAX = (1 << 31) - 1
+_LONG_MAX = (1 << 63) - 1
 _POLICIES = {"delete", "compact"}
 
 _INTEGER_SETTINGS: dict[str, tuple[int, int, int]] = {
@@ -78,7 +86,8 @@ class TopicConfig:
         values = {**get_topic_defaults(settings), **configs}
         policies = _parse_policies(values["cleanup.policy"])
         compact = "compact" in policies
-        segment_ms, max_lag_ms = int(values["segment.ms"]), int(values["max.compaction.lag.ms"])
+        segment_ms = int(values["segment.ms"])
+        max_lag_ms = int(values["max.compaction.lag.ms"])
         return cls(
             message_bytes_max=int(values["max.message.bytes"]),
             log_append_time=values["message.timestamp.type"] == "LogAppendTime",

@@ -67,7 +67,8 @@ class Connection:
 
     def serve(self, key: bytes) -> None:
         """Tell the client that it is signed in, and answer until it leaves. Raise PostgresError for a fatal error."""
-        self._channel.deadline_s, self._channel.check = None, self._check
+        self._channel.deadline_s = None
+        self._channel.check = self._check
         self._channel.send(frame(b"R", struct.pack("!i", 0)))
         self._report_settings()
         self._channel.send(frame(b"K", key))
@@ -146,7 +147,8 @@ class Connection:
     # The extended protocol
 
     def _handle_parse(self, reader: MessageReader) -> None:
-        name, sql = reader.read_string(), reader.read_string()
+        name = reader.read_string()
+        sql = reader.read_string()
         declared = [reader.read_uint32() for _ in range(reader.read_uint16())]
         reader.expect_end()
         if not name:
@@ -160,7 +162,8 @@ class Connection:
         self._channel.send(frame(b"1"))
 
     def _handle_bind(self, reader: MessageReader) -> None:
-        name, prepared = reader.read_string(), self._session.get_prepared(reader.read_string())
+        name = reader.read_string()
+        prepared = self._session.get_prepared(reader.read_string())
         parameter_formats = reader.read_formats()
         values = [reader.read_value() for _ in range(reader.read_uint16())]
         result_formats = reader.read_formats()
@@ -187,7 +190,8 @@ class Connection:
             self._describe_portal(self._session.get_portal(name))
             return
         prepared = self._session.get_prepared(name)
-        types, description = prepared.parameter_types, frame(b"n")
+        types = prepared.parameter_types
+        description = frame(b"n")
         if prepared.returns_rows:
             self._session.check_allowed(prepared.statement)
             placeholders = {
@@ -198,7 +202,8 @@ class Connection:
         self._channel.send(frame(b"t", struct.pack(f"!H{len(types)}I", len(types), *types)) + description)
 
     def _handle_execute(self, reader: MessageReader) -> None:
-        name, rows_max = reader.read_string(), reader.read_int32()
+        name = reader.read_string()
+        rows_max = reader.read_int32()
         reader.expect_end()
         try:
             self._execute(self._session.get_portal(name), max(rows_max, 0))
@@ -284,7 +289,8 @@ class Connection:
 
 def _read_target(reader: MessageReader) -> tuple[bool, str]:
     """Read the body of Describe or Close. Return whether it names a portal, and the name."""
-    kind, name = reader.read_bytes(1), reader.read_string()
+    kind = reader.read_bytes(1)
+    name = reader.read_string()
     reader.expect_end()
     if kind not in (b"S", b"P"):
         raise PostgresError(PROTOCOL_VIOLATION, f"invalid message subtype {kind[0]}")

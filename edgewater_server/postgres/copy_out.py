@@ -60,6 +60,7 @@ def encode_copy(schema: pa.Schema, batches: Iterable[pa.RecordBatch], timezone: 
         messages = encode_rows(batch, binary, timezone, b"d")
         if header and messages:
             end = 1 + int.from_bytes(messages[1:5])
-            messages, header = frame(b"d", header + messages[5:end]) + messages[end:], b""
+            messages = frame(b"d", header + messages[5:end]) + messages[end:]
+            header = b""
         yield messages
     yield frame(b"d", header + _TRAILER) + frame(b"c")

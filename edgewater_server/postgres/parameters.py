@@ -216,7 +216,9 @@ def _unpack_value(data: bytes, name: str) -> object:
 
 
 def _name_infinity(number: int, infinity: int) -> str | None:
-    return None if abs(number) < infinity else "infinity" if number > 0 else "-infinity"
+    if abs(number) < infinity:
+        return None
+    return "infinity" if number > 0 else "-infinity"
 
 
 def _make_interval(months: int, days: int, time_us: int) -> object:
@@ -269,7 +271,9 @@ def _split_text_array(text: str) -> list[bytes | None]:
 
 def _split_binary_array(data: bytes, element_oid: int) -> list[bytes | None]:
     reader = MessageReader(data)
-    dimensions, _has_null, oid = reader.read_int32(), reader.read_int32(), reader.read_uint32()
+    dimensions = reader.read_int32()
+    _has_null = reader.read_int32()
+    oid = reader.read_uint32()
     if dimensions > 1:
         raise PostgresError("0A000", "an array parameter with more than one dimension is not supported")
     if dimensions < 0 or oid != element_oid:

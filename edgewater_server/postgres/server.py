@@ -171,7 +171,8 @@ class PostgresServer:
             if sum(other.account is not None for other in self._clients) >= SESSIONS_MAX:
                 raise PostgresError("53300", f"sorry, too many clients already; the limit is {SESSIONS_MAX}")
             # Some drivers take the first half, PostgreSQL's process id, for a positive number.
-            client.account, client.key = (request.user, user), secrets.randbits(63).to_bytes(8)
+            client.account = (request.user, user)
+            client.key = secrets.randbits(63).to_bytes(8)
 
         from .connection import Connection
         from .session import Session

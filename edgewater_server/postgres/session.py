@@ -32,7 +32,9 @@ PORTALS_MAX = 16
 SAVEPOINTS_MAX = 1000
 NAME_CHARACTERS_MAX = 200
 
-_IDLE, _IN_TRANSACTION, _FAILED = b"I", b"T", b"E"
+_IDLE = b"I"
+_IN_TRANSACTION = b"T"
+_FAILED = b"E"
 _ALLOWED_AFTER_FAILURE = ("commit", "rollback", "rollback to", "empty")
 _TAGS = {"rollback to": "ROLLBACK", "close": "CLOSE CURSOR"}
 
@@ -166,7 +168,8 @@ class Session:
         self.close_portals()
         self.settings.end_transaction(commit=commit)
         self._savepoints.clear()
-        self.status, self._snapshot = _IDLE, None
+        self.status = _IDLE
+        self._snapshot = None
 
     def _take_snapshot(self) -> Snapshot:
         if self.status == _IDLE or self.settings.get("transaction_isolation").lower().startswith("read "):
@@ -192,7 +195,8 @@ class Session:
 
     def start(self, portal: Portal) -> Cursor:
         """Start a statement that returns or copies rows. The cursor is closed with `portal`."""
-        statement, copy = portal.prepared.statement, portal.prepared.copy
+        statement = portal.prepared.statement
+        copy = portal.prepared.copy
         if copy is not None or statement.kind == "query":
             portal.cursor = self._build_query(copy.query if copy else statement.sql, portal.parameters).start()
             return portal.cursor
@@ -256,7 +260,8 @@ class Session:
             del self._savepoints[positions[-1] :]
         else:
             del self._savepoints[positions[-1] + 1 :]
-            self.settings.changes, self.status = self._savepoints[-1][1], _IN_TRANSACTION
+            self.settings.changes = self._savepoints[-1][1]
+            self.status = _IN_TRANSACTION
 
     def _release(self, statement: Statement) -> str:
         """Run DEALLOCATE, CLOSE or DISCARD, and return the end of its command tag."""

@@ -121,7 +121,8 @@ class SessionSettings:
         if value is None and name not in self._initial:
             value = ""
         value = self._initial[name] if value is None else self._check(name, value)
-        session, local = self.changes.session, self.changes.local
+        session = self.changes.session
+        local = self.changes.local
         if is_local or name == "transaction_isolation":
             self.changes = SettingChanges(session, {**local, name: value})
         else:
@@ -180,7 +181,8 @@ def _parse_timezone(text: str) -> str:
         prefix, sign, hours, minutes = match.groups()
         # A plain number counts east of Greenwich. The other forms are POSIX's, which count west, as Etc/GMT does.
         is_west = (sign != "-") == bool(prefix or minutes)
-        name = f"Etc/GMT{'+' if is_west else '-'}{int(hours)}" if int(hours) else "UTC"
+        posix_sign = "+" if is_west else "-"
+        name = f"Etc/GMT{posix_sign}{int(hours)}" if int(hours) else "UTC"
     try:
         return check_timezone(name)
     except RejectError:

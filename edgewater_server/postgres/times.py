@@ -47,7 +47,12 @@ def to_microseconds(column: pa.Array) -> pa.Array:
     unit = column.type.unit
     if unit == "us":
         return numbers
-    scaled = pc.divide(numbers, 1000) if unit == "ns" else pc.multiply(numbers, 1000 if unit == "ms" else 1_000_000)
+    if unit == "ns":
+        scaled = pc.divide(numbers, 1000)
+    elif unit == "ms":
+        scaled = pc.multiply(numbers, 1000)
+    else:
+        scaled = pc.multiply(numbers, 1_000_000)
     return pc.if_else(pc.equal(pc.abs(numbers), INFINITE_US), numbers, scaled)
 
 
@@ -63,9 +68,11 @@ def format_dates(column: pa.Array) -> pa.Array:
 def format_timestamps(column: pa.Array, timezone: str) -> pa.Array:
     """Return timestamps as text. Those that have a zone are written in `timezone`, with their offset from UTC."""
     if column.type.tz is None:
-        format_usual, offset = _format_local_times, ""
+        format_usual = _format_local_times
+        offset = ""
     else:
-        format_usual, offset = partial(_format_zoned_times, zone=ZoneInfo(timezone)), "+00"
+        format_usual = partial(_format_zoned_times, zone=ZoneInfo(timezone))
+        offset = "+00"
     format_unusual = partial(_format_unusual_timestamp, offset=offset)
     return _format_by_range(to_microseconds(column), DAY_US, format_usual, format_unusual)
 

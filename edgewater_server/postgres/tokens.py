@@ -38,7 +38,8 @@ def tokenize(sql: str) -> Iterator[Token]:
     """Yield all but white space and comments. Raise PostgresError if a string or a comment does not end."""
     position = 0
     while match := _TOKEN.match(sql, position):
-        kind, position = str(match.lastgroup), match.end()
+        kind = str(match.lastgroup)
+        position = match.end()
         if kind == "comment":
             position = _skip_comment(sql, match.start())
         elif kind == "dollars" and (closing := sql.find(match[0], position)) >= 0:

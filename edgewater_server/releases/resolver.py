@@ -65,7 +65,8 @@ class WheelResolver:
             target = f"--python-platform={uv_platform}"
         else:
             # A universal resolution, limited to one environment, is the only way to name any other machine.
-            target, marker = "--universal", format_marker(platform)
+            target = "--universal"
+            marker = format_marker(platform)
             settings += f'environments = ["{marker}"]\nrequired-environments = ["{marker}"]\n'
         (folder / "pyproject.toml").write_text(settings, "utf-8")
         result = _run(

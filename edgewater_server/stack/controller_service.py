@@ -38,7 +38,8 @@ def start_controller(
     configuration = stack.configuration
     settings = load_settings(ControllerSettings, "controller", file=configuration.file)
     host = settings.host if configuration.is_set("controller", "host") else access.host
-    port, saved = settings.port, saved_ports.get("controller")
+    port = settings.port
+    saved = saved_ports.get("controller")
     if not configuration.is_set("controller", "port"):
         port = next((port for port in (saved or PORT, PORT) if not check_port(host, port)), 0)
     port = port or find_free_ports(host, 1)
@@ -65,7 +66,8 @@ def start_controller(
 
 def wait_for_controller(supervisor: Supervisor) -> None:
     """Wait until the controller listens, so that `deploy` works once `up` is ready. Return at once if it has failed."""
-    service, deadline_s = supervisor.services.get("controller"), time.monotonic() + _START_TIMEOUT_S
+    service = supervisor.services.get("controller")
+    deadline_s = time.monotonic() + _START_TIMEOUT_S
     while service and service.process and not service.restarts and time.monotonic() < deadline_s:
         if supervisor.status(service.name) is not None:
             return

@@ -36,11 +36,14 @@ def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: i
         return
     status_path = os.path.realpath(str(StatusFile(supervisor.run_dir, service.name).path))
     fields = json.dumps({"name": service.name, **status})
-    command, environment = service.command, service.environment
+    command = service.command
+    environment = service.environment
     with listener:
         descriptor = listener.fileno()
         service.command = (sys.executable, "-I", "-S", str(_STANDBY), str(descriptor), status_path, fields, *command)
         service.environment = {**environment, LISTENER_VARIABLE: str(descriptor)}
         service.pass_fds = (descriptor,)
         supervisor.start(service)
-    service.command, service.environment, service.pass_fds = command, environment, ()
+    service.command = command
+    service.environment = environment
+    service.pass_fds = ()

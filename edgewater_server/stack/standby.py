@@ -25,7 +25,8 @@ def _write_status(path: str, fields: str, started_at: float) -> None:
 
 
 def _main(listener: str, status_path: str, fields: str, *command: str) -> None:
-    started_at, poll = time.time(), select.poll()
+    started_at = time.time()
+    poll = select.poll()
     poll.register(int(listener), select.POLLIN)
     _write_status(status_path, fields, started_at)
     has_client = False

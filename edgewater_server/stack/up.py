@@ -183,7 +183,8 @@ class UpCommand:
 
     def _choose_hosts(self) -> tuple[str, str]:
         """Return the address for MQTT and the console, and that for HTTP functions, which have no authentication."""
-        requested, is_set = self.options.host, self._configuration.is_set
+        requested = self.options.host
+        is_set = self._configuration.is_set
         if is_container():
             # A published port cannot reach the container's loopback.
             host = requested or (self._mqtt.host if is_set("mqtt", "host") else _ALL_INTERFACES)

@@ -96,7 +96,8 @@ class ClusterFollower:
         while True:
             view.poll(reader)
             if view.is_ready:
-                self._view, self._error = view, ""
+                self._view = view
+                self._error = ""
                 self._has_result.set()
             if self._closing.wait(_POLL_INTERVAL_S):
                 return

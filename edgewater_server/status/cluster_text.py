@@ -13,7 +13,8 @@ from .cluster_types import BridgeGroup, ClusterReport, ShardTableEntry, TopicEnt
 __all__ = ["format_cluster_report"]
 
 CELL_CHARACTERS_MAX = 60
-_RED, _BOLD = "31", "1"
+_RED = "31"
+_BOLD = "1"
 
 
 def format_cluster_report(

@@ -66,7 +66,8 @@ def device_list(
     for name in sorted([*stored_devices, *names.union(live_devices).difference(stored_devices)]):
         if name in ("", ALL_DEVICES):
             continue
-        live, stored = live_devices.get(name), stored_devices.get(name)
+        live = live_devices.get(name)
+        stored = stored_devices.get(name)
         last_stored_at = None if stored is None else stored.last_at
         devices.append(
             {

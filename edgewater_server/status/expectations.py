@@ -87,7 +87,8 @@ class ExpectationsCache:
             self._lake = self._lake or open_stack_lake(self._directory, polls=True)
             snapshot = self._lake.snapshot(held=False)
             if (version := get_registry_version(snapshot)) != self._version:
-                self._expectations, self._version = _list_expectations(read_registry(snapshot)), version
+                self._expectations = _list_expectations(read_registry(snapshot))
+                self._version = version
         except (EdgewaterError, OSError) as error:
             if not self._is_failing:
                 _log.warning("a device that may be silent counts as a problem without the registry: %s", error)

@@ -73,7 +73,8 @@ def find_problems(document: StatusReport) -> list[StackProblem]:
 def _find_service_problems(document: StatusReport) -> Iterator[StackProblem]:
     brokers = {bridge["name"]: bridge["brokers"] for bridge in document["bridges"]}
     for process in document["processes"]:
-        name, detail = process["name"], process["detail"]
+        name = process["name"]
+        detail = process["detail"]
         if process["state"] not in ("running", "waiting"):
             continue
         if detail:
@@ -136,7 +137,8 @@ def _find_job_problems(document: StatusReport) -> Iterator[StackProblem]:
 def _find_table_problems(document: StatusReport) -> Iterator[StackProblem]:
     step_errors = {failure["last_error"] for worker in document["workers"] for failure in worker["failing"]}
     for table in document["tables"]:
-        subject, problem = f"table {table['table']} of job {table['job']}", table["problem"]
+        subject = f"table {table['table']} of job {table['job']}"
+        problem = table["problem"]
         if problem and problem not in step_errors:
             text = f"is {problem}" if problem.startswith("paused") else f"fails: {problem}"
             yield StackProblem(table["part"], subject, text, at_once=True, about=("table", table["table"]))

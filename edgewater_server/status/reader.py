@@ -104,7 +104,8 @@ def read_service_status(directory: Path, name: str) -> tuple[StatusFields, bool]
     alive: Mapping[str, bool]
     if directory in REMOTE_SOURCES:
         observation = observe_stack(directory)
-        files, alive = observation.files, observation.alive
+        files = observation.files
+        alive = observation.alive
     else:
         files, alive = read_status_files(directory)
     return files.get(name, {}), alive.get(name, False)

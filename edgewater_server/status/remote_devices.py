@@ -57,17 +57,21 @@ class RemoteDevices:
     def add_list(self, record: StatusRecord, append_time_s: float, offset_s: float) -> None:
         """Apply a DEVICES record. The log's clock is `offset_s` ahead. Raise DecodeError if it is invalid."""
         devices = records.decode_devices(record.body)
-        to_log_us, to_local_us = round(record.clock_offset_s * 1e6), -round(offset_s * 1e6)
+        to_log_us = round(record.clock_offset_s * 1e6)
+        to_local_us = -round(offset_s * 1e6)
         for device in devices:
-            known = self._sources.get(device.device)
+            previous = self._sources.get(device.device)
             log_seen_us = device.seen_us + to_log_us
             local_seen_us = log_seen_us + to_local_us
-            if known is not None and (device.seen_us == known.service_seen_us or log_seen_us == known.log_seen_us):
+            if previous is not None and (
+                device.seen_us == previous.service_seen_us or log_seen_us == previous.log_seen_us
+            ):
                 # A change of a clock must not make an old sighting look new, which would end the device's alarm.
-                log_seen_us, local_seen_us = known.log_seen_us, known.local_seen_us
-            elif known is not None and known.service != record.name:
+                log_seen_us = previous.log_seen_us
+                local_seen_us = previous.local_seen_us
+            elif previous is not None and previous.service != record.name:
                 rank = (not device.indirect, log_seen_us)
-                if rank < (not known.indirect, known.log_seen_us):
+                if rank < (not previous.indirect, previous.log_seen_us):
                     continue
             self._sources[device.device] = _Source(
                 record.name, append_time_s, device.seen_us, log_seen_us, local_seen_us, device.indirect

@@ -84,7 +84,8 @@ class RemoteServices:
             last_start_s = max(process.started_s for process in processes)
             listed: list[RemoteService] = []
             for process in sorted(processes, key=lambda item: (item.record.instance not in alive, item.started_s)):
-                record, unheard_s = process.record, now_s - process.heard_s
+                record = process.record
+                unheard_s = now_s - process.heard_s
                 is_alive = record.instance in alive
                 is_superseded = process.heard_s < last_start_s or (has_live_namesake and process.has_stopped)
                 is_superseded |= record.instance in self._forgotten

@@ -21,7 +21,10 @@ DEVICE_ROWS_MAX = 20
 FUNCTION_ROWS_MAX = 20
 ALERT_ROWS_MAX = 10
 CELL_CHARACTERS_MAX = 40
-_RED, _YELLOW, _BOLD, _PLAIN = "31", "33", "1", ""
+_RED = "31"
+_YELLOW = "33"
+_BOLD = "1"
+_PLAIN = ""
 _HEALTHY_STATES = ("running", "starting", "")
 
 
@@ -218,17 +221,19 @@ class StatusRenderer:
         rows: list[list[str | TableCell]] = []
         for device in entries[:DEVICE_ROWS_MAX]:
             seen = device["seen_at"]
-            backlog = device["backlog_batches"]
+            batches = device["backlog_batches"]
+            if batches is None:
+                backlog = "-"
+            elif batches:
+                backlog = f"{batches:,} / {format_size(device['backlog_bytes'])}"
+            else:
+                backlog = "none"
             rows.append(
                 [
                     escape_text(device["device"]),
                     "not yet" if seen is None else f"{format_duration(self.document['at'] - seen)} ago",
                     _format_count(device["rows"]),
-                    "-"
-                    if backlog is None
-                    else f"{backlog:,} / {format_size(device['backlog_bytes'])}"
-                    if backlog
-                    else "none",
+                    backlog,
                     TableCell(_format_count(device["rows_dropped"]), _RED if device["rows_dropped"] else _PLAIN),
                     TableCell("silent" if device["silent"] else escape_text(device["problem"]), _YELLOW),
                 ]
@@ -269,12 +274,16 @@ def _format_pid(pid: int | None) -> str:
 
 
 def _format_rate(per_s: float | None) -> str:
-    return "-" if per_s is None else f"{per_s:,.1f}" if per_s < 10 else f"{per_s:,.0f}"
+    if per_s is None:
+        return "-"
+    return f"{per_s:,.1f}" if per_s < 10 else f"{per_s:,.0f}"
 
 
 def _format_lag(worker: WorkerStats) -> str:
     lag = worker["lag_records"]
-    return "-" if lag is None else "none" if lag == 0 else count_of(lag, "record")
+    if lag is None:
+        return "-"
+    return "none" if lag == 0 else count_of(lag, "record")
 
 
 def _format_freshness(worker: WorkerStats) -> str:

@@ -88,7 +88,8 @@ class TopicView:
         return entries
 
     def _apply_pending(self) -> None:
-        entries, self._pending = skip_outdated_lists(self._pending), []
+        entries = skip_outdated_lists(self._pending)
+        self._pending = []
         offset_s = self._log_clock.get_offset_s()
         for record, append_time_s in entries:
             if record.kind == records.STATUS:

@@ -156,7 +156,8 @@ def _list_sharing_warnings(observation: StackObservation, files: Mapping[str, St
 
 
 def _describe_wrong_clock(service: str, entry: StatusFields) -> WarningEntry:
-    device, offset_s = as_string(entry.get("device")), as_number(entry.get("offset_s")) or 0.0
+    device = as_string(entry.get("device"))
+    offset_s = as_number(entry.get("offset_s")) or 0.0
     offset = f"{format_duration(abs(offset_s))} {'ahead of' if offset_s > 0 else 'behind'}"
     return {
         "part": service.removesuffix(DEVICES_SUFFIX),

@@ -38,7 +38,8 @@ class BrokerPool:
         self._brokers: list[list[MqttConnection]] = []
         """Each broker's connections, in the order of `_shard_ranges`."""
         for url in urls:
-            log, first = BrokerLog(len(self._shard_ranges)), len(self._connections)
+            log = BrokerLog(len(self._shard_ranges))
+            first = len(self._connections)
             sources = range(first, first + len(self._shard_ranges))
             self._brokers.append([connect(url, self._make_receiver(source), log) for source in sources])
             self._connections += self._brokers[-1]

@@ -76,7 +76,8 @@ class CheckpointScheduler:
 
         Raise LogChangedError if the log no longer matches the deduplication state.
         """
-        part, bridge = self._reader, self._reader.state
+        part = self._reader
+        bridge = self._reader.state
         assert bridge is not None
         self._written_at_s = now_s
         if client.topic_id(LOG_BATCHES) != part.topic_id:

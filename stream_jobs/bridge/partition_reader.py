@@ -53,7 +53,8 @@ class PartitionReader:
         """The connection on which that record's append result arrived, or None if the record was only read back."""
 
     def resume_from(self, restored: RestoredPartition) -> None:
-        self.topic_id, self.last_crc = restored.topic_id, restored.last_crc
+        self.topic_id = restored.topic_id
+        self.last_crc = restored.last_crc
         self.state = BridgePartitionState(restored.dedup)
         self._last_offset = restored.dedup.next_offset - 1
         self._last_connection = None
@@ -88,7 +89,8 @@ class PartitionReader:
             verdict = state.apply_read(
                 record.offset, record.append_time_ms, header, bytes(body) if header and not header.device else b""
             )
-            self.last_crc, self._last_offset = record.crc32, record.offset
+            self.last_crc = record.crc32
+            self._last_offset = record.offset
             self._last_connection = None
             self._counters.read_back += 1
             if verdict.outcome is Outcome.MOVED:
@@ -137,7 +139,11 @@ class PartitionReader:
         connection = self._log.current_connection
         if connection != self._last_connection:
             return False
-        results, dedup, counters, batch_kind = self.pending_results, state.dedup, self._counters, Kind.BATCH
+        # The loop runs for every message, and locals are faster than attributes.
+        results = self.pending_results
+        dedup = state.dedup
+        counters = self._counters
+        batch_kind = Kind.BATCH
         last = None
         while results:
             result = results[0]
@@ -204,6 +210,7 @@ class PartitionReader:
             return
         crc = add_time_to_crc32(result.append_time_ms, result.value_crc32)
         if self._last_offset != result.offset:
-            self.last_crc, self._last_offset = crc, result.offset
+            self.last_crc = crc
+            self._last_offset = result.offset
         if self.last_crc == crc:
             self._last_connection = result.connection

@@ -33,7 +33,9 @@ __all__ = ["AppendTicket", "BridgePartitionState", "HelloAction", "LostRange", "
 EXPIRED_MAX = 4096
 CLOSED_MAX = 4096
 # Looking up the member of an enum is too slow for code that runs for every message.
-_ACCEPTED, _CLOSE, _IN = Outcome.ACCEPTED, Kind.CLOSE, Kind.IN
+_ACCEPTED = Outcome.ACCEPTED
+_CLOSE = Kind.CLOSE
+_IN = Kind.IN
 
 SessionKey = tuple[str, int]
 K = TypeVar("K")
@@ -200,7 +202,8 @@ class BridgePartitionState:
 
     def complete_append(self, ticket: AppendTicket, offset: int, append_time_ms: int) -> None:
         """Record that the append is durable at `offset`. The log must have been read up to `read_back_target()`."""
-        header, accepted = ticket.header, False
+        header = ticket.header
+        accepted = False
         if offset == self.dedup.next_offset:
             accepted = self._apply_record(offset, append_time_ms, header).outcome is _ACCEPTED
         counted = accepted or header.kind is _CLOSE or self.acknowledged_seq(*ticket.key) >= header.seq_last

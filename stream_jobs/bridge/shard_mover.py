@@ -53,7 +53,8 @@ class ShardMover:
         cached = self.moves.tables
         if len(tables) < len(cached) and tables == cached[: len(tables)]:
             self._rewrite_tables(cached[len(tables) :], "from this bridge's memory", client, producer)
-            end, tables = _read_tables_end(client), client.all_tables()
+            end = _read_tables_end(client)
+            tables = client.all_tables()
         if not tables:
             raise RetryError(f"log topic {LOG_TABLES} has no table; reading it again")
         # Partitions are created before the table that refers to them.

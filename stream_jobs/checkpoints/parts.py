@@ -38,7 +38,8 @@ def split_checkpoint(value: bytes, record_bytes_max: int) -> list[bytes]:
     """Return the records that hold a checkpoint, each of at most `record_bytes_max` bytes."""
     if len(value) <= record_bytes_max:
         return [value]
-    digest, size = hashlib.sha256(value).digest(), record_bytes_max - _HEADER_BYTES_MAX
+    digest = hashlib.sha256(value).digest()
+    size = record_bytes_max - _HEADER_BYTES_MAX
     starts = range(0, len(value), size)
     return [
         msgspec.msgpack.encode(_Part(_VERSION, digest, index, len(starts), value[start : start + size]))

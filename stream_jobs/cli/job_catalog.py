@@ -78,7 +78,12 @@ def _run_list(arguments: argparse.Namespace) -> None:
     rows = [("job", "table", "kind", "lag", "horizon", "refresh")]
     notes = []
     for table in tables:
-        lag = "-" if table["lag_s"] is None else format_duration(table["lag_s"]) if table["is_behind"] else "none"
+        if table["lag_s"] is None:
+            lag = "-"
+        elif table["is_behind"]:
+            lag = format_duration(table["lag_s"])
+        else:
+            lag = "none"
         horizon = "-" if table["horizon_us"] is None else format_time(table["horizon_us"])
         rows.append((table["job"], table["table"], table["kind"], lag, horizon, escape_text(table["refresh"])))
         waiting = [f"waiting for {', '.join(table['waiting_for'])}"] if table["waiting_for"] else []

@@ -180,7 +180,8 @@ def _describe_plans(job: Job, snapshot: Snapshot | None) -> list[str]:
         rows += [(table, "keyed", describe_step_refresh(step.key), QUERIES_SEE) for table in step.tables]
     notes = []
     for name, checked in check_queries(job, snapshot).items():
-        query, plan = job.queries[name], checked.plan
+        query = job.queries[name]
+        plan = checked.plan
         if checked.final is not None and query.final_s is not None:
             rows.append((name, "final", describe_final(checked.final, query.final_s), "closed windows"))
         elif plan is not None:

@@ -94,7 +94,8 @@ def _split_into_chunks(letters: Sequence[Mapping[str, Any]]) -> Iterator[list[Ma
         payload_bytes = letter["payload_bytes"] or 0
         if chunk and (len(chunk) == LETTERS_MAX or size + payload_bytes > BYTES_MAX):
             yield chunk
-            chunk, size = [], 0
+            chunk = []
+            size = 0
         chunk.append(letter)
         size += payload_bytes
     if chunk:
@@ -173,7 +174,8 @@ def _fetch_remaining(
     )
     remaining = {}
     for row in rows.arrow().to_pylist():
-        key, payload = row.pop("key"), row.pop("payload")
+        key = row.pop("key")
+        payload = row.pop("payload")
         identity = _get_identity(row)
         del row["device"]
         remaining[identity] = key, StoredDeadLetter(payload=payload or b"", **row)

@@ -171,7 +171,8 @@ class _Erasure:
 
 def _remove_carried_rows(snapshot: Snapshot, table: str, device: str) -> list[PositionUpdate]:
     store = snapshot.progress
-    carry, progress = store.read_carry(table), store.read_progress(table)
+    carry = store.read_carry(table)
+    progress = store.read_progress(table)
     remaining = {source: _drop_device(rows, device) for source, rows in carry.items()}
     if all(len(remaining[source]) == len(rows) for source, rows in carry.items()):
         return []

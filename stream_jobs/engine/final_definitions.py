@@ -100,7 +100,8 @@ def get_final_s(entry: CatalogEntry) -> float:
 
 def late_view(final: FinalPlan, options: Mapping[str, Any]) -> str:
     """Return the SELECT of `<table>_late`: the rows of the driving stream that no result counts."""
-    periods, window = options["final"], final.window
+    periods = options["final"]
+    window = final.window
     counts = window.is_on_time(periods[-1][1])
     if earlier := [
         f"WHEN {window.of('ts')} < {time_literal(end)} THEN {window.is_on_time(final_s)}"
@@ -130,7 +131,8 @@ def describe_final(final: FinalPlan, final_s: float) -> str:
 def read_final_status(snapshot: Snapshot, entry: CatalogEntry) -> TableStatus:
     """Return the state of a table that a query with `final=` defines."""
     stored = snapshot.progress.read_progress(entry.name)
-    progress, final_s = stored or Progress(), get_final_s(entry)
+    progress = stored or Progress()
+    final_s = get_final_s(entry)
     try:
         final = plan_final_table(snapshot, entry)
     except RejectError as error:

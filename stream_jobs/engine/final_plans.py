@@ -156,7 +156,8 @@ def _plan_candidate(table: str, query: Node, number: int, sources: Mapping[str, 
     """Return the plan in which the scan `number` drives, and its rows in the result."""
     stream = list_scans(query)[number]["source"]
     name = stream + _DRIVING
-    runnable, probe = deepcopy(query), deepcopy(query)
+    runnable = deepcopy(query)
+    probe = deepcopy(query)
     _rename_table(list_scans(runnable)[number], get_input_name(name))
     scans = list_scans(probe)
     for scan in scans:
@@ -208,7 +209,8 @@ def _follow_query(node: Node, scan: Node, *, is_outermost: bool = False) -> _Flo
                 times.setdefault(name or f"#{index}", traced)
     buckets = [time for time in times.values() if time[1].get("function_name") == "time_bucket"]
     buckets.sort(key=lambda time: len(time[0].shifts) != 1)
-    window, column = flow.window, _make_column(flow.window_column)
+    window = flow.window
+    column = _make_column(flow.window_column)
     if _is_grouped(node):
         if not times or len(node["group_sets"]) > 1:
             raise RejectError(_NEVER_ENDS)

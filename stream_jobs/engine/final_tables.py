@@ -164,7 +164,9 @@ class FinalTable:
         progress: Progress,
         retentions: Mapping[str, Retention],
     ) -> None:
-        table, store, now_us = self._entry.name, snapshot.progress, self._context.clock.time_us()
+        table = self._entry.name
+        store = snapshot.progress
+        now_us = self._context.clock.time_us()
         keep_from = _find_keep_from(slicer.final, progress.horizon, retentions, now_us)
         links = [store.update_progress(table, replace(progress, keep_from=keep_from, refreshed_us=now_us))]
         if (carry := slicer.find_carry(progress.horizon, keep_from)) is not None:

@@ -212,7 +212,8 @@ class _Registration:
             return entry
         progress = self._change.read_progress(entry.name)
         if previous is None and (release := self._find_release(entry)) is not None:
-            previous, state = release.entry, release.progress.get(0)
+            previous = release.entry
+            state = release.progress.get(0)
             progress = msgspec.json.decode(state, type=prepare_type(Progress)) if state else None
         if previous is None or previous.kind != "final":
             return entry
@@ -292,7 +293,9 @@ class _Registration:
 
     def _take_table(self, entry: CatalogEntry) -> None:
         """Make the job the owner of a table whose definition is new or changed."""
-        change, snapshot, name = self._change, self._snapshot, entry.name
+        change = self._change
+        snapshot = self._snapshot
+        name = entry.name
         previous = self._previous.get(name)
         if previous is None and (release := self._find_release(entry)) is not None:
             previous = release.entry
@@ -344,7 +347,8 @@ class _Registration:
 
     def _change_kind(self, previous: CatalogEntry, entry: CatalogEntry) -> None:
         """Start the table afresh, unless that would lose rows which cannot be recomputed."""
-        name, progress = entry.name, self._change.read_progress(entry.name)
+        name = entry.name
+        progress = self._change.read_progress(entry.name)
         is_recomputable = previous.kind == "stored" and (progress is None or progress.horizon == BEFORE_ALL)
         if name in self._snapshot.tables and self._snapshot.files(name) and not is_recomputable:
             raise RejectError(

@@ -127,7 +127,8 @@ class _Comparison:
 
     def judge(self, region: Region) -> Progress | None:
         """Return the progress with a finding about `region`, or None."""
-        plan, progress = self._plan, self._progress
+        plan = self._plan
+        progress = self._progress
         inputs = {name: _widen(needed) for name, needed in self._slicer.find_needed(region).items()}
         where = region_condition(region, plan.time, None)
         stored = self._read(f"FROM {quote_identifier(self._table)} WHERE {where}")
@@ -150,7 +151,9 @@ class _Comparison:
 
     def _find_valid(self) -> Region:
         """Return the times at which the stored rows must equal a recomputation."""
-        snapshot, plan, progress = self._snapshot, self._plan, self._progress
+        snapshot = self._snapshot
+        plan = self._plan
+        progress = self._progress
         now_us = self._context.clock.time_us()
         retentions = read_retentions(snapshot.progress, [self._table, *plan.tables], self._context.retention_s)
         cutoffs = {
@@ -228,7 +231,8 @@ def _are_close(first: pa.Table, second: pa.Table) -> bool:
     """Return True if two tables with the same columns have the same rows, apart from their order and from rounding."""
     if first.num_rows != second.num_rows:
         return False
-    rows, others = _count_rows(first), _count_rows(second)
+    rows = _count_rows(first)
+    others = _count_rows(second)
     unmatched: defaultdict[tuple[Any, ...], list[tuple[float, ...]]] = defaultdict(list)
     for exact, numbers in sorted((others - rows).elements(), key=lambda row: row[1], reverse=True):
         unmatched[exact].append(numbers)
@@ -254,9 +258,11 @@ def _count_rows(table: pa.Table) -> Counter[tuple[tuple[Any, ...], tuple[float, 
     counts: Counter[tuple[tuple[Any, ...], tuple[float, ...]]] = Counter()
     for row in zip(*(column.to_pylist() for column in columns), strict=True):
         numbers = tuple(value for value in row if isinstance(value, float) and math.isfinite(value))
-        exact = tuple(
-            value if not isinstance(value, float) else "finite" if math.isfinite(value) else repr(value)
-            for value in row
-        )
+        exact = tuple(_mask_float(value) if isinstance(value, float) else value for value in row)
         counts[exact, numbers] += 1
     return counts
+
+
+def _mask_float(value: float) -> str:
+    """Return a float's stand-in for the exact comparison. Finite floats are compared apart, with a tolerance."""
+    return "finite" if math.isfinite(value) else repr(value)

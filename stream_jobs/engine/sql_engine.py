@@ -94,7 +94,8 @@ class SqlEngine:
         if self._takes_slow and not self._slow_tables:
             self._tables = {}
             return False
-        lake, clock = self._context.lake, self._context.clock
+        lake = self._context.lake
+        clock = self._context.clock
         lake.publish()  # The process that committed last may have died.
         snapshot = lake.snapshot(merged=False)
         has_committed = False

@@ -47,7 +47,8 @@ class TableDescription:
 
     def to_json(self, now_us: int) -> dict[str, Any]:
         """Return the description as JSON values. `horizon_us` is the time before which results do not change."""
-        entry, status = self.entry, self.status
+        entry = self.entry
+        status = self.status
         return {
             "table": entry.name,
             "job": entry.job_name,

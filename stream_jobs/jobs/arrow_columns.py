@@ -68,7 +68,8 @@ _ARROW_TYPES = {
 _CODE_TYPES_BY_WIDTH = {1: pa.uint8(), 2: pa.int16(), 4: pa.int32()}
 _STRING_TYPES = ("string", "dictionary")
 _NO_VERSION = bytes(limits.FUNCTION_VERSION_BYTES)
-_INT64, _INT32 = struct.Struct("<q"), struct.Struct("<i")
+_INT64 = struct.Struct("<q")
+_INT32 = struct.Struct("<i")
 _ROW_NUMBERS = b"".join(map(_INT32.pack, range(limits.BATCH_ROWS_MAX)))
 _SMALL_BATCH_ROWS = 64
 

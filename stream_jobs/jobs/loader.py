@@ -44,7 +44,8 @@ def load_job(path: Path | str = "", *, checks_queries: bool = True) -> Job:
     file = Path(path)
     source = _read_source(file)
     if file.suffix.lower() == ".sql":
-        job, line = _build_sql_job(file, source), None
+        job = _build_sql_job(file, source)
+        line = None
     else:
         name, job = _find_single_job(file, source, _execute_module(file, source))
         line = _find_assignment_lines(source).get(name)

@@ -149,7 +149,8 @@ class QueryChecker:
         if own is not None and own.plan is not None:
             if own.schema is not None:
                 return describe_table(name, columns_from_schema(own.schema, name), is_derived=True)
-            plan, missing = own.plan, describe_missing(name)
+            plan = own.plan
+            missing = describe_missing(name)
             return replace(missing, columns=plan.columns, time=plan.time, device=plan.device, is_derived=True)
         if name in self._declared and name not in self._snapshot.tables:
             return describe_table(name, columns_from_schema(self._declared[name], name))

@@ -107,7 +107,8 @@ def create_acls(bootstrap_servers: str, identity: str) -> None:
 
 
 def _to_kafka_acl(rule: KafkaAclRule) -> ACL:
-    patterns, permissions = ACLResourcePatternType, ACLPermissionType
+    patterns = ACLResourcePatternType
+    permissions = ACLPermissionType
     operation = {"DescribeConfigs": "DESCRIBE_CONFIGS"}.get(rule.operation, rule.operation.upper())
     return ACL(
         principal=f"User:{rule.service}",

@@ -247,7 +247,8 @@ def _explain_refusal(
     connection: KafkaConnection, context: ssl.SSLContext | None, error: Exception, *, has_answered: bool
 ) -> RetryError | StopError:
     """Return the error for a server that accepts TCP connections, but with which the bootstrap failed."""
-    server, name = f"{connection.service} at {connection.bootstrap_servers}", connection.name_setting
+    server = f"{connection.service} at {connection.bootstrap_servers}"
+    name = connection.name_setting
     if isinstance(error, kafka_errors.SaslAuthenticationFailedError):
         password = "sasl_password_file" if connection.sasl_password_file else "sasl_password"
         return StopError(

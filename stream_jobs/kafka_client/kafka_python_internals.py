@@ -97,7 +97,8 @@ def _write_record(records: Any, key: bytes | None, value: bytes | bytearray) -> 
     key_field = _encode_varint(-1) if key is None else _encode_varint(len(key)) + key
     # A record has attributes, a timestamp delta, an offset delta, a key, a value and the number of headers.
     record = b"".join((b"\0\0", _encode_varint(index), key_field, _encode_varint(len(value)), value, b"\0"))
-    size_field, buffer = _encode_varint(len(record)), builder._buffer
+    size_field = _encode_varint(len(record))
+    buffer = builder._buffer
     if len(buffer) + len(size_field) + len(record) > builder._batch_size:
         return None
     buffer += size_field

@@ -113,7 +113,8 @@ def _probe_tls(
 
 
 def _explain(connection: KafkaConnection, error: Exception) -> str:
-    name, reason = connection.name_setting, getattr(error, "reason", None) or ""
+    name = connection.name_setting
+    reason = getattr(error, "reason", None) or ""
     if is_unknown_ca(error) and not connection.identity:
         trusted = connection.ca_file or "the system's CAs"
         return f"its certificate was issued by a CA that is not in {trusted}; set {name('ca_file')} to that CA's file"
@@ -131,7 +132,8 @@ def server_uses_tls(connection: KafkaConnection) -> bool:
     """Return True if one of the servers responds to a TLS handshake. Call this after a plaintext connection failed."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Verification is off because no data is sent or trusted. This only detects the protocol.
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     for address in _parse_addresses(connection):
         try:
             plain = socket.create_connection(address, timeout=CONNECT_TIMEOUT_S)

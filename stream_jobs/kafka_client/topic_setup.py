@@ -94,7 +94,8 @@ def check_worker_topics(admin: KafkaAdminClient, connection: KafkaConnection) ->
 
 def create_topic(admin: KafkaAdminClient, name: str, spec: TopicSpec, *, validate_only: bool = False) -> None:
     """Create one topic. It is not an error if another process has just created it."""
-    replicas, configs = -1, dict(spec.configs)
+    replicas = -1
+    configs = dict(spec.configs)
 
     def build_request() -> dict[str, dict[str, Any]]:
         return {name: {"num_partitions": spec.partitions, "replication_factor": replicas, "configs": configs}}

@@ -77,7 +77,9 @@ class MqttConnection:
         subscription. Several connections to one broker share a `log`.
         """
         address = parse_mqtt_url(url)
-        self._host, self._port, self.name = address.host, address.port, address.host_and_port
+        self._host = address.host
+        self._port = address.port
+        self.name = address.host_and_port
         self._version = version
         self._filters = list(filters)
         self._has_identity = bool(identity)

@@ -59,8 +59,10 @@ class PacketBuffer:
 
     def clear(self) -> None:
         """Discard all buffered bytes, for a new connection."""
-        self._bytes, self._position = b"", 0
-        self._truncated_packet, self._bytes_to_discard = b"", 0
+        self._bytes = b""
+        self._position = 0
+        self._truncated_packet = b""
+        self._bytes_to_discard = 0
 
     def next_packet(self) -> Publish | bytes | None:
         """Remove and return the next packet: a parsed PUBLISH, the raw bytes of another packet, or None if it is
@@ -70,10 +72,13 @@ class PacketBuffer:
         """
         if self._truncated_packet:
             return self._discard_excess()
-        data, start = self._bytes, self._position
+        data = self._bytes
+        start = self._position
         try:
             header_byte = data[start]
-            length, position, shift = data[start + 1], start + 2, 7
+            length = data[start + 1]
+            position = start + 2
+            shift = 7
             if length & 0x80:
                 length &= 0x7F
                 while True:
@@ -81,7 +86,8 @@ class PacketBuffer:
                         raise DecodeError("the length of an MQTT packet has more than 4 bytes")
                     byte = data[position]
                     length |= (byte & 0x7F) << shift
-                    position, shift = position + 1, shift + 7
+                    position += 1
+                    shift += 7
                     if not byte & 0x80:
                         break
         except IndexError:
@@ -105,17 +111,16 @@ class PacketBuffer:
         cut_at = position + PACKET_BYTES_MAX
         if cut_at > len(self._bytes):
             return None
-        self._truncated_packet, self._bytes_to_discard, self._position = (
-            bytes([header_byte]) + self._bytes[position:cut_at],
-            end - cut_at,
-            cut_at,
-        )
+        self._truncated_packet = bytes([header_byte]) + self._bytes[position:cut_at]
+        self._bytes_to_discard = end - cut_at
+        self._position = cut_at
         return self._discard_excess()
 
     def _discard_excess(self) -> Publish | None:
         """Discard the buffered excess of an oversized packet. Return the truncated PUBLISH once it is complete."""
         discarded = min(self._bytes_to_discard, len(self))
-        self._position, self._bytes_to_discard = self._position + discarded, self._bytes_to_discard - discarded
+        self._position += discarded
+        self._bytes_to_discard -= discarded
         if self._bytes_to_discard:
             return None
         truncated, self._truncated_packet = self._truncated_packet, b""
@@ -150,7 +155,8 @@ def _skip_properties(data: bytes, position: int, end: int) -> int:
     while position < end and shift < 7 * _LENGTH_BYTES_MAX:
         byte = data[position]
         length |= (byte & 0x7F) << shift
-        position, shift = position + 1, shift + 7
+        position += 1
+        shift += 7
         if not byte & 0x80:
             return position + length
     return end + 1

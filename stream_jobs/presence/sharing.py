@@ -68,7 +68,8 @@ class SharedPresence:
         if self._is_reading or not self._publisher.accepts_devices:
             return
         shards = frozenset() if self._get_shards is None else self._get_shards()
-        gained, self._shards = shards - self._shards, shards
+        gained = shards - self._shards
+        self._shards = shards
         if gained or not (self._has_started or self._get_shards):
             self._has_started = self._is_reading = True
             threading.Thread(target=self._read_previous, args=(gained, now_us), name="presence", daemon=True).start()

@@ -78,7 +78,8 @@ class TrackedDevice:
     def record_message(self, time_us: int) -> None:
         """Update the last-seen time and the estimate of the device's interval."""
         gap_us = 0 if self.indirect else time_us - self.seen_us
-        self.seen_us, self.indirect = time_us, False
+        self.seen_us = time_us
+        self.indirect = False
         if self.report is None or self.reported_us < self.recalled_us:
             self.ended = False  # The shutdown was reported to the previous process.
         if gap_us < BURST_US:

@@ -118,7 +118,8 @@ class PresenceTracker:
                     device.copy_interval(record)
             elif record.seen_us >= now_us - GONE_US and (device is not None or len(self) < self._devices_max):
                 device = self._replace_device(record)
-                device.rows, device.recalled_us = 0, now_us
+                device.rows = 0
+                device.recalled_us = now_us
                 self._devices.move_to_end(device.name, last=False)
             if device is not None and device.name not in self._silent:
                 self._schedule_silence_check(device, now_us)
@@ -135,7 +136,8 @@ class PresenceTracker:
         device = self._devices[name] = TrackedDevice(
             name, record.seen_us, record.rows, 0, record.report, record.reported_us, record.dropped_us
         )
-        device.ended, device.indirect = record.ended, record.indirect
+        device.ended = record.ended
+        device.indirect = record.indirect
         device.copy_interval(record)
         self._count_report(device, 1)
         if record.silent:
@@ -178,7 +180,8 @@ class PresenceTracker:
 
     def _apply_expectations(self) -> set[str]:
         """Forget retired devices and excuse silent ones. Return the retired devices that send again."""
-        default, expected = self.expectations.default, self.expectations.expected
+        default = self.expectations.default
+        expected = self.expectations.expected
         returned = set()
         for name in self.expectations.retired_us.keys() & self._devices.keys():
             device = self._devices[name]
@@ -266,7 +269,9 @@ class PresenceTracker:
         # The count starts again with each start of the agent, so any other number means new losses.
         if report.rows_dropped and (device.report is None or report.rows_dropped != device.report.rows_dropped):
             device.dropped_us = time_us
-        device.report, device.reported_us, device.ended = report, time_us, report.ended
+        device.report = report
+        device.reported_us = time_us
+        device.ended = report.ended
         self._count_report(device, 1)
         self._schedule_silence_check(device, time_us)
         self.record_clock(name, time_us, 0 if report.ended else report.time_us - time_us)

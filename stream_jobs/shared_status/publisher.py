@@ -83,7 +83,9 @@ class StatusPublisher:
 
     def put_status(self, name: str, data: bytes) -> None:
         """Replace the status that is published next. `data` is the JSON of the status file."""
-        is_first, self._name, self._status = not self._name, name, data
+        is_first = not self._name
+        self._name = name
+        self._status = data
         if is_first:
             self._thread.start()
 
@@ -123,7 +125,8 @@ class StatusPublisher:
             self._failing_since_s = now_s
         if isinstance(error, RetryError) and now_s < self._failing_since_s + _WARN_AFTER_S:
             return
-        has_warned, self.problem = bool(self.problem), str(error) or type(error).__name__
+        has_warned = bool(self.problem)
+        self.problem = str(error) or type(error).__name__
         if not has_warned:
             _log.warning(
                 "this service works, but other machines cannot see its status: %s",
@@ -136,8 +139,11 @@ class StatusPublisher:
         self._append(writer, [(records.LIVE, self._encode(records.CLOCK))])
         if self.problem:
             _log.info("other machines can see this service's status again")
-        self.problem, self._failing_since_s = "", None
-        self._devices, self.needs_complete_list, self._is_connected = None, True, True
+        self.problem = ""
+        self._failing_since_s = None
+        self._devices = None
+        self.needs_complete_list = True
+        self._is_connected = True
         roster_due_s = 0.0
         while True:
             is_last = self._closing.is_set()

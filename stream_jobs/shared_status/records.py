@@ -42,8 +42,12 @@ __all__ = [
 ]
 
 VERSION = 1
-STATUS, DEVICES, FORGET, CLOCK = "status", "devices", "forget", "clock"
-"""The kinds of records. Readers skip a kind that they do not know."""
+
+# The kinds of records. Readers skip a kind that they do not know.
+STATUS = "status"
+DEVICES = "devices"
+FORGET = "forget"
+CLOCK = "clock"
 
 LIVE = 0
 """The partition with each service's status every HEARTBEAT_S, and the device lists."""

@@ -52,7 +52,8 @@ __all__ = [
 
 _REASON_CHARACTERS_MAX = 1000
 # Looking up the member of an enum is too slow for code that runs for every record.
-_ACCEPTED, _BATCH = Outcome.ACCEPTED, Kind.BATCH
+_ACCEPTED = Outcome.ACCEPTED
+_BATCH = Kind.BATCH
 
 
 class AcceptedRecord(msgspec.Struct, frozen=True, gc=False):
@@ -145,9 +146,11 @@ def deduplicate(dedup: PartitionDedup, records: Iterable[ConsumedRecord], into: 
     for record in records:
         header: Header | None
         try:
-            header, problem = parse_message_header(record.value), ""
+            header = parse_message_header(record.value)
+            problem = ""
         except DecodeError as error:
-            header, problem = None, str(error)
+            header = None
+            problem = str(error)
         body = b""
         if header is not None and not header.device and header.kind is Kind.IN:
             body = record.value[header.header_bytes :]
@@ -187,11 +190,12 @@ def decode_accepted(accepted: Iterable[AcceptedRecord], job: Job) -> DecodeResul
 
 
 def _add_batch(item: AcceptedRecord, job: Job, decoded: DecodeResult, layouts: BodyLayouts[BatchGroup]) -> None:
-    header, record = item.header, item.record
+    header = item.header
+    record = item.record
     body = batch_body(header, record.value[header.header_bytes :])
-    known = layouts.decode(header, body, record.append_time_ms * 1000)
-    if known is not None:
-        group, batch = known
+    group_and_batch = layouts.decode(header, body, record.append_time_ms * 1000)
+    if group_and_batch is not None:
+        group, batch = group_and_batch
     else:
         batch = build_batch(header, decode_body(body, header.rows), record.append_time_ms * 1000)
         try:

@@ -54,7 +54,8 @@ def drop_erased_rows(rows: Any, batches: Sequence[DecodedBatch], tombstones: Tom
     positions = pc.index_in(rows["device"].cast(pa.string()), pa.array(tombstones.keys(), pa.string()))
     erased_at_us = pa.array(tombstones.values(), pa.int64()).take(positions)
     stays = pc.fill_null(pc.greater(rows["received_at"].cast(pa.int64()), erased_at_us), True)
-    remaining, start = [], 0
+    remaining = []
+    start = 0
     for count in counts:
         remaining.append(pc.sum(stays.slice(start, count), min_count=0).as_py())
         start += count

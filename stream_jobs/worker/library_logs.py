@@ -39,5 +39,8 @@ class OneLineLogFilter(logging.Filter):
             text = " ".join(record.getMessage().split())
             if record.exc_info and record.exc_info[1] is not None:
                 text += f" ({type(record.exc_info[1]).__name__}: {record.exc_info[1]})"
-            record.msg, record.args, record.exc_info, record.exc_text = text[:500], None, None, None
+            record.msg = text[:500]
+            record.args = None
+            record.exc_info = None
+            record.exc_text = None
         return True

@@ -260,7 +260,8 @@ class _WorkerProcess:
 
     def _find_engine_problem(self) -> str:
         """Return why this worker's engine process is not ready. It has no status while no table needs it."""
-        name, run_dir = get_engine_name(self._settings.name), self._settings.run_dir
+        name = get_engine_name(self._settings.name)
+        run_dir = self._settings.run_dir
         status = read_status(run_dir, name) if run_dir else None
         return find_peer_problem(name, status) if status else ""
 
@@ -316,7 +317,8 @@ class _WorkerProcess:
         from .threshold_watch import ThresholdWatch
         from .view_watch import ViewWatch
 
-        settings, job = self._settings, self._job
+        settings = self._settings
+        job = self._job
         commits = open_commits(settings.lake, create=True, polls=True)
         commits.check_retention(self._retention_s)
         if not job.is_default:
@@ -360,7 +362,7 @@ class _WorkerProcess:
             self._status.write(**{**fields, "stalled": stalled}, **retention, **upkeep)
 
         views = ViewWatch(commits)
-        maintenance, engine = None, None
+        maintenance = engine = None
         check_group(settings, self._job_id)
         source = FaustSource(settings, self._job_id)
         thresholds = ThresholdWatch(Path(settings.run_dir)) if settings.run_dir and job.is_default else None

@@ -36,7 +36,8 @@ class ConsumedRecord(msgspec.Struct, frozen=True, gc=False):
 
 def estimate_memory_bytes(value: bytes) -> int:
     """Return the memory that a message may need once it is decoded. The result is bounded even for invalid bytes."""
-    size, declared = len(value), declared_body_bytes(value)
+    size = len(value)
+    declared = declared_body_bytes(value)
     if declared > size:
         size = max(size, min(declared, limits.BODY_RAW_BYTES_MAX))
     return _RECORD_OVERHEAD_BYTES + size
@@ -139,7 +140,8 @@ class RecordBuffer:
         batch: dict[int, list[ConsumedRecord]] = {}
         if self.bytes <= bytes_max:
             batch, self._records = self._records, batch
-            self._in_progress_bytes, self._bytes = self.bytes, 0
+            self._in_progress_bytes = self.bytes
+            self._bytes = 0
             return batch
         for partition in list(self._records):
             records = self._records.pop(partition)

@@ -202,7 +202,8 @@ class WorkerService:
 
     async def offer(self, *records: ConsumedRecord) -> None:
         """Buffer the records. After each, wait until the buffer has capacity for another."""
-        buffer, taken = self._buffer, OfferResult.TAKEN
+        buffer = self._buffer
+        taken = OfferResult.TAKEN
         for record in records:
             verdict = buffer.offer(record)
             if verdict is taken:
@@ -458,7 +459,8 @@ class WorkerService:
         if self._lock.locked():
             return
         for number in list(self._partitions):
-            expected, end = self._buffer.get_expected_offset(number), self._source.end_offset(number)
+            expected = self._buffer.get_expected_offset(number)
+            end = self._source.end_offset(number)
             if expected is not None and end is not None and end < expected:
                 async with self._lock:
                     await self._reload(f"partition {number} ends at {end}, expected was {expected}")
@@ -494,7 +496,8 @@ class WorkerService:
         """
         unread = {}
         for number in partitions:
-            expected, end = self._buffer.get_expected_offset(number), self._source.end_offset(number)
+            expected = self._buffer.get_expected_offset(number)
+            end = self._source.end_offset(number)
             if expected is not None and end is not None and end > expected and number not in self._pending_handovers:
                 unread[number] = expected
         if unread and not self._buffer.pending_bytes:

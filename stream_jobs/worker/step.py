@@ -62,7 +62,8 @@ class PhaseTimer:
     @contextmanager
     def measure(self, phase: str) -> Iterator[None]:
         """Add the duration of the `with` block to `phase`."""
-        cpu_s, elapsed_s = time.thread_time(), time.monotonic()
+        cpu_s = time.thread_time()
+        elapsed_s = time.monotonic()
         try:
             yield
         finally:
@@ -171,7 +172,8 @@ class _GroupProcessor:
         if not rows.num_rows:
             return
         if 0 in batch_rows:
-            batches, records = [*compress(batches, batch_rows)], [*compress(records, batch_rows)]
+            batches = [*compress(batches, batch_rows)]
+            records = [*compress(records, batch_rows)]
             batch_rows = [*filter(None, batch_rows)]
         with self._phases.measure("steps"):
             output = run_steps(self._job, group.stream, rows, batch_rows, into=self._appends)
@@ -180,7 +182,8 @@ class _GroupProcessor:
         # For each batch, the number of its rows that each failing step rejected.
         rejections: dict[int, list[int]] = {}
         for failure in output.failures:
-            batch, record = batches[failure.batch], records[failure.batch]
+            batch = batches[failure.batch]
+            record = records[failure.batch]
             if batch.devices is None:
                 self._add_dead_letter(failure, batch, record)
                 rejected_rows = batch.header.rows

@@ -135,7 +135,8 @@ def commit_micro_batch(
     for partition, update in zip(advanced, links, strict=True):
         partition.transaction = transaction
         if not getattr(update, "is_change", False):
-            partition.full_state_bytes, partition.delta_sizes = len(update.state), ()
+            partition.full_state_bytes = len(update.state)
+            partition.delta_sizes = ()
         elif len(update.state) > INLINE_CHANGE_BYTES_MAX:
             partition.delta_sizes += (len(update.state),)
         else:

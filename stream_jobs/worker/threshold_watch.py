@@ -78,7 +78,9 @@ class ThresholdWatch:
     def reload(self) -> bool:
         """Read the file if it has changed, and return True if there are thresholds."""
         if self._file_version != (version := file_version(self._file)):
-            self._file_version, self._thresholds, self._series = version, {}, {}
+            self._file_version = version
+            self._thresholds = {}
+            self._series = {}
             try:
                 if version is not None:
                     content = self._file.read_bytes()
@@ -101,7 +103,8 @@ class ThresholdWatch:
             names = decode_column_values(columns["name"])
             if self._thresholds.keys().isdisjoint(names):
                 return
-            times, values = decode_column_values(columns["ts"]), decode_column_values(columns["value"])
+            times = decode_column_values(columns["ts"])
+            values = decode_column_values(columns["value"])
             is_shared = header.body_version == MULTI_DEVICE_VERSION
             devices = decode_column_values(columns[DEVICE]) if is_shared else [header.device] * header.rows
         except (DecodeError, LookupError, UnicodeDecodeError):

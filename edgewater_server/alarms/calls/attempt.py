@@ -108,7 +108,8 @@ def send_call(directory: Path, attempt: CallAttempt, clock: Clock) -> CallResult
 
 
 def _read_result(response: http.client.HTTPResponse) -> CallResult:
-    outcome, status = response.getheader("Edgewater-Outcome"), response.status
+    outcome = response.getheader("Edgewater-Outcome")
+    status = response.status
     text = response.read().decode(errors="replace").strip()
     if outcome == "done":
         outcome = "done" if 200 <= status < 300 else "failed"

@@ -275,7 +275,10 @@ class CallQueue:
         )
         self._attempts[attempt.trace] = _TrackedAttempt(attempt, record.outcome)
         self._blocked_until_s.pop(record.target, None)
-        record.outcome, record.detail, record.status, record.trace = "unknown", _IN_PROGRESS, 0, attempt.trace
+        record.outcome = "unknown"
+        record.detail = _IN_PROGRESS
+        record.status = 0
+        record.trace = attempt.trace
         record.attempts += 1
         self._changed.add(record)
 
@@ -306,12 +309,14 @@ class CallQueue:
     def collect_results(self, now: datetime) -> None:
         """Record the results of the attempts that have finished."""
         for call in [call for call in self._pending.values() if self._is_running(call)]:
-            record, tracked = call.record, self._attempts[call.record.trace]
+            record = call.record
+            tracked = self._attempts[call.record.trace]
             if (result := tracked.attempt.result) is None:
                 continue
             tracked.is_collected = True
             record.outcome = tracked.earlier_outcome if result.outcome == "refused" else result.outcome
-            record.detail, record.status = result.detail, result.status
+            record.detail = result.detail
+            record.status = result.status
             self._changed.add(record)
             if result.is_temporary:
                 call.due_s = self._clock.monotonic_s() + _BACKOFF.after_s(record.attempts)
@@ -325,7 +330,8 @@ class CallQueue:
             reason = reason and f"not repeated: {reason}"
         else:
             record.outcome = outcome
-        record.detail, record.finished_at = "; ".join(filter(None, (record.detail, reason))), now
+        record.detail = "; ".join(filter(None, (record.detail, reason)))
+        record.finished_at = now
         del self._pending[record.call]
         self._changed.add(record)
         self._note_outcome(record)

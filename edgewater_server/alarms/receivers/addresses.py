@@ -12,7 +12,8 @@ from edgewater_server.alarms.config_types import fill_template
 
 __all__ = ["MailServer", "WebAddress", "parse_mail_server", "parse_web_address"]
 
-_SUBMISSION_PORT, _SMTPS_PORT = 587, 465
+_SUBMISSION_PORT = 587
+_SMTPS_PORT = 465
 _ENCODING_ADVICE = "in a user or password, write %23 for #, %2F for / and %3F for ?"
 
 

@@ -38,7 +38,8 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
     try:
         for message in messages:
             topic = fill_template(receiver.places[0], message.fields, lambda text: _UNSAFE_IN_TOPIC.sub("-", text))
-            key, headers = message.fields["device"].encode(), [("id", message.id.encode())]
+            key = message.fields["device"].encode()
+            headers = [("id", message.id.encode())]
             try:
                 producer.send(topic, build_payload(receiver, message), key, headers).get(TIMEOUT_S)
             except kafka_errors.MessageSizeTooLargeError:

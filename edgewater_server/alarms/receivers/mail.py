@@ -25,7 +25,9 @@ from .tls import make_tls_context
 __all__ = ["send"]
 
 _SUBJECT_CHARACTERS_MAX = 200
-_LOGGED_IN, _CONTINUE_LOGIN, _PERMANENT_FAILURE = 235, 334, 500
+_LOGGED_IN = 235
+_CONTINUE_LOGIN = 334
+_PERMANENT_FAILURE = 500
 _connections = threading.BoundedSemaphore(3)
 """Mail services limit the concurrent connections of an account; Microsoft 365 allows three."""
 

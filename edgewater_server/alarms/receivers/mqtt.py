@@ -25,7 +25,9 @@ from .tls import make_tls_context
 
 __all__ = ["send"]
 
-_UNSUPPORTED_VERSION, _PACKET_TOO_LARGE, _PAYLOAD_INVALID = 0x84, 0x95, 0x99
+_UNSUPPORTED_VERSION = 0x84
+_PACKET_TOO_LARGE = 0x95
+_PAYLOAD_INVALID = 0x99
 _without_version_5: set[str] = set()
 """The brokers that have said that they do not support MQTT 5."""
 

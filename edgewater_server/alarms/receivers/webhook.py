@@ -49,9 +49,11 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
     key = _decode_key(resolve_secret(receiver.secret))
     with _create_pool(receiver, address) as pool:
         for message in messages:
-            url, content = address.format_url(get_template_fields(message)), build_payload(receiver, message)
+            url = address.format_url(get_template_fields(message))
+            content = build_payload(receiver, message)
             response = _post(pool, url, content, headers | _sign(message.id, content, key))
-            status, after_s = response.status, _parse_retry_after(response.headers)
+            status = response.status
+            after_s = _parse_retry_after(response.headers)
             is_own_target = message.through is None and url != address.format_url({}) and not after_s
             if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
                 yield SENT

@@ -141,7 +141,8 @@ class _PanelReader:
         self._candidates = {panel: self._list_candidates(panel) for panel in panels}
         readings = [reading for candidates in self._candidates.values() for reading in candidates[:LINES_MAX]]
         if readings:
-            devices, names = sorted({device for device, _ in readings}), sorted({name for _, name in readings})
+            devices = sorted({device for device, _ in readings})
+            names = sorted({name for _, name in readings})
             device_range = devices, self._start, self._end
             self.step, self._lines = query_lines(self._snapshot, device_range, self.step, names, only=readings)
 
@@ -194,7 +195,8 @@ class _PanelReader:
             raise RejectError("the query is nested too deeply; simplify it") from None
         if unknown := [name for name in used if name not in offered]:
             raise RejectError(f"there is no parameter ${unknown[0]}; a panel has $from, $to, $step and $devices")
-        timeout_s, started_s = min(SQL_TIMEOUT_S, self._sql_left_s), time.monotonic()
+        timeout_s = min(SQL_TIMEOUT_S, self._sql_left_s)
+        started_s = time.monotonic()
         parameters = {name: offered[name] for name in used}
         try:
             with self._snapshot.stream(
@@ -213,7 +215,8 @@ class _PanelReader:
         if ALARMS not in self._snapshot.tables:
             return {"alarms": [], "more": 0}
         sql = f"FROM {ALARMS} WHERE state = 'raised' ORDER BY severity IS DISTINCT FROM 'critical', alarm DESC"
-        view, devices = self._view, set(self._devices)
+        view = self._view
+        devices = set(self._devices)
         rows = [
             row
             for row in self._snapshot.query_with([], sql, [ALARMS], _LIMITS).dicts()
@@ -239,4 +242,8 @@ def _compare_with_limits(value: float | None, low: float | None, high: float | N
     """Return "low", "high" or "ok", or "" if there is no number or no limit."""
     if value is None or math.isnan(value) or (low is None and high is None):
         return ""
-    return "low" if low is not None and value < low else "high" if high is not None and value > high else "ok"
+    if low is not None and value < low:
+        return "low"
+    if high is not None and value > high:
+        return "high"
+    return "ok"

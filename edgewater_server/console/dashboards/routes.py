@@ -163,7 +163,8 @@ class _DashboardApi:
 
     async def post_save(self, request: DashboardRequest) -> DashboardResponse:
         change = await _read_change(request)
-        dashboard, user = decode_dashboard(bytes(change.dashboard)), request.user
+        dashboard = decode_dashboard(bytes(change.dashboard))
+        user = request.user
 
         def save() -> StoredDashboard:
             with open_stack_lake(self._directory) as lake:
@@ -195,9 +196,11 @@ def _describe_revision(stored: StoredDashboard) -> dict[str, Any]:
 
 def _summarize(stored: StoredDashboard) -> dict[str, Any]:
     try:
-        panels, problem = len(decode_dashboard(stored.document).panels), ""
+        panels = len(decode_dashboard(stored.document).panels)
+        problem = ""
     except RejectError as error:
-        panels, problem = 0, str(error)
+        panels = 0
+        problem = str(error)
     return {**_describe_revision(stored), "name": stored.name, "panels": panels, "error": problem}
 
 

@@ -28,9 +28,11 @@ def parse_view(params: Mapping[str, str], dashboard: Dashboard) -> View:
 
     Raise RejectError if they are invalid.
     """
-    device, site = dashboard.device, dashboard.site
+    device = dashboard.device
+    site = dashboard.site
     if "device" in params or "site" in params:
-        device, site = params.get("device", ""), params.get("site", "")
+        device = params.get("device", "")
+        site = params.get("site", "")
     if device and site:
         raise RejectError("select either a device or a site, not both")
     if "from" in params or "to" in params:

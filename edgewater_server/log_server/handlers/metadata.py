@@ -113,7 +113,8 @@ def describe_cluster(broker: BrokerContext, _: KafkaRequest) -> Any:
 def find_coordinator(broker: BrokerContext, request: KafkaRequest) -> Any:
     """Handle FindCoordinator. This node coordinates every group; transactions are rejected."""
     if request.body.key_type != _GROUP_KEY:
-        code, message = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "transactions are not supported by this log"
+        code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        message = "transactions are not supported by this log"
         return FindCoordinatorResponse(error_code=code, error_message=message, node_id=-1, host="", port=-1)
     return FindCoordinatorResponse(
         error_code=ErrorCode.NONE, error_message=None, node_id=NODE_ID, host=broker.host, port=broker.port

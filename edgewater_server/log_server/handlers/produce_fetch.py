@@ -26,8 +26,11 @@ __all__ = ["fetch", "list_offsets", "produce"]
 
 _LOG = logging.getLogger(__name__)
 WAIT_MAX_S = 60.0
-_ACKS_ALL, _ACKS_NONE, _ACKS_LEADER = -1, 0, 1
-_LATEST, _EARLIEST = -1, -2
+_ACKS_ALL = -1
+_ACKS_NONE = 0
+_ACKS_LEADER = 1
+_LATEST = -1
+_EARLIEST = -2
 
 _PartitionResponse = ProduceResponse.TopicProduceResponse.PartitionProduceResponse
 _PartitionData = FetchResponse.FetchableTopicResponse.PartitionData
@@ -49,7 +52,8 @@ class _PendingProduce:
 
         def on_synced(code: ErrorCode) -> None:
             if code is not ErrorCode.NONE:
-                entry.error_code, entry.base_offset = code, -1
+                entry.error_code = code
+                entry.base_offset = -1
                 entry.error_message = partition.failure
             self._count_down()
 
@@ -100,9 +104,11 @@ def _produce_to_partition(broker: BrokerContext, topic: str, data: Any, pending:
     except ProtocolError as error:
         if body.acks == _ACKS_NONE:
             raise
-        entry.error_code, entry.error_message = error.code, str(error)
+        entry.error_code = error.code
+        entry.error_message = str(error)
         return entry
-    entry.base_offset, entry.log_append_time_ms = appended.base_offset, appended.append_time_ms
+    entry.base_offset = appended.base_offset
+    entry.log_append_time_ms = appended.append_time_ms
     entry.log_start_offset = partition.log_start_offset
     if body.acks == _ACKS_ALL:
         pending.wait_for(partition, appended.next_offset, entry)
@@ -222,9 +228,11 @@ def _is_fetch_ready(broker: BrokerContext, body: Any, reads: list[_PartitionRead
 def _build_fetch_response(reads: list[_PartitionRead]) -> Any:
     topics: dict[str, list[Any]] = {}
     for read in reads:
-        synced, start = -1, -1
+        synced = -1
+        start = -1
         if read.partition is not None:
-            synced, start = read.partition.synced_offset, read.partition.log_start_offset
+            synced = read.partition.synced_offset
+            start = read.partition.log_start_offset
         data = _PartitionData(
             partition_index=read.number,
             error_code=read.code,
@@ -259,7 +267,9 @@ async def list_offsets(broker: BrokerContext, request: KafkaRequest) -> Any:
 
 
 def _list_partition_offset(broker: BrokerContext, topic: str, requested: Any) -> Any:
-    code, offset, timestamp_ms = ErrorCode.NONE, -1, -1
+    code = ErrorCode.NONE
+    offset = -1
+    timestamp_ms = -1
     try:
         partition = broker.store.partition(topic, requested.partition_index)
         if requested.timestamp == _LATEST:

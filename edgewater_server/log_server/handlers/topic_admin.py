@@ -40,9 +40,17 @@ __all__ = [
     "incremental_alter_configs",
 ]
 
-_TOPIC, _BROKER = 2, 4
-_SOURCE_TOPIC, _SOURCE_BROKER, _SOURCE_DEFAULT = 1, 4, 5
-_SET, _DELETE, _APPEND, _SUBTRACT = 0, 1, 2, 3
+# Kafka's codes for resource types, for the sources of settings, and for operations on settings.
+_TOPIC = 2
+_BROKER = 4
+_SOURCE_TOPIC = 1
+_SOURCE_BROKER = 4
+_SOURCE_DEFAULT = 5
+_SET = 0
+_DELETE = 1
+_APPEND = 2
+_SUBTRACT = 3
+
 _LISTS = {"cleanup.policy": "delete"}
 """Settings that are lists, with their defaults."""
 
@@ -151,18 +159,21 @@ def describe_configs(broker: BrokerContext, request: KafkaRequest) -> Any:
 
 def _describe_resource(broker: BrokerContext, resource: Any) -> Any:
     values: dict[str, tuple[str, int]] = {}
-    code, message = ErrorCode.NONE, None
+    code = ErrorCode.NONE
+    message = None
     if resource.resource_type == _TOPIC:
         topic = broker.store.topics.get(resource.resource_name)
         if topic is None:
-            code, message = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {resource.resource_name[:100]!r}"
+            code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            message = f"there is no topic {resource.resource_name[:100]!r}"
         else:
             values = {name: (value, _SOURCE_DEFAULT) for name, value in get_topic_defaults(broker.settings).items()}
             values |= {name: (value, _SOURCE_TOPIC) for name, value in topic.configs.items()}
     elif resource.resource_type == _BROKER and resource.resource_name in {"", str(NODE_ID)}:
         values = {name: (value, _SOURCE_BROKER) for name, value in _get_broker_configs(broker).items()}
     else:
-        code, message = ErrorCode.INVALID_REQUEST, "only topics and this node have settings here"
+        code = ErrorCode.INVALID_REQUEST
+        message = "only topics and this node have settings here"
     requested_keys = resource.configuration_keys
     return DescribeConfigsResponse.DescribeConfigsResult(
         error_code=code,

@@ -118,7 +118,8 @@ def _rewrite_table_function(node: Node) -> None:
 
 
 def _rewrite_function(node: Node) -> None:
-    name, arguments = _get_function_name(node), _get_arguments(node)
+    name = _get_function_name(node)
+    arguments = _get_arguments(node)
     if name in _LIKE_FUNCTIONS:  # A backslash escapes `_` in PostgreSQL, and drivers rely on that.
         _replace(node, _make_call(_LIKE_FUNCTIONS[name], *arguments, _make_string("\\")))
     elif name == "!~":
@@ -135,7 +136,8 @@ def _rewrite_function(node: Node) -> None:
 
 
 def _rewrite_cast(node: Node) -> None:
-    name, child = node["type_expr"].get("type_name", "").lower(), node["child"]
+    name = node["type_expr"].get("type_name", "").lower()
+    child = node["child"]
     if name in OBJECT_TYPES and name != "regproc":
         _replace(node, _make_call(f"to_{name}", child))
     elif name in ("text", "varchar") and _get_function_name(child) in ("to_regclass", "to_regtype", "to_regnamespace"):

@@ -51,7 +51,8 @@ def find_tables(query: Node) -> list[Node]:
 
 def find_catalog_name(table: Node) -> str | None:
     """Return the name that a referenced table has in the catalog database, or None if it belongs to the lake."""
-    schema, name = table["schema_name"].lower(), table["table_name"].lower()
+    schema = table["schema_name"].lower()
+    name = table["table_name"].lower()
     if schema == "information_schema":
         return f"{schema}.{name}"
     return name if schema == "pg_catalog" or (not schema and name in VIEWS) else None

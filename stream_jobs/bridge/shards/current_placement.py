@@ -81,7 +81,8 @@ class CurrentPlacement:
         dedup = self.dedups.get(partition)
         if dedup is None:
             restored = restore_partition(self._client, partition, self.tables[0])
-            self.dedups[partition], self._last_crcs[partition] = restored.dedup, restored.last_crc
+            self.dedups[partition] = restored.dedup
+            self._last_crcs[partition] = restored.last_crc
             return
         for record in read_verified(self._client, partition, dedup.next_offset, self._last_crcs[partition], END):
             header, body = try_decode_header(record.value)

@@ -63,7 +63,9 @@ def compute_imbalance(partitions: Sequence[int], loads: Mapping[int, float], wei
 
 
 def _load_ratio(load: float, share: float, total: float) -> float:
-    return load / share if share else (2.0 * total if load else 0.0)
+    if share:
+        return load / share
+    return 2.0 * total if load else 0.0
 
 
 def plan_rebalance(

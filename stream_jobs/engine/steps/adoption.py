@@ -45,7 +45,8 @@ def adopt_steps(
 
     `old` has the job's entries by (step name, kind). Raise RejectError if a step's input cannot be read.
     """
-    rows, links = [], []
+    rows = []
+    links = []
     for step in describe_job(job).steps:
         if (step.name, "seq") not in old:
             continue
@@ -121,7 +122,8 @@ def _count_read_rows(source: StepInput, checkpoints: Mapping[str, Checkpoint], m
     for key, is_read, count, hash_sum, first in zip(*columns, strict=True):
         oldest = min(oldest, first)
         if is_read and key in checkpoints:
-            checkpoints[key].count, checkpoints[key].hash = count, hash_sum
+            checkpoints[key].count = count
+            checkpoints[key].hash = hash_sum
         else:
             unread = min(unread, first)
     return oldest, unread

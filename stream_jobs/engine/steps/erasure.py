@@ -30,7 +30,8 @@ def plan_device_erasure(snapshot: Snapshot, device: str) -> dict[str, TableEdits
         for row in snapshot.query(sql, [ALARMS_JOB, device]).dicts():
             if _names_device(row["entry"], keys.get(row["step"]), device):
                 entries.setdefault(row["step"], []).append(row["entry"])
-        where, columns = "job <> ? AND step = ? AND list_contains(?, entry)", snapshot.columns(JOB_MEMORY)
+        where = "job <> ? AND step = ? AND list_contains(?, entry)"
+        columns = snapshot.columns(JOB_MEMORY)
         conditions = [parse_predicate(JOB_MEMORY, where, [ALARMS_JOB, *item], columns) for item in entries.items()]
         edits |= {JOB_MEMORY: TableEdits(conditions)} if conditions else {}
     for table, key in keys.items():

@@ -159,18 +159,27 @@ def _find_unread_region(source: StepInput, keys: Mapping[str, History], starts: 
 
 
 def _plan_run(source: StepInput, work: _Work, timing: Timing, *, is_last: bool) -> None:
-    step, run = source.step, work.run
+    step = source.step
+    run = work.run
     head = work.history.checkpoints[-1] if work.history.checkpoints else None
     if head is not None:
-        run.previous_us, run.is_idle = head.row_us, head.last > head.row_us
+        run.previous_us = head.row_us
+        run.is_idle = head.last > head.row_us
     work.events = run.times
-    row_us = run.times[-1] if run.times else None if run.is_idle else run.previous_us
+    row_us: int | None
+    if run.times:
+        row_us = run.times[-1]
+    elif run.is_idle:
+        row_us = None
+    else:
+        row_us = run.previous_us
     if is_last and step.idle_us and row_us is not None and timing.watermark_us is not None:
         run.ends_idle = row_us + step.idle_us < timing.watermark_us
         work.events = [*run.times, row_us + step.idle_us] if run.ends_idle else run.times
     if work.events:
         # Earlier parts end with a checkpoint. Otherwise a row that fails in a later part would undo them, forever.
-        run.is_live, run.keeps_live = head is not None and head.is_live, step.has_codec and is_last
+        run.is_live = head is not None and head.is_live
+        run.keeps_live = step.has_codec and is_last
         boundaries = list_boundaries(work.events[-1], timing.now_us, timing.horizons, is_coarse=step.has_codec)
         run.cuts = find_cuts(work.events, head.last if head is not None and run.is_live else None, boundaries)
 
@@ -191,7 +200,8 @@ def _check_not_live(key: str, history: History) -> None:
 
 def _list_replaced(source: StepInput, work: _Work, horizon: int, end: int) -> list[tuple[str, int, int]]:
     """Return the ranges of the results that follow the key's current state."""
-    run, start = work.run, work.history.last + 1
+    run = work.run
+    start = work.history.last + 1
     ranges = [(run.key, max(start, horizon), end)]
     if source.step.idle_us and run.previous_us is not None and work.events:
         # The only result that can still be made before the horizon is that of the idle function.
@@ -201,7 +211,9 @@ def _list_replaced(source: StepInput, work: _Work, horizon: int, end: int) -> li
 
 
 def _add_checkpoints(work: _Work, outcome: KeyOutcome, timing: Timing) -> None:
-    events, run, checkpoints = work.events, work.run, work.history.checkpoints
+    events = work.events
+    run = work.run
+    checkpoints = work.history.checkpoints
     if not events:
         return
     for (start, stop), state in zip(pairwise([0, *run.cuts, len(events)]), outcome.states, strict=True):

@@ -88,7 +88,8 @@ class History(msgspec.Struct, gc=False):
         while checkpoints and checkpoints[-1].first >= horizon and (self.last >= time or checkpoints[-1].is_live):
             time = min(time, checkpoints.pop().first)
         self.resume = max(time if self.resume is None else min(self.resume, time), self.last + 1, horizon)
-        self.skip, self.is_stale = 0, True
+        self.skip = 0
+        self.is_stale = True
 
     def thin(self, boundaries: Sequence[int], horizon: int) -> None:
         """Keep the last checkpoint before each of the ascending `boundaries`, and the one at the horizon."""

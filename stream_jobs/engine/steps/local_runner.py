@@ -61,9 +61,11 @@ class LocalRunner:
         return self._description
 
     def run(self, request: RunRequest) -> RunReply:
-        step, table = self._steps[request.step], decode_rows(request.rows)
+        step = self._steps[request.step]
+        table = decode_rows(request.rows)
         rows = chain.from_iterable(map(iter_row_dicts, table.to_batches(_BATCH_ROWS)))
-        reply, results = RunReply(), Results()
+        reply = RunReply()
+        results = Results()
         for run in request.keys:
             loop = _KeyLoop(step, run, table.schema)
             try:
@@ -80,7 +82,8 @@ class LocalRunner:
         return reply
 
     def _run_key(self, step: str, loop: _KeyLoop, rows: list[Row]) -> KeyOutcome:
-        run, name = loop.run, (step, loop.run.key)
+        run = loop.run
+        name = (step, loop.run.key)
         if run.is_live and name not in self._live:
             return KeyOutcome(is_lost=True)
         outcome = loop.process(rows, self._live.pop(name, None))
@@ -100,7 +103,8 @@ class _KeyLoop:
         self.warning = ""
         self._step = step
         self._schema = schema
-        self._previous_us, self._is_idle = run.previous_us, run.is_idle
+        self._previous_us = run.previous_us
+        self._is_idle = run.is_idle
         # A live object cannot be copied before each call. It is rebuilt from `_origin` and the calls since then.
         self._origin = run.state
         self._has_origin = not run.is_live
@@ -109,9 +113,13 @@ class _KeyLoop:
 
     def process(self, rows: Sequence[Row], live: Any) -> KeyOutcome:
         """Raise RejectError if the state cannot be decoded."""
-        step, run, cuts, states = self._step, self.run, {*self.run.cuts}, []
+        step = self._step
+        run = self.run
+        cuts = {*self.run.cuts}
+        states = []
         self.state = live if run.is_live else step.decode_state(run.state)
-        idle_us, forget_us = step.idle_us, None if step.forget_s is None else step.forget_s * 1e6
+        idle_us = step.idle_us
+        forget_us = None if step.forget_s is None else step.forget_s * 1e6
         for index, (row, time_us) in enumerate(zip(rows, run.times, strict=True)):
             if index in cuts:
                 states.append(self._encode())
@@ -119,9 +127,13 @@ class _KeyLoop:
                 if idle_us is not None and time_us - self._previous_us > idle_us:
                     self._call_idle()
                 if forget_us is not None and time_us - self._previous_us > forget_us:
-                    self.state, self._origin, self._has_origin, self._calls = step.decode_state(None), None, True, []
+                    self.state = step.decode_state(None)
+                    self._origin = None
+                    self._has_origin = True
+                    self._calls = []
             self._call(row, time_us, is_idle=False)
-            self._previous_us, self._is_idle = time_us, False
+            self._previous_us = time_us
+            self._is_idle = False
             if self._is_lost:
                 return KeyOutcome(is_lost=True)
         if len(rows) in cuts:
@@ -176,7 +188,9 @@ class _KeyLoop:
         except RejectError as error:
             self.warning = f"{error}; key {self.run.key} has no new checkpoint"
             return None
-        self._origin, self._has_origin, self._calls = encoded, True, []
+        self._origin = encoded
+        self._has_origin = True
+        self._calls = []
         return encoded
 
 

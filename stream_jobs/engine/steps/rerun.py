@@ -137,7 +137,8 @@ class Rerun:
                 return self._commit_once(self._take_snapshot())
             except FencedError:
                 # A busy job commits more often than this transaction can be prepared, so it is asked to wait.
-                until_us, store = self._clock.time_us() + _PAUSE_US, self._take_snapshot().progress
+                until_us = self._clock.time_us() + _PAUSE_US
+                store = self._take_snapshot().progress
                 self._lake.write({}, [update_pause(store, step.id, until_us) for step in self._job.steps])
                 time.sleep(backoff.next_s())
         raise RetryError(f"the tables of job {self._job.name} keep being changed by other writers")
@@ -177,7 +178,8 @@ class Rerun:
 
     def _start(self, source: StepInput, slots: tuple[int, ...], horizon: int) -> JournalEntry:
         """Return the entry that takes all keys back to the horizon."""
-        step, states = source.step, StateTable(self._job_id, source.step.id)
+        step = source.step
+        states = StateTable(self._job_id, source.step.id)
         histories = load_histories(source, states, slots, horizon)
         horizon = max(horizon, self._find_lost_horizon(source))
         for history in histories.values():
@@ -207,8 +209,11 @@ class Rerun:
         return JournalEntry(self._identity, step.id, slots, progress, histories, starts)
 
     def _feed(self, source: StepInput, slots: tuple[int, ...], on_progress: Callable[[int], None]) -> None:
-        step, snapshot, now_us = source.step, source.snapshot, self._clock.time_us()
-        share, feeder = self._shares[step.id][slots], Feeder(self._runner, StateTable(self._job_id, step.id))
+        step = source.step
+        snapshot = source.snapshot
+        now_us = self._clock.time_us()
+        share = self._shares[step.id][slots]
+        feeder = Feeder(self._runner, StateTable(self._job_id, step.id))
         uncommitted = source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table))
         progress = replace(share.progress, provisional=merge_spans((*share.progress.provisional, *uncommitted)))
         horizons = list_horizons(source.plan, read_retentions(snapshot.progress, source.plan.tables), now_us)
@@ -262,10 +267,12 @@ class Rerun:
 
     def _commit_once(self, snapshot: Snapshot) -> int:
         changes: dict[str, Replacement] = {}
-        store, state_rows = snapshot.progress, []
+        store = snapshot.progress
+        state_rows = []
         links = [update_pause(store, step.id, None) for step in self._job.steps]
         for source in self._list_sources(snapshot):
-            step, ranges = source.step, self._list_ranges(source)
+            step = source.step
+            ranges = self._list_ranges(source)
             if find_step_owner(snapshot, self._job.name, step) != self._job_id:
                 raise RejectError(f"the lake has another definition of step {step.name}, or none; start the job first")
             changes |= {table: plan_results(source, table, self._get_results(table), ranges) for table in step.tables}

@@ -35,7 +35,8 @@ _ROW_US = f"epoch_us({ROW_TS_COLUMN})"
 
 def conform_results(lake: Commits, table: str, parts: Sequence[pa.Table], failures: list[Failure]) -> pa.Table | None:
     """Return the results as `table` stores them. Those that it rejects are found by bisection, and become failures."""
-    accepted, pending = None, [*reversed(parts)]
+    accepted = None
+    pending = [*reversed(parts)]
     while pending:
         rows = pending.pop()
         try:

@@ -82,9 +82,11 @@ class StateTable:
 
 def encode_history(key: str, history: History, entries: StateEntries) -> None:
     """Add the entries that store `history`, and note in it that they are stored."""
-    checkpoints, resume = history.checkpoints, history.resume
+    checkpoints = history.checkpoints
+    resume = history.resume
     if checkpoints and checkpoints[-1].is_live:
-        checkpoints, resume = checkpoints[:-1], checkpoints[-1].first
+        resume = checkpoints[-1].first
+        checkpoints = checkpoints[:-1]
     used = {item.stored for item in checkpoints if item.stored is not None}
     free = (number for number in count() if number not in used)
     entries.update((f"state {number} {key}", TOMBSTONE) for number in history.stored if number not in used)
@@ -99,7 +101,8 @@ def encode_history(key: str, history: History, entries: StateEntries) -> None:
         entries[f"rewound {key}"] = TOMBSTONE
     history.checkpoints[: max(len(stored) - 1, 0)] = stored[:-1]  # Only the current state stays in memory.
     history.stored = tuple(item.stored for item in stored if item.stored is not None)
-    history.saved_until, history.is_marked = stored[-1].last if stored else BEFORE_ALL - 1, False
+    history.saved_until = stored[-1].last if stored else BEFORE_ALL - 1
+    history.is_marked = False
 
 
 def mark_rewound(histories: Mapping[str, History]) -> StateEntries:
@@ -109,14 +112,16 @@ def mark_rewound(histories: Mapping[str, History]) -> StateEntries:
         # Rows with the time of the last one add results that the checkpoint of that time does not account for.
         valid_until = history.last - bool(history.skip)
         if valid_until < history.saved_until:
-            history.saved_until, history.is_marked = valid_until, True
+            history.saved_until = valid_until
+            history.is_marked = True
             entries[f"rewound {key}"] = msgspec.msgpack.encode(valid_until)
     return entries
 
 
 def load_histories(source: StepInput, states: StateTable, slots: Collection[int], horizon: int) -> dict[str, History]:
     """Return the stored histories of the keys in `slots`."""
-    marks, histories = states.read(source.snapshot, "starts_with(entry, 'rewound ')"), {}
+    marks = states.read(source.snapshot, "starts_with(entry, 'rewound ')")
+    histories = {}
     store = source.snapshot.progress
     started = {slot for slot in slots if (store.read_progress(source.step.id, slot) or Progress()).definition}
     for entry, value in states.read(source.snapshot, "starts_with(entry, 'history ')").items():
@@ -125,12 +130,15 @@ def load_histories(source: StepInput, states: StateTable, slots: Collection[int]
             continue
         history.checkpoints, history.resume = _DECODER.decode(value)
         history.stored = tuple(item.stored for item in history.checkpoints if item.stored is not None)
-        history.saved_until, history.is_stale = history.last, True
+        history.saved_until = history.last
+        history.is_stale = True
         if (mark := marks.get(f"rewound {key}")) is not None:
-            history.saved_until, history.is_marked = msgspec.msgpack.decode(mark), True
+            history.saved_until = msgspec.msgpack.decode(mark)
+            history.is_marked = True
             history.rewind(history.saved_until + 1, horizon)
         if history.slot not in started:  # The table has been dropped, and its name is used again.
-            history.checkpoints, history.resume = [], None
+            history.checkpoints = []
+            history.resume = None
         if history.resume is not None:
             history.rewind(history.resume, horizon)
         histories[key] = history

@@ -99,11 +99,13 @@ class StepEngine:
         """
         if (slots := frozenset(self.slots)) != self._slots:
             self.close()
-            self._slots, self._keys = slots, {}
+            self._slots = slots
+            self._keys = {}
         job = self._runner.describe()
         self._shares = {step: shares for step, shares in self._shares.items() if step in job.steps}
         self._lake.publish()  # The process that committed last may have died.
-        has_more, now_us = False, self._clock.time_us()
+        has_more = False
+        now_us = self._clock.time_us()
         for step in job.steps if slots else ():
             if self._clock.monotonic_s() < self._retry_s.get(step, float("-inf")):
                 continue

@@ -33,7 +33,9 @@ from .protocol import StepDescription
 
 __all__ = ["HASH", "KEY", "TIME", "StepInput", "check_step_input", "create_history", "make_relation", "plan_step_input"]
 
-KEY, TIME, HASH = "edgewater key", "edgewater time", "edgewater hash"
+KEY = "edgewater key"
+TIME = "edgewater time"
+HASH = "edgewater hash"
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
 
 

@@ -66,7 +66,8 @@ class StepShare:
     def __init__(
         self, lake: Commits, clock: Clock, runner: StepRunner, source: StepInput, job: str, slots: Collection[int]
     ) -> None:
-        step, store = source.step, source.snapshot.progress
+        step = source.step
+        store = source.snapshot.progress
         self._lake = lake
         self._clock = clock
         self._step = step
@@ -96,7 +97,8 @@ class StepShare:
 
     def run(self, source: StepInput, retentions: Mapping[str, Retention], watermark_us: int | None) -> PassReport:
         """Process the changes in the snapshot of `source`, or the next part of them, and commit the outcome."""
-        before, now_us = self._progress, self._clock.time_us()
+        before = self._progress
+        now_us = self._clock.time_us()
         self._find_work(source, retentions)
         horizons = list_horizons(source.plan, retentions, now_us)
         keys = {key: self.histories[key] for key in (*self._pending, *self._list_idle_keys(watermark_us))}
@@ -179,7 +181,9 @@ class StepShare:
         self._pending.update(key for key in verification.changed if self.histories[key].resume is not None)
 
     def _collect_changes(self, source: StepInput) -> Region:
-        snapshot, progress, tables = source.snapshot, self._progress, source.plan.tables
+        snapshot = source.snapshot
+        progress = self._progress
+        tables = source.plan.tables
         committed = {table: snapshot.journal.find_changes(table, progress.processed) for table in tables}
         is_new = progress.definition != source.definition
         if not (is_new or any(committed.values())) and self._seen_files == snapshot.uncommitted_file_names:
@@ -228,7 +232,8 @@ class StepShare:
 
     def _skip_expired(self, snapshot: Snapshot, horizon: int, changed: Region) -> list[Span]:
         """Move the horizon past rows that retention has deleted without waiting. Return the rows to count again."""
-        progress, recount = self._progress, []
+        progress = self._progress
+        recount = []
         unread = [*changed]
         has_run = any(stored.definition for stored in self._stored.values())
         if not has_run and not snapshot.progress.is_overtaken(self._step.id):
@@ -242,7 +247,8 @@ class StepShare:
                     recount.append(Span(horizon, checkpoint.last + 1))
             if history.resume is not None and history.resume < horizon:
                 unread.append(Span(history.resume, horizon))
-                history.resume, history.skip = max(horizon, history.last + 1), 0
+                history.resume = max(horizon, history.last + 1)
+                history.skip = 0
         lost = clip_region(merge_spans(unread), progress.horizon, horizon)
         incomplete = merge_spans((*progress.incomplete, *lost), REPORTED_SPANS_MAX)
         self._progress = replace(progress, horizon=horizon, incomplete=incomplete)
@@ -284,7 +290,8 @@ class StepShare:
     # Writing
 
     def _plan_changes(self, source: StepInput, report: PassReport) -> dict[str, Replacement]:
-        part, changes = report.part, {}
+        part = report.part
+        changes = {}
         for table in self._step.tables:
             rows = conform_results(self._lake, table, part.results.get(table, ()), part.failures)
             if change := plan_results(source, table, rows, part.replaced):
@@ -301,7 +308,8 @@ class StepShare:
     def _is_checkpoint_due(self, *, has_results: bool) -> bool:
         now_s = self._clock.monotonic_s()
         earned = (now_s - self._credited_s) * CHECKPOINT_BYTES_PER_DAY / 86_400 * len(self._stored) / SLOTS
-        self._credit_bytes, self._credited_s = min(self._credit_bytes + earned, _BURST_BYTES), now_s
+        self._credit_bytes = min(self._credit_bytes + earned, _BURST_BYTES)
+        self._credited_s = now_s
         if not self.has_unsaved_progress:
             return False
         if self._step.has_codec and self._count_unsaved_bytes() > _UNSAVED_BYTES_MAX:
@@ -317,7 +325,8 @@ class StepShare:
         self, snapshot: Snapshot, changes: Mapping[str, Replacement], marks: StateEntries, slots: Iterable[int]
     ) -> None:
         """Commit results without a checkpoint. The progress notes which of their rows a power loss could take back."""
-        now_us, progress = self._clock.time_us(), {}
+        now_us = self._clock.time_us()
+        progress = {}
         for slot in slots:
             stored = self._stored[slot]
             provisional = merge_spans((*stored.provisional, *self._progress.provisional), REPORTED_SPANS_MAX)

@@ -60,7 +60,8 @@ def verify_keys(
             if checkpoint.count != UNKNOWN:
                 device = histories[key].device
                 verification.ignored.append(Span(horizon, checkpoint.last + 1, None if device is None else (device,)))
-            checkpoint.count, checkpoint.hash = summary.rows, summary.hash
+            checkpoint.count = summary.rows
+            checkpoint.hash = summary.hash
     for (key, last), summary in found.items():
         if last is None and summary.first is not None and (history := find_history(key)) is not None:
             history.read_from(summary.first)
@@ -97,10 +98,12 @@ def _find_suspects(
 
 
 def _handle_difference(history: History, checkpoint: Checkpoint, summary: _Summary, horizon: int) -> None:
-    ties, added = summary.ties or [], summary.rows - checkpoint.count
+    ties = summary.ties or []
+    added = summary.rows - checkpoint.count
     is_continued = 0 < added < len(ties) and (summary.hash - sum(ties[-added:])) % HASH_MODULUS == checkpoint.hash
     if is_continued and not history.is_stale:
         # The new rows have the time of the last one, but sort after it.
-        history.resume, history.skip = checkpoint.last, len(ties) - added
+        history.resume = checkpoint.last
+        history.skip = len(ties) - added
     else:
         history.rewind(checkpoint.first if summary.first is None else min(summary.first, checkpoint.first), horizon)

@@ -46,7 +46,9 @@ class SqlThreads:
     def __init__(
         self, lake: Commits, settings: WorkerSettings, get_slots: Callable[[], Collection[int]], job: str | None = None
     ) -> None:
-        clock, limits, retention_s = SystemClock(), _get_limits(settings), parse_retention(settings.retention)
+        clock = SystemClock()
+        limits = _get_limits(settings)
+        retention_s = parse_retention(settings.retention)
         slow = SlowTables(clock, min(SLOW_S, settings.refresh_timeout_s))
 
         def start(name: str, *, takes_slow: bool) -> EngineThread[SqlEngine]:
@@ -88,7 +90,8 @@ def start_steps(
     lake: Commits, settings: WorkerSettings, runner: StepRunner, group: StepGroup
 ) -> EngineThread[StepEngine]:
     """Start running the steps of `runner` on the slots that `group` assigns."""
-    tracker, retention_s = _track_watermark(lake, settings), parse_retention(settings.retention)
+    tracker = _track_watermark(lake, settings)
+    retention_s = parse_retention(settings.retention)
 
     def create() -> StepEngine:
         return StepEngine(lake, SystemClock(), runner, tracker.get_watermark, retention_s, _get_limits(settings))

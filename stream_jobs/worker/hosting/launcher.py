@@ -111,7 +111,9 @@ class EngineLauncher:
         return "keyed" in kinds and bool(read_runner_statuses(self._settings.run_dir))
 
     def _start_process(self, now_s: float) -> None:
-        self._started_s, self._start_at_s, self._sent_slots = now_s, now_s + CHECK_INTERVAL_S, None
+        self._started_s = now_s
+        self._start_at_s = now_s + CHECK_INTERVAL_S
+        self._sent_slots = None
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", _ENGINE_MODULE, str(os.getpid())],
             stdin=subprocess.PIPE,

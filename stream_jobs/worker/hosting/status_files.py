@@ -82,8 +82,14 @@ def merge_fields(*parts: dict[str, Any]) -> dict[str, Any]:
     failing = {
         (failure["step"], failure["last_error"]): failure for part in parts for failure in part.get("failing", ())
     }
+    if is_stopped:
+        state = "stopped"
+    elif waiting_for:
+        state = "waiting"
+    else:
+        state = "running"
     return merged | {
-        "state": "stopped" if is_stopped else "waiting" if waiting_for else "running",
+        "state": state,
         "waiting_for": waiting_for,
         "rows_landed": sum(part.get("rows_landed", 0) for part in parts),
         "dead_letters": sum(part.get("dead_letters", 0) for part in parts),

@@ -70,7 +70,8 @@ class StepGroup:
                         error,
                         exc_info=not isinstance(error, EdgewaterError),
                     )
-                self._error, self._member = repr(error), None
+                self._error = repr(error)
+                self._member = None
             self._stopping.wait(_RETRY_S)
 
     async def _stay_in_group(self) -> None:
@@ -84,7 +85,8 @@ class StepGroup:
                 if (await asyncio.wait([running], timeout=_POLL_INTERVAL_S))[0]:
                     return running.result()
                 if (slots := member.slots) is not None and slots != logged:
-                    logged, self._error = slots, ""
+                    logged = slots
+                    self._error = ""
                     _log.info("job %s has the slots %s", self._job, sorted(slots))
         finally:
             await member.close(_CLOSE_TIMEOUT_S)

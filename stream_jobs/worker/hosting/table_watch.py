@@ -81,7 +81,9 @@ class TableWatch:
         self.tables = sorted(tables, key=lambda table: (not table["problem"], not table["notes"]))[:TABLES_MAX]
 
     def _describe(self, table: TableDescription, earlier: dict[tuple[str, object], float]) -> dict[str, Any]:
-        entry, status, now_s = table.entry, table.status, self._clock.monotonic_s()
+        entry = table.entry
+        status = table.status
+        now_s = self._clock.monotonic_s()
         notes = table.warnings
         # The time of the last refresh would not do: after a quiet week, one new row makes a table "a week behind".
         # A final table waits for its window, and steps record their progress only with their checkpoints.
