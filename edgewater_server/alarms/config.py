@@ -7,9 +7,11 @@ Limits: ALARMS_MAX alarm rules and RECEIVERS_MAX receivers.
 
 from __future__ import annotations
 
+import math
 import re
+from enum import Enum
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import SettingsError, quote_value
@@ -33,21 +35,47 @@ HOME_ASSISTANT = "[home_assistant]"
 """The receiver name under which Home Assistant's messages are queued."""
 _DEVICE_FILTER_KEYS = ("device", "site", "label")
 _COMMON_KEYS = ("name", *_DEVICE_FILTER_KEYS, "hours", "severity", "text", "to")
-_THRESHOLD_KEYS = ("reading", "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
-_CONDITIONS = {
-    "above": _THRESHOLD_KEYS,
-    "below": _THRESHOLD_KEYS,
-    "silent": ("silent", "together"),
-    "rises": ("rises", "reading", "within", "for", "ends_after"),
-    "falls": ("falls", "reading", "within", "for", "ends_after"),
-    "sql": ("sql", "for", "ends_after"),
-    "table": ("table", "ends_after"),
-}
-"""The keys that may be used with each condition."""
-_KEYS = tuple(dict.fromkeys([*_COMMON_KEYS, *(key for keys in _CONDITIONS.values() for key in keys)]))
 _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since")
 _WITHIN_S_MAX = 3600
+_TIMES_MAX = 60
 _FAST_QUERY_INTERVAL_S = 5.0
+
+
+class _Condition(Enum):
+    """A kind of condition. Its value is the keys that may be used with it."""
+
+    THRESHOLD = ("reading", "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
+    NO_DATA = ("silent", "together")
+    RISE = ("rises", "reading", "within", "for", "ends_after")
+    FALL = ("falls", "reading", "within", "for", "ends_after")
+    QUERY = ("sql", "for", "ends_after")
+    TABLE = ("table", "ends_after")
+
+
+_CONDITIONS = {
+    "above": _Condition.THRESHOLD,
+    "below": _Condition.THRESHOLD,
+    "silent": _Condition.NO_DATA,
+    "rises": _Condition.RISE,
+    "falls": _Condition.FALL,
+    "sql": _Condition.QUERY,
+    "table": _Condition.TABLE,
+}
+"""The condition that each key selects."""
+_CONDITION_KEYS = [key for condition in _Condition for key in condition.value]
+_KEYS = tuple(dict.fromkeys([*_COMMON_KEYS, *_CONDITION_KEYS]))
+
+
+class _Limit(NamedTuple):
+    """One side of a threshold. `direction` is 1 if higher values are worse, and -1 if lower values are."""
+
+    key: str
+    registry_name: str
+    end_key: str
+    direction: int
+
+
+_LIMITS = (_Limit("above", "high", "ends_below", 1), _Limit("below", "low", "ends_above", -1))
 
 
 class AlarmConfig:
@@ -67,7 +95,9 @@ class AlarmConfig:
         self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
         display_zone = load_timezone(file)
         # Schedules decide who is woken when, so they do not follow a setting for display.
-        self.message_zone = self.zone or (ZoneInfo(display_zone) if display_zone else None)
+        self.message_zone = self.zone
+        if self.zone is None and display_zone:
+            self.message_zone = ZoneInfo(display_zone)
         receivers = ReceiverParser(top, file.parent, self._parse_schedule)
         self.receivers = receivers.parse_receivers()
         self.address_errors = receivers.address_errors
@@ -76,11 +106,12 @@ class AlarmConfig:
         self.alarms: dict[str, AlarmRule] = {}
         for table in alarms:
             alarm = self._parse_rule(table)
-            if self.alarms.setdefault(alarm.name, alarm) is not alarm:
+            if alarm.name in self.alarms:
                 table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
-        self.results = [
-            result for table in top.tables("results", ("table", "to", "where")) for result in self._parse_results(table)
-        ]
+            self.alarms[alarm.name] = alarm
+        self.results: list[ResultExport] = []
+        for table in top.tables("results", ("table", "to", "where")):
+            self.results += self._parse_results(table)
         self.home_assistant: DeviceFilter | None = None
         if "home_assistant" in top:
             table = top.table("home_assistant", (*BROKER_KEYS, "prefix", *_DEVICE_FILTER_KEYS))
@@ -118,35 +149,29 @@ class AlarmConfig:
             table.fail('the table is missing; write table = "..."')
         with table.errors_at("where"):
             parse_query(name, f"SELECT 1 WHERE ({where}\n)")
-        for receiver in self._parse_receiver_names(table, name):
-            if receiver in self.calls or self.receivers[receiver].is_person or self.receivers[receiver].over:
+        receivers = self._parse_receiver_names(table, name)
+        for receiver in receivers:
+            if not self._accepts_rows(receiver):
                 table.fail(
                     f"{receiver} accepts alarms, not rows; write an alarm with table = {quote_value(name)}", "to"
                 )
-        return [ResultExport(name, receiver, where) for receiver in self._parse_receiver_names(table, name)]
+        return [ResultExport(name, receiver, where) for receiver in receivers]
+
+    def _accepts_rows(self, name: str) -> bool:
+        if name in self.calls:
+            return False
+        receiver = self.receivers[name]
+        return not (receiver.is_person or receiver.over)
 
     def _parse_rule(self, table: TomlTable) -> AlarmRule:
         if not (name := table.text("name")):
             table.fail('this alarm has no name; write name = "..."')
-        conditions = {keys: key for key, keys in _CONDITIONS.items() if key in table}
-        if len(conditions) != 1:
-            table.fail("an alarm needs exactly one condition: above and below, rises, falls, silent, sql or table")
-        ((keys, condition),) = conditions.items()
-        for key in table.values:
-            if key not in keys and key not in _COMMON_KEYS:
-                table.fail(f"{key} cannot be used with {condition}", key)
-        if "reading" in keys and not table.text("reading"):
+        condition = _identify_condition(table)
+        if "reading" in condition.value and not table.text("reading"):
             table.fail('the reading is missing; write reading = "..."')
-        for field in FIELD.findall(table.text("text")):
-            if condition != "sql" and field not in _FIELDS and not field.startswith("label."):
-                table.fail(f"there is no field {{{field}}}; {suggest_name(field, _FIELDS, 'there are')}", "text")
-        specific = (
-            _parse_threshold_condition(table)
-            if keys == _THRESHOLD_KEYS
-            else _parse_no_data_condition(table)
-            if condition == "silent"
-            else _parse_query_condition(table)
-        )
+        if condition is not _Condition.QUERY:  # The text of a query may name any of its columns.
+            _check_text_fields(table)
+        specific = _parse_condition(table, condition)
         common: dict[str, Any] = {
             "name": name,
             "to": self._parse_receiver_names(table, name),
@@ -161,72 +186,131 @@ class AlarmConfig:
         return AlarmRule(**common | specific)
 
 
+def _identify_condition(table: TomlTable) -> _Condition:
+    """Return the rule's only condition, after checking that all keys of the rule may be used with it."""
+    selecting_keys = [key for key in _CONDITIONS if key in table]
+    conditions = {_CONDITIONS[key] for key in selecting_keys}
+    if len(conditions) != 1:
+        table.fail("an alarm needs exactly one condition: above and below, rises, falls, silent, sql or table")
+    condition = conditions.pop()
+    for key in table.values:
+        if key not in condition.value and key not in _COMMON_KEYS:
+            table.fail(f"{key} cannot be used with {selecting_keys[-1]}", key)
+    return condition
+
+
+def _check_text_fields(table: TomlTable) -> None:
+    for field in FIELD.findall(table.text("text")):
+        if field not in _FIELDS and not field.startswith("label."):
+            table.fail(f"there is no field {{{field}}}; {suggest_name(field, _FIELDS, 'there are')}", "text")
+
+
+def _parse_condition(table: TomlTable, condition: _Condition) -> dict[str, Any]:
+    """Return the fields of the AlarmRule that depend on the condition. They override the common fields."""
+    if condition is _Condition.THRESHOLD:
+        return _parse_threshold_condition(table)
+    if condition is _Condition.NO_DATA:
+        return _parse_no_data_condition(table)
+    if condition is _Condition.QUERY:
+        return _parse_query_condition(table)
+    if condition is _Condition.TABLE:
+        return _parse_table_condition(table)
+    return _parse_change_condition(table, rises=condition is _Condition.RISE)
+
+
 def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
-    fields: dict[str, Any] = {"kind": "limit", "registered": (), "holds": table.flag("holds")}
-    for limit, registry_limit, key, direction in (
-        ("above", "high", "ends_below", 1),
-        ("below", "low", "ends_above", -1),
-    ):
-        if table.values.get(limit) == registry_limit:
-            fields["registered"] += (registry_limit,)
+    holds = table.flag("holds")
+    fields: dict[str, Any] = {"kind": "limit", "holds": holds}
+    registered = []
+    for limit in _LIMITS:
+        if table.values.get(limit.key) == limit.registry_name:
+            registered.append(limit.registry_name)  # Each device has its own threshold in the registry.
         else:
-            fields[limit] = table.number(limit)
-        clears_at = fields.setdefault(key, table.number(key))
-        threshold = fields.get(limit)
-        if clears_at is not None and limit not in table:
-            table.fail(f"{key} needs {limit}", key)
-        if clears_at is not None and threshold is not None and (clears_at - threshold) * direction > 0:
-            table.fail(f"{key} = {clears_at:g} is beyond the limit {threshold:g}: the alarm would clear too early", key)
-    if fields["holds"] and "ends_after" in table:
+            fields[limit.key] = table.number(limit.key)
+        fields[limit.end_key] = _parse_end_value(table, limit, threshold=fields.get(limit.key))
+    fields["registered"] = tuple(registered)
+    if holds and "ends_after" in table:
         table.fail("ends_after cannot be used with holds", "ends_after")
     if "times" in table:
-        times = re.fullmatch(r"(\d\d?) of (\d\d?)", table.text("times"))
-        if times is None or not 1 <= int(times[1]) <= int(times[2]) <= 60 or "for" in table or "holds" in table:
-            table.fail('write times = "3 of 5" (at most 60 values), and do not combine it with for or holds', "times")
-        fields["times"] = int(times[1]), int(times[2])
+        fields["times"] = _parse_times(table)
     words = [f"{key} {table.values[key]}" for key in ("above", "below", "for", "times") if key in table]
-    return fields | {"condition": " ".join([table.text("reading"), *words])}
+    fields["condition"] = " ".join([table.text("reading"), *words])
+    return fields
+
+
+def _parse_end_value(table: TomlTable, limit: _Limit, threshold: float | None) -> float | None:
+    """Return the value at which an alarm for `limit` clears, if the rule gives one."""
+    key = limit.end_key
+    clears_at = table.number(key)
+    if clears_at is None:
+        return None
+    if limit.key not in table:
+        table.fail(f"{key} needs {limit.key}", key)
+    if threshold is not None and (clears_at - threshold) * limit.direction > 0:
+        table.fail(f"{key} = {clears_at:g} is beyond the limit {threshold:g}: the alarm would clear too early", key)
+    return clears_at
+
+
+def _parse_times(table: TomlTable) -> tuple[int, int]:
+    """Parse "3 of 5" into the number of values that must cross the threshold, and the number that is looked at."""
+    match = re.fullmatch(r"(\d\d?) of (\d\d?)", table.text("times"))
+    is_combined = "for" in table or "holds" in table
+    if match is None or is_combined or not 1 <= int(match[1]) <= int(match[2]) <= _TIMES_MAX:
+        table.fail(
+            f'write times = "3 of 5" (at most {_TIMES_MAX} values), and do not combine it with for or holds', "times"
+        )
+    return int(match[1]), int(match[2])
 
 
 def _parse_no_data_condition(table: TomlTable) -> dict[str, Any]:
-    silent_s = None if table.values["silent"] == "usual" else parse_seconds(table, "silent")
+    if table.values["silent"] == "usual":
+        silent_s = None
+        description = "silent for longer than usual"
+    else:
+        silent_s = parse_seconds(table, "silent")
+        description = f"silent for {silent_s:g} s"
     together = table.text("together") or "site"
     if together not in ("site", "none") and not together.startswith("label."):
         table.fail(f'together is {quote_value(together)}; write "site", "label.NAME" or "none"', "together")
-    description = "silent for longer than usual" if silent_s is None else f"silent for {silent_s:g} s"
     return {"kind": "silence", "silent_s": silent_s, "together": together, "condition": description}
 
 
 def _parse_query_condition(table: TomlTable) -> dict[str, Any]:
-    if "sql" in table:
-        sql = table.text("sql")
-        with table.errors_at("sql"):
-            parse_query("the query", sql)
-        return {"kind": "asked", "sql": sql, "condition": "a query"}
-    if "table" in table:
-        if not (duration_s := parse_seconds(table, "ends_after")):
-            table.fail('specify how long a row keeps the alarm open: ends_after = "1d"', "table")
-        sql = build_recent_rows_query(table.text("table"), duration_s)
-        description = f"a row in {table.text('table')}"
-        return {
-            "kind": "asked",
-            "sql": sql,
-            "every_s": _FAST_QUERY_INTERVAL_S,
-            "ends_after_s": 0.0,
-            "condition": description,
-        }
-    direction = "rises" if "rises" in table else "falls"
-    by = table.number(direction) or 0.0
-    within_s = parse_seconds(table, "within")
-    if not (0 < within_s <= _WITHIN_S_MAX and 0 <= by < float("inf")):
-        table.fail(f'write {direction} = 5 and within = "10m" (at most one hour)', direction)
-    description = f"{direction} by more than {by:g} within {table.text('within')}"
+    sql = table.text("sql")
+    with table.errors_at("sql"):
+        parse_query("the query", sql)
+    return {"kind": "asked", "sql": sql, "condition": "a query"}
+
+
+def _parse_table_condition(table: TomlTable) -> dict[str, Any]:
+    duration_s = parse_seconds(table, "ends_after")
+    if not duration_s:
+        table.fail('specify how long a row keeps the alarm open: ends_after = "1d"', "table")
+    watched_table = table.text("table")
     return {
         "kind": "asked",
-        "sql": build_change_query(table.text("reading"), by, within_s, rises=direction == "rises"),
+        "sql": build_recent_rows_query(watched_table, duration_s),
+        "every_s": _FAST_QUERY_INTERVAL_S,
+        "ends_after_s": 0.0,  # The query already returns a row for that long.
+        "condition": f"a row in {watched_table}",
+    }
+
+
+def _parse_change_condition(table: TomlTable, *, rises: bool) -> dict[str, Any]:
+    key = "rises" if rises else "falls"
+    amount = table.number(key) or 0.0
+    within_s = parse_seconds(table, "within")
+    if not (0 < within_s <= _WITHIN_S_MAX and 0 <= amount < math.inf):
+        table.fail(f'write {key} = 5 and within = "10m" (at most one hour)', key)
+    reading = table.text("reading")
+    description = f"{key} by more than {amount:g} within {table.text('within')}"
+    default_text = f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}"
+    return {
+        "kind": "asked",
+        "sql": build_change_query(reading, amount, within_s, rises=rises),
         "every_s": min(_FAST_QUERY_INTERVAL_S, within_s / 4),
-        "condition": f"{table.text('reading')} {description}",
-        "text": table.text("text") or f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}",
+        "condition": f"{reading} {description}",
+        "text": table.text("text") or default_text,
     }
 
 
@@ -234,7 +318,7 @@ def _parse_device_filter(table: TomlTable) -> DeviceFilter:
     labels = table.table("label")
     patterns = [(key, table.texts(key)) for key in ("device", "site")]
     patterns += [(f"label.{name}", labels.texts(name)) for name in labels.values]
-    return DeviceFilter(tuple(pattern for pattern in patterns if pattern[1]))
+    return DeviceFilter(tuple((key, texts) for key, texts in patterns if texts))
 
 
 def _parse_time_zone(table: TomlTable) -> ZoneInfo | None:
