@@ -27,7 +27,6 @@ Limits: one process per folder (flock). The page cache takes CACHE_KIB. The writ
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import sqlite3
 from collections.abc import Iterator
@@ -36,6 +35,7 @@ from pathlib import Path
 from edge_agent.spool.wal_recovery import find_last_commit_frame
 from edgewater.errors import EdgewaterError, RetryError, StopError, quote_value
 from edgewater.system.durable_folders import make_folder
+from edgewater.system.file_locks import try_lock
 from edgewater.text.plurals import count_of
 
 __all__ = ["FILE_NAME", "SpoolFile", "has_rollback_journal", "has_tables", "read_ledger", "spool_path"]
@@ -93,13 +93,11 @@ def has_tables(database: sqlite3.Connection) -> bool:
 
 def _acquire_lock(path: Path) -> int:
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not try_lock(descriptor):
         os.close(descriptor)
         raise StopError(
             f"spool {path.parent} is in use by another process; stop that one, or give this agent a --dir of its own"
-        ) from None
+        )
     return descriptor
 
 

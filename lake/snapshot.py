@@ -10,7 +10,6 @@ handle lives. No file stays open between calls.
 from __future__ import annotations
 
 import copy
-import difflib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
@@ -24,6 +23,7 @@ import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.system.time_zones import check_timezone
+from edgewater.text.suggestions import find_closest_name
 from lake.query.wide_view import WIDE, WideColumn, wide_columns
 from lake.stores import paths
 from lake.stores.storage import Storage
@@ -185,8 +185,8 @@ class Snapshot:
             return add_builtin_columns(self._tables[table].schema, table)
         if table in BUILTIN_TABLES:
             return get_builtin_columns(table)
-        suggestions = difflib.get_close_matches(table.lower(), self.tables, n=1)
-        hint = f"did you mean {suggestions[0]}? " if suggestions else ""
+        closest = find_closest_name(table.lower(), self.tables)
+        hint = f"did you mean {closest}? " if closest else ""
         raise RejectError(
             f"there is no table {quote_value(table)} in this snapshot; {hint}it has {', '.join(self.tables) or 'none'}"
         )

@@ -6,16 +6,16 @@ Limits: only the snapshots of the last `snapshots_kept_s` are available.
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 from edgewater.errors import RejectError, RetryError, quote_value
+from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.text.durations import match_duration
 from lake.snapshot import TableVersion, parse_timestamp
 from lake.transaction_log.log_state import LogState, PublishedSnapshot
 
 __all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _AGO = re.compile(r"(.*\S)\s+ago", re.IGNORECASE)
 
 
@@ -29,7 +29,7 @@ def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
         return int(text)
     if (match := _AGO.fullmatch(text)) and (seconds := match_duration(match[1])) is not None:
         try:
-            return _EPOCH + timedelta(microseconds=now_us) - timedelta(seconds=seconds)
+            return us_to_datetime(now_us) - timedelta(seconds=seconds)
         except OverflowError:
             raise RejectError(f"{quote_value(text)} is too long ago; there was no snapshot then") from None
     try:
@@ -47,7 +47,7 @@ def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
 def format_record_time(at_us: int) -> str:
     """Format microseconds since 1970 as a UTC time for display."""
     try:
-        return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3] + "Z"
+        return us_to_datetime(at_us).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3] + "Z"
     except OverflowError:
         return f"{at_us} us"
 
@@ -102,7 +102,7 @@ def _find_by_transaction(log_state: LogState, at: int) -> PublishedSnapshot:
 
 def _find_by_time(log_state: LogState, at: datetime, now_us: int) -> PublishedSnapshot:
     """Return the last snapshot published at or before `at`, according to the publishers' clocks."""
-    at_us = (at - _EPOCH) // timedelta(microseconds=1)
+    at_us = datetime_to_us(at)
     if at_us > now_us:
         raise RejectError(
             f"{format_record_time(at_us)} is in the future, it is {format_record_time(now_us)}; "

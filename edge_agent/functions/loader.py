@@ -25,6 +25,7 @@ from typing import Any
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.protocol.names import check_function
 from edgewater.system.last_good_files import compile_source, locate, version_of
+from edgewater.text.suggestions import find_closest_name
 
 from .api import FunctionDeclaration, get_declaration
 from .cycle_check import describe_cycle
@@ -117,14 +118,12 @@ def _collect_functions(module: types.ModuleType, source: bytes, where: str, file
 
 def _suggest_path(path: Path) -> str:
     """Return a hint about which file the user may have meant by a path that does not exist."""
-    import difflib
-
     try:
         names = [entry.name for entry in path.parent.iterdir() if entry.suffix == ".py"]
     except OSError:
         return f"there is no folder {path.parent}; check the path"
-    close_matches = difflib.get_close_matches(path.name, names, n=1)
-    return f"did you mean {path.parent / close_matches[0]}?" if close_matches else "check the path"
+    closest = find_closest_name(path.name, names)
+    return f"did you mean {path.parent / closest}?" if closest else "check the path"
 
 
 def _read_source(path: Path) -> bytes:

@@ -11,19 +11,18 @@ datetime with a time zone       timestamp (microseconds, UTC)
 
 from __future__ import annotations
 
-from datetime import UTC, date, datetime, timedelta
+from datetime import date, datetime
 from typing import SupportsFloat
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.reading_values import as_integer
+from edgewater.protocol.time_units import datetime_to_us
 
 from .value_warnings import ValueWarnings
 
 __all__ = ["TypedValue", "convert_row_timestamp", "convert_value", "datetime_to_microseconds", "utf8_size"]
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND = timedelta(microseconds=1)
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 TypedValue = tuple[str, bool | int | float | str]
@@ -63,7 +62,7 @@ def datetime_to_microseconds(value: datetime) -> int:
     """Return microseconds since 1970-01-01 UTC. Raise RejectError for a naive or invalid datetime."""
     try:
         zone = value.utcoffset()
-        number = None if zone is None else (value - _EPOCH) // _MICROSECOND
+        number = None if zone is None else datetime_to_us(value)
     except Exception:  # noqa: BLE001 - pandas.NaT is a datetime whose methods raise
         raise RejectError("is not a valid time; send None for a missing value") from None
     if number is None:

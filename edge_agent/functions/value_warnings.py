@@ -6,18 +6,22 @@ Limits: a process issues at most WARNINGS_MAX distinct warnings.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from edgewater.errors import RejectError, quote_value
-from edgewater.protocol.time_units import TIME_UNITS, TimeUnit, guess_time_unit, microseconds_since_1970
+from edgewater.protocol.time_units import (
+    TIME_UNITS,
+    TimeUnit,
+    guess_time_unit,
+    microseconds_since_1970,
+    us_to_datetime,
+)
 
 __all__ = ["ValueWarnings"]
 
 WARNINGS_MAX = 100
 SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_HINT = "does not set the time (for that, return tuples of ts, name and value)"
 _DEVICE_HINT = "does not set the device (all rows belong to the agent's; put the source into the readings' names)"
 _NAME_HINTS = {
@@ -78,7 +82,7 @@ class ValueWarnings:
             self._warn_once(
                 ("unit", unit),
                 f"timestamps are interpreted as {TIME_UNITS[unit]} since 1970: {quote_value(number)} is "
-                f"{_EPOCH + timedelta(microseconds=timestamp_us):%Y-%m-%d %H:%M:%S} UTC",
+                f"{us_to_datetime(timestamp_us):%Y-%m-%d %H:%M:%S} UTC",
             )
         return timestamp_us
 

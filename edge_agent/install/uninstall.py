@@ -7,7 +7,6 @@ spool's files and the deployments are deleted there.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -19,6 +18,7 @@ from edge_agent.spool_file import FILE_NAME, LOCK_NAME
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.loading import load_settings
 from edgewater.system.durable_folders import sync_folder
+from edgewater.system.file_locks import try_lock
 from edgewater.text.plurals import count_of
 
 from .paths import USER, InstallLayout
@@ -61,9 +61,8 @@ def _check_spool_is_unused(spool: Path) -> None:
         return
     descriptor = os.open(spool / LOCK_NAME, os.O_RDWR | os.O_CLOEXEC)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        raise StopError(f"an agent still runs with the spool {spool}; stop that process first") from None
+        if not try_lock(descriptor):
+            raise StopError(f"an agent still runs with the spool {spool}; stop that process first")
     finally:
         os.close(descriptor)
 

@@ -19,10 +19,11 @@ from edgewater.import_guard import import_own_package
 from edgewater.system.service_environment import apply_log_format, start_health_server
 from edgewater.system.stop_signals import exit_on_sigterm
 from edgewater.text.escaping import escape_lines, log_to_stderr
+from edgewater.text.suggestions import find_closest_name
 
 from .command_list import COMMANDS, help_text
 from .error_messages import EXIT_INTERNAL_ERROR, explain_error, make_printable
-from .parser import EXIT_USAGE, Parser, find_closest_name
+from .parser import EXIT_USAGE, Parser
 from .stdout import STANDARD_OUTPUT, discard_stdout, label_stdout_errors
 
 __all__ = ["SERVICES", "command_parser", "run", "top_parser"]

@@ -16,16 +16,16 @@ Limits: an error is one line. A value in it has at most 200 characters and no pa
 from __future__ import annotations
 
 import argparse
-import difflib
 import re
 import sys
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from edgewater.errors import quote_value, redact_url
+from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["EXIT_USAGE", "Parser", "find_closest_name"]
+__all__ = ["EXIT_USAGE", "Parser"]
 
 EXIT_USAGE = 2
 
@@ -41,12 +41,6 @@ _MESSAGE_REWRITES = (
     (r"not allowed with argument (.*)", r"{} cannot be given together with \1"),
 )
 """Patterns for argparse's messages about one argument, with their replacements. {} stands for the argument."""
-
-
-def find_closest_name(name: str, candidates: Iterable[str]) -> str | None:
-    """Return the candidate that `name` most likely misspells, or None if none is similar."""
-    matches = difflib.get_close_matches(name, list(candidates), n=1)
-    return matches[0] if matches else None
 
 
 def _suggest_choice(name: str, choices: Sequence[str]) -> str:

@@ -5,12 +5,12 @@ The classes are named by strings, so that loading one section does not import th
 
 from __future__ import annotations
 
-import difflib
 import importlib
 from collections.abc import Iterable
 from typing import Any
 
 from edgewater.server_packages import require_package
+from edgewater.text.suggestions import find_closest_name
 
 __all__ = ["SECTIONS", "hint_for_unknown_section", "import_settings_class", "suggest_name"]
 
@@ -48,8 +48,8 @@ def import_settings_class(section: str) -> type[Any]:
 def suggest_name(name: str, candidates: Iterable[str], otherwise: str = "valid names are") -> str:
     """Return "did you mean x?", or a list of all candidates if none is similar to `name`."""
     names = list(candidates)
-    matches = difflib.get_close_matches(name.lower(), names, n=1)
-    return f"did you mean {matches[0]}?" if matches else f"{otherwise} {', '.join(names)}"
+    closest = find_closest_name(name.lower(), names)
+    return f"did you mean {closest}?" if closest else f"{otherwise} {', '.join(names)}"
 
 
 def hint_for_unknown_section(name: str, loaded: str) -> str | None:

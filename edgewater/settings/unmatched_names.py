@@ -6,11 +6,11 @@ A service lists these under `warnings` in its status file, or writes null there 
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from edgewater.errors import quote_value
+from edgewater.text.suggestions import find_closest_name
 
 __all__ = ["DOES_NOT_EXIST", "RETENTION_SETTING", "WARNINGS_MAX", "UnmatchedName", "find_nearest", "list_examples"]
 
@@ -53,10 +53,10 @@ def find_nearest(name: str, candidates: Iterable[str]) -> str:
     """Return the candidate that `name` most likely misspells or abbreviates, or "" if none is similar."""
     by_lower = {candidate.lower(): candidate for candidate in sorted(candidates) if candidate != name}
     lower = name.lower()
-    matches = difflib.get_close_matches(lower, by_lower, n=1)
-    if not matches and len(lower) >= _PREFIX_CHARACTERS_MIN:
-        matches = [candidate for candidate in by_lower if candidate.startswith(lower)]
-    return by_lower[matches[0]] if matches else ""
+    closest = find_closest_name(lower, by_lower)
+    if closest is None and len(lower) >= _PREFIX_CHARACTERS_MIN:
+        closest = next((candidate for candidate in by_lower if candidate.startswith(lower)), None)
+    return "" if closest is None else by_lower[closest]
 
 
 def list_examples(names: Collection[str]) -> str:

@@ -7,7 +7,6 @@ those rows when it next runs, so that it does not skip them as duplicates.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import secrets
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ import msgspec
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.system.file_locks import try_lock
 
 from .atomic_files import Sync, open_replacement
 from .durable_folders import make_folder
@@ -53,11 +53,9 @@ def lock_import_folder(folder: Path) -> int:
         lock = os.open(folder / "imports.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise StopError(f"the folder {folder} cannot be used: {error.strerror}; give another --dir") from None
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not try_lock(lock):
         os.close(lock)
-        raise StopError(f"another import is running in {folder}; wait until it has finished") from None
+        raise StopError(f"another import is running in {folder}; wait until it has finished")
     return lock
 
 

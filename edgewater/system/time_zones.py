@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-import difflib
+import contextlib
+import re
 from functools import cache
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["WORKBOOK_ZONE_PROPERTY", "check_timezone"]
+__all__ = ["WORKBOOK_ZONE_PROPERTY", "check_timezone", "resolve_timezone"]
 
 WORKBOOK_ZONE_PROPERTY = "Edgewater time zone"
 """The document property in which an exported workbook names the zone of its times, because Excel's have none."""
+_ZONE_FILE_NAME = re.compile(r"[A-Za-z0-9_+/-]{1,64}")
+"""The standard library would try to import other names as modules, splitting at the dots."""
 
 
 def check_timezone(name: str) -> str:
@@ -31,10 +35,26 @@ def check_timezone(name: str) -> str:
     if not zones:
         raise RejectError(f"time zone {quote_value(name)}: this machine has no time zones; install tzdata")
     same_city = sorted(zone for key, zone in zones.items() if key.rpartition("/")[2] == lowered)
-    similar = [zones[match] for match in difflib.get_close_matches(lowered[:100], zones, n=1)]
-    hint = " or ".join((same_city or similar)[:3])
+    closest = find_closest_name(lowered[:100], zones)
+    hint = " or ".join(same_city[:3])
+    if closest and not hint:
+        hint = zones[closest]
     advice = f"did you mean {hint}?" if hint else "write a name such as Europe/Berlin"
     raise RejectError(f"there is no time zone {quote_value(name)}; {advice}")
+
+
+def resolve_timezone(name: str) -> str:
+    """Like `check_timezone()`, but also accept this machine's other zone files, such as `localtime` or `posix/CET`.
+
+    Use it for a zone that only this process applies. A browser or an SQL engine does not know those names.
+    """
+    import zoneinfo
+
+    if _ZONE_FILE_NAME.fullmatch(name):
+        # Loading one zone is much faster than listing all of them. If it fails, the list gives the reason.
+        with contextlib.suppress(zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+            return zoneinfo.ZoneInfo(name).key
+    return check_timezone(name)
 
 
 @cache

@@ -14,11 +14,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
-from edgewater.errors import SettingsError, quote_value
+from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.settings.display import load_timezone
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
+from edgewater.system.time_zones import resolve_timezone
 from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.query.saved_queries import parse_query
 
@@ -324,6 +325,6 @@ def _parse_device_filter(table: TomlTable) -> DeviceFilter:
 def _parse_time_zone(table: TomlTable) -> ZoneInfo | None:
     name = table.text("timezone")
     try:
-        return ZoneInfo(name) if name else None
-    except (KeyError, ValueError, OSError):
-        table.fail(f'there is no time zone {quote_value(name)}; write it like "Europe/Vienna"', "timezone")
+        return ZoneInfo(resolve_timezone(name)) if name else None
+    except RejectError as error:
+        table.fail(str(error), "timezone")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import csv
-import difflib
 import itertools
 import re
 from collections.abc import Mapping
@@ -20,6 +19,7 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.limits import MIB
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
+from edgewater.text.suggestions import find_closest_name
 from edgewater_server.status.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 
@@ -122,8 +122,8 @@ def check_devices_exist(
     for device, where in devices.items():
         if device in existing:
             continue
-        matches = difflib.get_close_matches(device, {*existing, *read_registry(snapshot)}, n=1)
-        suggestion = f"; did you mean {matches[0]}?" if matches else ";"
+        closest = find_closest_name(device, {*existing, *read_registry(snapshot)})
+        suggestion = f"; did you mean {closest}?" if closest else ";"
         if where and _DATE.fullmatch(device):
             suggestion = "; did a spreadsheet convert its name to a date? Import that column as text."
         raise RejectError(f"{where}{quote_value(device)} has never sent anything{suggestion} {advice}")

@@ -6,7 +6,6 @@ Guarantees: both show what they would remove, and change nothing without a confi
 from __future__ import annotations
 
 import argparse
-import difflib
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -19,6 +18,7 @@ from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_device
 from edgewater.system.import_folders import DeletionNote, find_import_folders, noting_deletion
 from edgewater.text.plurals import count_of
+from edgewater.text.suggestions import find_closest_name
 from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.status.reader import open_stack_lake
 
@@ -141,8 +141,8 @@ def _format_time(time: datetime) -> str:
 
 
 def _suggest_device(snapshot: Snapshot, device: str) -> str:
-    matches = difflib.get_close_matches(device, snapshot.devices(), n=1)
-    return f" Did you mean {quote_value(matches[0])}?" if matches and matches != [device] else ""
+    closest = find_closest_name(device, snapshot.devices())
+    return f" Did you mean {quote_value(closest)}?" if closest and closest != device else ""
 
 
 def _print_counts(counts: Mapping[str, int]) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.durable_folders import make_folder
+from edgewater.system.file_locks import try_lock
 
 __all__ = ["BYTES_MAX", "FILES_MAX", "UploadFolders"]
 
@@ -80,9 +81,7 @@ def _remove_unused(folder: Path) -> None:
         lock = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return  # another console has just removed it
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not try_lock(lock):
         os.close(lock)
         return
     _delete_and_unlock(folder, lock)

@@ -7,7 +7,6 @@ that is rolling out and supersedes it, so that a broken rollout never blocks its
 from __future__ import annotations
 
 import copy
-import difflib
 from typing import Any
 
 import msgspec
@@ -16,6 +15,7 @@ from msgspec.structs import replace
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.deployments import CONFIG_BYTES_MAX, DEPLOYMENTS_MAX, FAILED, INCONCLUSIVE, TrialOptions
 from edgewater.protocol.releases import Blob, check_deployment_name, decode_manifest, release_version
+from edgewater.text.suggestions import find_closest_name
 
 from .api_types import Change, ChangeResult, ConfigRequest, DeployRequest, RemoveRequest, RollbackRequest
 from .files import check_digest
@@ -93,8 +93,8 @@ def _find_misspellings(fleet: Fleet, name: str, spec: Spec, request: ConfigReque
 
 
 def _suggest(name: str, candidates: list[str], otherwise: str) -> str:
-    if matches := difflib.get_close_matches(name.lower(), candidates, n=1):
-        return f"; did you mean {matches[0]}?"
+    if closest := find_closest_name(name.lower(), candidates):
+        return f"; did you mean {closest}?"
     return f"; {otherwise} {', '.join(candidates[:20])}" if candidates else ""
 
 

@@ -9,7 +9,6 @@ database before the files, so a copy never refers to a file that it lacks. Only 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import sqlite3
@@ -23,6 +22,7 @@ from edgewater.errors import RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.durable_folders import make_folder
+from edgewater.system.file_locks import try_lock
 
 from .devices import StoredDevice
 from .files import FileStore
@@ -130,7 +130,5 @@ def _lock_folder(directory: Path, exits: ExitStack) -> None:
     directory.chmod(0o700)
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     exits.callback(os.close, descriptor)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        raise StopError(f"another controller uses {directory}; run only one for a fleet") from None
+    if not try_lock(descriptor):
+        raise StopError(f"another controller uses {directory}; run only one for a fleet")

@@ -6,7 +6,7 @@ Arrow's cast to text garbles infinities and the years before 1 and after 9999, s
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
+from datetime import date, timedelta
 from functools import partial
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -14,6 +14,7 @@ from zoneinfo import ZoneInfo
 import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
+from edgewater.protocol.time_units import us_to_datetime
 
 __all__ = [
     "DAY_US",
@@ -34,7 +35,6 @@ INFINITE_DAYS = 2**31 - 1
 INFINITE_US = 2**63 - 1
 """DuckDB's infinity. Its negative infinity is the negative of this number, whereas PostgreSQL's is one less."""
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _FIRST_DAY, _LAST_DAY = -719_160, 2_932_894
 """The days that are in the years 1 to 9999 in every time zone."""
 _DAYS_IN_400_YEARS = 146_097
@@ -127,7 +127,7 @@ def _format_zoned_times(times_us: pa.Array, zone: ZoneInfo) -> pa.Array:
 
 
 def _find_offset_s(time_us: int, zone: ZoneInfo) -> int:
-    offset = (_EPOCH + timedelta(microseconds=time_us)).astimezone(zone).utcoffset()
+    offset = us_to_datetime(time_us).astimezone(zone).utcoffset()
     assert offset is not None, "the time has a zone"
     return int(offset.total_seconds())
 

@@ -11,7 +11,6 @@ Limits: the processes of a killed stack stop by themselves. A new run waits up t
 from __future__ import annotations
 
 import errno
-import fcntl
 import json
 import os
 import secrets
@@ -22,6 +21,7 @@ from pathlib import Path
 
 from edgewater.errors import StopError, quote_value
 from edgewater.system.atomic_files import Sync, open_replacement
+from edgewater.system.file_locks import try_lock
 from edgewater.system.port_owner import describe_port_owner
 from edgewater.system.process_state import is_alive
 from edgewater.system.status_file import read_status, remove_status
@@ -64,16 +64,14 @@ class DirectoryLock:
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise StopError(f"cannot use the directory {directory}: {error.strerror}; choose another --dir") from None
-        try:
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(self._descriptor):
             owner_pid = os.read(self._descriptor, 20).decode(errors="replace").strip()
             os.close(self._descriptor)
             raise StopError(
                 f"the directory {directory} is in use by process {owner_pid or '(unknown)'}, which runs a stack there; "
                 f"stop it first (kill {owner_pid or 'PID'}, or Ctrl-C where it runs), or choose another --dir; "
                 f"to see its state, run: edgewater status --dir {directory}"
-            ) from None
+            )
         os.truncate(self._descriptor, 0)
         os.write(self._descriptor, f"{os.getpid()}\n".encode())
 
@@ -117,10 +115,9 @@ def find_lock_holder(directory: Path) -> int | None:
     except OSError:
         return None
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        text = os.read(descriptor, 20).decode(errors="replace").strip()
-        return int(text) if text.isdecimal() else None
+        if not try_lock(descriptor):
+            text = os.read(descriptor, 20).decode(errors="replace").strip()
+            return int(text) if text.isdecimal() else None
     finally:
         os.close(descriptor)
     return None

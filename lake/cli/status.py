@@ -11,6 +11,7 @@ from dataclasses import fields
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from edgewater.text.suggestions import find_closest_name
 from edgewater.text.units import format_duration
 from lake.cli.shared_options import add_command, open_selected_commits, print_json, print_table
 
@@ -85,11 +86,9 @@ def _find_device(status: LakeStatus, name: str) -> DeviceStatus:
 
     match = next((device for device in status.devices if device.device == name), None)
     if match is None:
-        import difflib
-
         names = [device.device for device in status.devices]
-        similar = difflib.get_close_matches(name, names, n=1)
-        hint = f"did you mean {similar[0]}?" if similar else f"it knows {', '.join(names[:20]) or 'no device yet'}"
+        closest = find_closest_name(name, names)
+        hint = f"did you mean {closest}?" if closest else f"it knows {', '.join(names[:20]) or 'no device yet'}"
         raise RejectError(f"this lake has no data from device {quote_value(name)}; {hint}")
     return match
 

@@ -14,7 +14,6 @@ Limits: there are at most `LABELS_MAX` labels.
 
 from __future__ import annotations
 
-import difflib
 import math
 import re
 from collections import defaultdict
@@ -26,6 +25,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
+from edgewater.text.suggestions import find_closest_name
 from lake.devices.expectation import RETIRED
 from lake.devices.registry_tables import (
     ALL_DEVICES,
@@ -210,9 +210,9 @@ def _parse_expected(device: str, value: str) -> str:
 
 def _suggest_key(key: str, labels: Iterable[str]) -> str:
     keys = [*DEVICE_FIELDS, *(f"label.{name}" for name in sorted(labels))]
-    matches = difflib.get_close_matches(key, keys, n=1)
+    closest = find_closest_name(key, keys)
     return (
-        f"did you mean {matches[0]}?"
-        if matches
+        f"did you mean {closest}?"
+        if closest
         else (f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, low or high: temperature.unit=°C")
     )

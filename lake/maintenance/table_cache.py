@@ -11,12 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import pyarrow as pa
 
 from edgewater.protocol.streams import UNSET_CLOCK
+from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import Clock
 from lake.maintenance.compaction_plan import FileStats
 from lake.maintenance.report import TableSize
@@ -31,8 +32,6 @@ __all__ = ["RELOAD_COMMITS", "RELOAD_INTERVAL_S", "CachedTable", "TableCache"]
 
 RELOAD_COMMITS = 4
 RELOAD_INTERVAL_S = 10.0
-
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,4 +136,4 @@ def _build_file_stats(listed: pa.Table, columns: tuple[Column, ...], live: set[s
 def _to_microseconds(value: datetime | None) -> int | None:
     if value is None:
         return None
-    return ((value if value.tzinfo else value.replace(tzinfo=UTC)) - _EPOCH) // timedelta(microseconds=1)
+    return datetime_to_us(value if value.tzinfo else value.replace(tzinfo=UTC))

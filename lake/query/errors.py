@@ -8,11 +8,11 @@ Limits: a list shows at most `NAMES_MAX` names.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from edgewater.errors import RejectError
+from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
 from lake.tables.sql_quoting import quote_literal
 
@@ -145,8 +145,8 @@ def _extract_position(reason: str) -> str:
 
 def _suggest_name(name: str, candidates: Iterable[str]) -> str:
     by_lower = {candidate.lower(): candidate for candidate in candidates}
-    matches = difflib.get_close_matches(name.lower(), by_lower, n=1)
-    return f"; did you mean {by_lower[matches[0]]}?" if matches else ""
+    closest = find_closest_name(name.lower(), by_lower)
+    return f"; did you mean {by_lower[closest]}?" if closest else ""
 
 
 def _find_relevant_columns(sql: str, relations: Mapping[str, Sequence[str]]) -> list[str]:

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol
 from edgewater.errors import LimitError, RetryError, StopError, quote_value
 from edgewater.limits import MIB
 from edgewater.system.crash_points import crash_point
+from edgewater.system.file_locks import try_lock
 from lake.stores import paths
 
 if TYPE_CHECKING:
@@ -131,14 +132,6 @@ class Storage(Protocol):
     def filesystem(self) -> FileSystem | None:
         """Return the pyarrow file system that reads a `location()` without its scheme, or None for local files."""
         ...
-
-
-def _try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 def _sync_path(path: str | Path) -> None:
@@ -289,7 +282,7 @@ class DirectoryStorage:
             now_s = time.monotonic()
             until_s = now_s + _QUEUE_TIMEOUT_S
             # If the lock's holder is paused, wait for it once and then bypass the queue for a while.
-            while now_s >= self._bypass_queue_until_s and not _try_lock(descriptor):
+            while now_s >= self._bypass_queue_until_s and not try_lock(descriptor):
                 time.sleep(random.uniform(*_QUEUE_POLL_RANGE_S))
                 if time.monotonic() > until_s:
                     self._bypass_queue_until_s = time.monotonic() + _QUEUE_BYPASS_S

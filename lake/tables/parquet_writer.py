@@ -26,6 +26,7 @@ import pyarrow as pa
 
 import lake.lazy_imports.pyarrow_compute as pc
 from edgewater.limits import MIB
+from edgewater.protocol.time_units import us_to_datetime
 from lake.stores import paths
 from lake.stores.storage import Storage, to_retry_error
 from lake.tables.schema import MERGE_RULE_KEY
@@ -280,7 +281,7 @@ def _encode_bound(value: Any, type: pa.DataType) -> Any:
     if pa.types.is_timestamp(type):
         if not _YEAR_1_US <= value <= _YEAR_9999_US:
             return None
-        return (_EPOCH + timedelta(microseconds=value)).strftime("%Y-%m-%dT%H:%M:%S.%fZ").rjust(27, "0")
+        return us_to_datetime(value).strftime("%Y-%m-%dT%H:%M:%S.%fZ").rjust(27, "0")
     if pa.types.is_date(type):
         is_in_range = _YEAR_1_US <= value * _DAY_US <= _YEAR_9999_US
         return (_EPOCH + timedelta(days=value)).date().isoformat() if is_in_range else None

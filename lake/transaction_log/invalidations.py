@@ -14,9 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from itertools import groupby
 
+from edgewater.protocol.time_units import datetime_to_us
 from lake.transaction_log.records import Column, File, TableChange
 from lake.transaction_log.regions import AFTER_ALL, EVERYTHING, Region, Span, merge_spans
 
@@ -29,7 +30,6 @@ _ENTRIES_MAX = 512
 _MERGED_SPANS_MAX = 8
 _STATISTICS_MARGIN_US = 1_000_000
 """Delta statistics may round times."""
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 JournalEntry = tuple[int, Region]
 """The last transaction that the entry covers, and the rows that changed."""
@@ -113,9 +113,7 @@ def _get_file_span(file: File, time: str | None) -> Span:
     if not all(isinstance(bound, str) for bound in bounds) or file.stats.get("nullCount", {}).get(time) != 0:
         return EVERYTHING[0]
     try:
-        low, high = (
-            (datetime.fromisoformat(bound).replace(tzinfo=UTC) - _EPOCH) // timedelta.resolution for bound in bounds
-        )
+        low, high = (datetime_to_us(datetime.fromisoformat(bound).replace(tzinfo=UTC)) for bound in bounds)
     except ValueError:
         return EVERYTHING[0]
     return Span(low - _STATISTICS_MARGIN_US, high + _STATISTICS_MARGIN_US).clamp()

@@ -9,7 +9,6 @@ Limits: `run` shuts down within `stop_timeout_s` plus the log's timeout.
 from __future__ import annotations
 
 import argparse
-import datetime as dt
 import json
 import os
 import sys
@@ -21,6 +20,7 @@ from typing import Any
 
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.protocol.streams import READINGS
+from edgewater.protocol.time_units import us_to_datetime
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system.gc_tuning import tune_garbage_collector
 from edgewater.system.stop_signals import handle_stop_signals
@@ -278,8 +278,7 @@ def _item_to_rows(mapping: Mapping, item: DecodedItem) -> list[dict[str, object]
 
 
 def _format_iso_time(time_us: int) -> str:
-    # fromtimestamp(time_us / 1e6) would lose microseconds to rounding.
-    return (dt.datetime(1970, 1, 1, tzinfo=dt.UTC) + dt.timedelta(microseconds=time_us)).isoformat()
+    return us_to_datetime(time_us).isoformat()
 
 
 def _print_rows(rows: list[dict[str, str]]) -> None:

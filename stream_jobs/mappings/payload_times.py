@@ -14,7 +14,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import RejectError, quote_value
-from edgewater.protocol.time_units import guess_time_unit, microseconds_since_1970
+from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970
 
 __all__ = ["check_time_format", "parse_formatted_time_us", "parse_time_us", "parse_times_us"]
 
@@ -23,8 +23,6 @@ _UNTIL_US = 4_102_444_800_000_000
 _TEXT_CHARACTERS_MAX = 64
 _CLOCK_AHEAD_US = 300_000_000
 """How far a device's clock may be ahead of the server's."""
-_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
-_MICROSECOND = dt.timedelta(microseconds=1)
 _UNIT_US = {"s": 1_000_000, "ms": 1000, "us": 1}
 
 
@@ -53,10 +51,10 @@ def _parse_text(text: str, timezone: str, received_us: int) -> int | None:
             return None
     try:
         if parsed_time.tzinfo is not None:
-            return (parsed_time - _EPOCH) // _MICROSECOND
+            return datetime_to_us(parsed_time)
         parsed_time = parsed_time.replace(tzinfo=_get_timezone(timezone))
-        first = (parsed_time - _EPOCH) // _MICROSECOND
-        second = (parsed_time.replace(fold=1) - _EPOCH) // _MICROSECOND
+        first = datetime_to_us(parsed_time)
+        second = datetime_to_us(parsed_time.replace(fold=1))
     except OverflowError:
         return None
     # When daylight saving time ends, an hour repeats. Use its second occurrence unless the message arrived before that.

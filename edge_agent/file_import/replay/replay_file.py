@@ -6,7 +6,6 @@ recognized. In a spreadsheet or Parquet file, it is a row count with the digest 
 
 from __future__ import annotations
 
-import difflib
 import hashlib
 import json
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,6 +24,7 @@ from edgewater.file_formats.reading.number_formats import cell_shape, contradict
 from edgewater.file_formats.reading.reader import CellCache, read_timed_blocks
 from edgewater.protocol.names import check_device
 from edgewater.text.escaping import escape_text
+from edgewater.text.suggestions import find_closest_name
 
 __all__ = ["ReplayFile", "ReplayRow", "RowBlock", "format_names"]
 
@@ -192,8 +192,8 @@ def _suggest_similar_file(path: Path) -> str:
         names = [] if path.exists() else [entry.name for entry in islice(path.parent.iterdir(), 10_000)]
     except (OSError, ValueError):
         return ""
-    similar = difflib.get_close_matches(path.name, names, n=1)
-    return f" (did you mean {path.parent / similar[0]}?)" if similar else ""
+    closest = find_closest_name(path.name, names)
+    return f" (did you mean {path.parent / closest}?)" if closest else ""
 
 
 class _RowPositions:

@@ -9,16 +9,16 @@ back. When it starts, an hour is skipped, and timestamps in that hour are invali
 
 from __future__ import annotations
 
-import difflib
 import functools
 import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal, InvalidOperation
 
-from edgewater.errors import SettingsError, quote_value
+from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.file_formats.plan import TimePlan
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from edgewater.system.time_zones import resolve_timezone
 from edgewater.text.date_formats import (
     DAY_US,
     SECOND_US,
@@ -70,19 +70,9 @@ def parse_timezone(name: str) -> tzinfo:
         except ValueError as error:
             raise SettingsError(f"timezone {quote_value(name)}: {error}; write it as +01:00 or Europe/Berlin") from None
     try:
-        return zoneinfo.ZoneInfo(name)
-    # zoneinfo can raise RecursionError when it tries to import the name as a module.
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError, RecursionError):
-        zones = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
-    if not zones:
-        raise SettingsError(f"timezone {quote_value(name)}: this machine has no time zones; install tzdata")
-    same_city = sorted(zone for lowered, zone in zones.items() if lowered.rpartition("/")[2] == name.lower())
-    similar = [zones[match] for match in difflib.get_close_matches(name.lower(), zones, n=3)]
-    hint = " or ".join((same_city or similar)[:3])
-    raise SettingsError(
-        f"there is no timezone {quote_value(name)}; "
-        + (f"did you mean {hint}?" if hint else "write it as Europe/Berlin")
-    )
+        return zoneinfo.ZoneInfo(resolve_timezone(name))
+    except RejectError as error:
+        raise SettingsError(str(error)) from None
 
 
 class _ParseCache(dict[str, int]):

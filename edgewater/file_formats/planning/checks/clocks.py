@@ -5,10 +5,11 @@ from __future__ import annotations
 import itertools
 import re
 from collections import defaultdict
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 from edgewater.errors import quote_value
 from edgewater.file_formats.reading.timestamp_parser import parse_timezone
+from edgewater.protocol.time_units import us_to_datetime
 from edgewater.text.date_formats import DAY_US
 
 from .evidence import Evidence
@@ -93,7 +94,7 @@ def _swap_day_and_month(time: datetime) -> datetime:
 def _local_time(evidence: Evidence, row: Row) -> datetime:
     # Times within a day of the years 1 and 9999 would overflow in another zone.
     us = min(max(row.us, -700_000 * DAY_US), 2_900_000 * DAY_US)
-    utc = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=us)
+    utc = us_to_datetime(us)
     return utc.astimezone(parse_timezone(evidence.plan.time.zone))
 
 

@@ -80,11 +80,11 @@ def test_repeated_dst_hour_defaults_to_the_first_and_skipped_hour_is_an_error(tm
 def test_unknown_zone_suggests_similar_names(tmp_path: Path, name: str, hint: str) -> None:
     with pytest.raises(SettingsError, match=hint):
         time_of(tmp_path, "2024-01-31", timezone=name)
-    with pytest.raises(SettingsError, match="no timezone"):
+    with pytest.raises(SettingsError, match="no time zone"):
         time_of(tmp_path, "2024-01-31", timezone="../../etc/passwd")
 
 
 def test_zone_name_with_hundreds_of_dots_is_a_settings_error() -> None:
     """The standard library tries to import each part as a module, and raises RecursionError."""
-    with pytest.raises(SettingsError, match="no timezone"):
+    with pytest.raises(SettingsError, match="no time zone"):
         parse_timezone("a." * 500 + "/b")
