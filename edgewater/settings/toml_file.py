@@ -95,12 +95,13 @@ def _find_line(text: str, keys: tuple[str | int, ...]) -> int | None:
     key = re.escape(names[-1])
     pattern = re.compile(rf"""(?:^|[\s.{{,\["'])(?:{key})["']?\s*(?:[=.\]])""")
     lines = text.splitlines(keepends=True)
-    attempts = 0
-    for number, line in enumerate(lines, 1):
-        if attempts < _CANDIDATES_MAX and pattern.search(line):
-            attempts += 1
-            if _has_key(_parse_prefix(lines, number), keys):
-                return number
+    candidates = [number for number, line in enumerate(lines, 1) if pattern.search(line)]
+    if isinstance(keys[-1], int) and keys[-1] < len(candidates):
+        # The headers of the earlier tables of the array match too, and each attempt parses the file again.
+        candidates = candidates[keys[-1] :]
+    for number in candidates[:_CANDIDATES_MAX]:
+        if _has_key(_parse_prefix(lines, number), keys):
+            return number
     return None
 
 

@@ -33,9 +33,15 @@ class TomlTable:
     def __contains__(self, key: str) -> bool:
         return key in self.values
 
+    def location(self, *key: str) -> str:
+        """Return `file:line` of `key`, or of the table if no key is given or the table does not have it."""
+        if key and key[0] not in self.values:
+            key = ()
+        return self._document.location(*self._place, *key)
+
     def fail(self, text: str, *key: str) -> NoReturn:
         """Raise SettingsError with the location of the table, or of its `key`."""
-        raise SettingsError(f"{self._document.location(*self._place, *key)}: {text}") from None
+        raise SettingsError(f"{self.location(*key)}: {text}") from None
 
     @contextlib.contextmanager
     def errors_at(self, key: str) -> Iterator[None]:

@@ -22,6 +22,7 @@ __all__ = [
     "parse_date_us",
     "parse_datetime",
     "parse_time_of_day",
+    "parse_unambiguous_datetime",
     "parse_utc_offset",
     "parse_year",
     "unresolved_zone",
@@ -263,7 +264,10 @@ def unresolved_zone(text: str) -> str:
 def parse_year(text: str) -> int:
     """Return the year that two or four digits stand for."""
     year = int(text)
-    return year if len(text) > 2 else year + (2000 if year < 69 else 1900)
+    if len(text) > 2:
+        return year
+    # POSIX reads 69 to 99 as years of the 20th century.
+    return year + (2000 if year < 69 else 1900)
 
 
 def _parse_month(name: str) -> int:
@@ -362,6 +366,21 @@ def parse_datetime(text: str, order: str) -> ParsedTime:
         raise ValueError(f"{quote_value(text)} is no time")
     clock = parse_time_of_day(rest[gap.end() :] if gap else rest, iso=rest[0] == "T")
     return ParsedTime(day + clock.us, clock.offset_us)
+
+
+def parse_unambiguous_datetime(text: str) -> ParsedTime:
+    """Like `parse_datetime()`, for a single time without other rows that could settle how to read it.
+
+    Raise ValueError if the format leaves the order of day, month and year open, or names a zone such as CST. This
+    includes 13/04/2024, because the same sender's 03/04/2024 could not be read.
+    """
+    text = _normalize(text)
+    match = _DATE.match(text)
+    if match is not None and (_is_ambiguous_date(match) or len(match["y1"] or "") == 2):
+        raise ValueError(f"{quote_value(text)} does not show the order of day, month and year")
+    if zone := unresolved_zone(text):
+        raise ValueError(f"the offset of zone {quote_value(zone)} is not known")
+    return parse_datetime(text, "")
 
 
 def classify_time(text: str) -> TimeKind:

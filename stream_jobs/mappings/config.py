@@ -15,14 +15,12 @@ Limits: at most MAPPINGS_MAX mappings, and ENTRIES_MAX entries in each list or t
 from __future__ import annotations
 
 import dataclasses
-import difflib
 import functools
 import re
 import tomllib
-import zoneinfo
 from collections.abc import Mapping as Map
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.limits import BATCH_COLUMNS_MAX, COLUMN_NAME_CHARACTERS_MAX
@@ -30,14 +28,18 @@ from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.protocol.streams import READINGS, check_user_stream
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from edgewater.settings.loading import get_declared_fields
+from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
+from edgewater.settings.toml_table import TomlTable
 from edgewater.settings.values import check_value
+from edgewater.system.time_zones import resolve_timezone
+from edgewater.text.suggestions import find_closest_name
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .formats.line_protocol import add_series_names
 from .formats.parsers import FORMATS
 from .payload_times import check_time_format
-from .presets import PRESETS
+from .presets import PRESETS, Preset
 from .rules import ColumnRule, Mapping, MappingRule
 from .topic_patterns import NameTemplate, compile_pattern
 
@@ -57,9 +59,6 @@ _SOURCE_KEYS = (
     "ca_file",
 )
 _OWN_TOPICS = (LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES)
-_ZONE = re.compile(r"[A-Za-z0-9_+/-]{1,64}\Z")
-"""Valid time zone names. The standard library would try to import other names as modules, splitting at the dots."""
-_HEADER = re.compile(r"^\s*\[\[\s*mappings\s*\]\]")
 
 PROVENANCE = (
     "device",
@@ -118,134 +117,117 @@ KEYS: Map[str, tuple[str, str]] = {
 """Maps each key to its TOML type and its description."""
 
 
-class _TableLocator:
-    """Finds the line numbers of a `[[mappings]]` table and its keys by scanning the text, since tomllib gives none."""
-
-    def __init__(self, file: Path, text: str, table_index: int) -> None:
-        self._file = file
-        lines = text.splitlines()
-        headers = [line for line, content in enumerate(lines, 1) if _HEADER.match(content)]
-        self.line = headers[table_index] if table_index < len(headers) else 1
-        until = headers[table_index + 1] - 1 if table_index + 1 < len(headers) else len(lines)
-        self._lines = list(enumerate(lines, 1))[self.line : until]
-
-    def locate(self, key: str = "", entry: str = "") -> str:
-        """Return `file:line` for an entry of a key's table, for the key, or else for the table's header."""
-        line_number = self.line
-        for name in (key, entry):
-            search = re.compile(rf"^\s*(?:\[mappings\.)?[\"']?{re.escape(name)}[\"']?(?:\s*[=.\]])") if name else None
-            line_number = next((line for line, text in self._lines if search and search.match(text)), line_number)
-        return f"{self._file}:{line_number}"
-
-    def fail(self, message: str, key: str = "", entry: str = "") -> NoReturn:
-        """Raise SettingsError with the file and line in front of `message`."""
-        raise SettingsError(f"{self.locate(key, entry)}: {message}")
-
-
 def load_mappings(file: Path) -> tuple[Mapping, ...]:
     """Load the mappings from a TOML file. Raise SettingsError with the file, line and next step for the first error."""
-    return parse_mappings(file, TomlFile.read(file).text)
+    return _parse_document(TomlFile.read(file))
 
 
 def parse_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
     """Parse the mappings in `text` as `load_mappings()` does. `file` is used only in error messages."""
     try:
-        document = tomllib.loads(text)
+        tables = tomllib.loads(text)
     except (ValueError, RecursionError) as error:  # TOMLDecodeError, and numbers longer than Python reads
         raise SettingsError(f"settings file {file} is not TOML: {error}") from None
-    tables = document.get("mappings", [])
+    return _parse_document(TomlFile(file, text, tables))
+
+
+def _parse_document(document: TomlFile) -> tuple[Mapping, ...]:
+    file = document.path
+    tables = document.tables.get("mappings", [])
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
         raise SettingsError(f"{file}: mappings is {quote_value(tables)}; write one [[mappings]] table for each")
     if not tables:
-        suggestions = difflib.get_close_matches("mappings", document, n=1)
-        hint = (
-            f"; did you mean [[mappings]] by [[{suggestions[0]}]]?" if suggestions else "; add one, see docs/sources.md"
-        )
+        closest = find_closest_name("mappings", document.tables)
+        hint = f"; did you mean [[mappings]] by [[{closest}]]?" if closest else "; add one, see docs/sources.md"
         raise SettingsError(f"{file} has no [[mappings]] table{hint}")
     if len(tables) > MAPPINGS_MAX:
         raise SettingsError(f"{file} has {len(tables)} mappings; at most {MAPPINGS_MAX} run in one process")
     mappings: dict[str, Mapping] = {}
-    for number, table in enumerate(tables):
-        locator = _TableLocator(file, text, number)
-        mapping = _parse_mapping(table, locator)
+    for number, values in enumerate(tables):
+        table = TomlTable(document, values, None, "mappings", number)
+        mapping = _parse_mapping(table)
         if mapping.name in mappings:
-            locator.fail(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
+            table.fail(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
         mappings[mapping.name] = mapping
     return tuple(mappings.values())
 
 
-def _parse_mapping(table: dict[str, Any], locator: _TableLocator) -> Mapping:
-    _check_keys(table, locator)
-    name = table.get("name")
+def _parse_mapping(table: TomlTable) -> Mapping:
+    _check_keys(table)
+    name = table.values.get("name")
     if name is None:
-        locator.fail('this mapping has no name; write name = "..."')
+        table.fail('this mapping has no name; write name = "..."')
     if _NAME.match(name) is None:
-        locator.fail(f"name is {quote_value(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
-    payload_format = _parse_format(table, locator)
-    if payload_format == "sparkplug":
-        table = {**table, "preset": "sparkplug"}
-    preset = PRESETS.get(table["preset"]) if "preset" in table else None
+        table.fail(f"name is {quote_value(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
+    payload_format = _parse_format(table)
+    preset_name = "sparkplug" if payload_format == "sparkplug" else table.text("preset")
+    preset = PRESETS.get(preset_name)
     if "preset" in table and preset is None:
-        locator.fail(_format_unknown("preset", table["preset"], list(PRESETS)), "preset")
-    kafka = _parse_kafka_topic(table, locator)
-    topic = table.get("topic", "")
+        table.fail(_format_unknown("preset", preset_name, list(PRESETS)), "preset")
+    kafka = _parse_kafka_topic(table)
+    topic = table.text("topic")
     topic_in_key = bool(kafka and (topic or preset))
+    topic = topic or _choose_default_topic(kafka, preset)
     if not topic:
-        # The user chose the Kafka topic for this mapping, so all of its records match.
-        topic = ("#" if preset else f"{kafka}/#") if kafka else preset.topic if preset else ""
-    if not topic:
-        locator.fail('this mapping has no topic; write topic = "..." (an MQTT filter), preset = "..." or kafka = "..."')
-    _apply_check(locator, "topic", _check_topic_filter, topic)
+        table.fail('this mapping has no topic; write topic = "..." (an MQTT filter), preset = "..." or kafka = "..."')
+    _apply_check(table, "topic", _check_topic_filter, topic)
     if preset is None and "device" not in table:
-        locator.fail('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
-    stream = _apply_check(locator, "stream", check_user_stream, table.get("stream", READINGS))
-    columns = _parse_columns(table, stream, locator)
-    ignored = tuple(table.get("ignore_topics", ()))
+        table.fail('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
+    stream = _apply_check(table, "stream", check_user_stream, table.values.get("stream", READINGS))
+    columns = _parse_columns(table, stream)
+    ignored = tuple(table.values.get("ignore_topics", ()))
     for text in ignored:
-        _apply_check(locator, "ignore_topics", compile_pattern, text)
-    device = table.get("device", "")
+        _apply_check(table, "ignore_topics", compile_pattern, text)
+    device = table.text("device")
     if preset is None:
         rules: tuple[MappingRule, ...] = (
-            MappingRule(topic="#", device=_apply_check(locator, "device", NameTemplate, device)),
+            MappingRule(topic="#", device=_apply_check(table, "device", NameTemplate, device)),
         )
     else:
-        rules = _apply_check(locator, "device", preset.rules, device)
-    rules = tuple(_apply_overrides(rule, table, columns, locator) for rule in rules)
+        rules = _apply_check(table, "device", preset.rules, device)
+    rules = tuple(_apply_overrides(rule, table, columns) for rule in rules)
     if payload_format == "influx" and preset is None:
         rules = (_adapt_to_line_protocol(rules[0], has_reading="reading" in table),)
     return Mapping(
         name=name,
         topic=topic,
-        mqtt=_apply_check(locator, "mqtt", _check_broker_urls, table.get("mqtt", "")),
+        mqtt=_apply_check(table, "mqtt", _check_broker_urls, table.text("mqtt")),
         kafka=kafka,
-        source=_parse_source(table, locator),
+        source=_parse_source(table),
         topic_in_key=topic_in_key,
         stream=stream,
-        preset=table.get("preset", ""),
+        preset=preset_name,
         format=payload_format,
-        rebirth=table.get("rebirth", False),
+        rebirth=table.flag("rebirth"),
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
         rules=rules,
-        place=locator.locate(),
+        place=table.location(),
     )
+
+
+def _choose_default_topic(kafka: str, preset: Preset | None) -> str:
+    if kafka:
+        # The user chose the Kafka topic for this mapping, so all of its records match.
+        return "#" if preset else f"{kafka}/#"
+    return preset.topic if preset else ""
 
 
 _FORMAT_PRESETS = {"influx": "telegraf", "sparkplug": "sparkplug"}
 """The formats that fix the layout of a message, each with the preset that has the same layout."""
 
 
-def _parse_format(table: dict[str, Any], locator: _TableLocator) -> str:
-    name: str = table.get("format", "json")
+def _parse_format(table: TomlTable) -> str:
+    name: str = table.values.get("format", "json")
     if name not in FORMATS:
-        locator.fail(_format_unknown("format", name, list(FORMATS)), "format")
-    if table.get("rebirth") and (name != "sparkplug" or "kafka" in table):
-        locator.fail('rebirth is for a mapping of MQTT topics with format = "sparkplug"', "rebirth")
+        table.fail(_format_unknown("format", name, list(FORMATS)), "format")
+    if table.flag("rebirth") and (name != "sparkplug" or "kafka" in table):
+        table.fail('rebirth is for a mapping of MQTT topics with format = "sparkplug"', "rebirth")
     if name in _FORMAT_PRESETS:
-        if table.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:
-            locator.fail(f"format {name} works without a preset, or with {_FORMAT_PRESETS[name]}", "preset")
+        if table.values.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:
+            table.fail(f"format {name} works without a preset, or with {_FORMAT_PRESETS[name]}", "preset")
         for key in ("time", "time_format", "value", "items", "fields"):
             if key in table:
-                locator.fail(f"format {name} defines where times and values are; remove {key}", key)
+                table.fail(f"format {name} defines where times and values are; remove {key}", key)
     return name
 
 
@@ -267,9 +249,7 @@ def _adapt_to_line_protocol(rule: MappingRule, *, has_reading: bool) -> MappingR
 
 
 def _format_unknown(kind: str, name: str, choices: list[str]) -> str:
-    suggestions = difflib.get_close_matches(name, choices, n=1)
-    hint = f"did you mean {suggestions[0]}?" if suggestions else f"choose from {', '.join(choices)}"
-    return f"there is no {kind} {quote_value(name)}; {hint}"
+    return f"there is no {kind} {quote_value(name)}; {suggest_name(name, choices, 'choose from')}"
 
 
 _KINDS: Map[str, tuple[type[Any], str]] = {
@@ -280,25 +260,25 @@ _KINDS: Map[str, tuple[type[Any], str]] = {
 }
 
 
-def _check_keys(table: dict[str, Any], locator: _TableLocator) -> None:
-    for key, value in table.items():
+def _check_keys(table: TomlTable) -> None:
+    for key, value in table.values.items():
         if key not in KEYS:
-            locator.fail(_format_unknown("key", key, list(KEYS)), key)
+            table.fail(_format_unknown("key", key, list(KEYS)), key)
         kind, expected = _KINDS[KEYS[key][0]]
         if not isinstance(value, kind) or (
             isinstance(value, list) and not all(isinstance(item, str) for item in value)
         ):
-            locator.fail(f"{key} is {quote_value(value)}; write {expected}", key)
+            table.fail(f"{key} is {quote_value(value)}; write {expected}", key)
         if isinstance(value, (list, dict)) and len(value) > ENTRIES_MAX:
-            locator.fail(f"{key} has {len(value)} entries; at most {ENTRIES_MAX} are allowed", key)
+            table.fail(f"{key} has {len(value)} entries; at most {ENTRIES_MAX} are allowed", key)
 
 
-def _apply_check(locator: _TableLocator, key: str, check: Any, value: Any) -> Any:
+def _apply_check(table: TomlTable, key: str, check: Any, value: Any) -> Any:
     """Return `check(value)`, adding the key's file and line to any error."""
     try:
         return check(value)
     except (RejectError, SettingsError) as error:
-        locator.fail(str(error), key)
+        table.fail(str(error), key)
 
 
 def _check_topic_filter(topic: str) -> str:
@@ -308,20 +288,20 @@ def _check_topic_filter(topic: str) -> str:
     return topic
 
 
-def _parse_kafka_topic(table: dict[str, Any], locator: _TableLocator) -> str:
+def _parse_kafka_topic(table: TomlTable) -> str:
     """Return the Kafka topic to read, or "" if the mapping reads from MQTT."""
-    kafka: str = table.get("kafka", "")
+    kafka: str = table.text("kafka")
     if "kafka" not in table:
         for key in _SOURCE_KEYS:
             if key in table:
-                locator.fail(f'{key} is for a mapping of a Kafka topic; write kafka = "..." too', key)
+                table.fail(f'{key} is for a mapping of a Kafka topic; write kafka = "..." too', key)
         return ""
     if "mqtt" in table:
-        locator.fail("a mapping reads from mqtt or from kafka; write two mappings to read both", "kafka")
+        table.fail("a mapping reads from mqtt or from kafka; write two mappings to read both", "kafka")
     if _KAFKA_TOPIC.match(kafka) is None:
-        locator.fail(f"kafka is {quote_value(kafka)}; use 1 to 249 letters, digits, '_', '.', '-'", "kafka")
+        table.fail(f"kafka is {quote_value(kafka)}; use 1 to 249 letters, digits, '_', '.', '-'", "kafka")
     if kafka in _OWN_TOPICS:
-        locator.fail(f"kafka is {kafka}, in which Edgewater keeps its rows; choose another topic", "kafka")
+        table.fail(f"kafka is {kafka}, in which Edgewater keeps its rows; choose another topic", "kafka")
     return kafka
 
 
@@ -334,22 +314,22 @@ class _SourceConnection(KafkaConnection):
         return f"[[mappings]] {name}"
 
 
-def _parse_source(table: dict[str, Any], locator: _TableLocator) -> KafkaConnection | None:
+def _parse_source(table: TomlTable) -> KafkaConnection | None:
     """Return the connection to the mapping's own Kafka, or None if it has none."""
-    values = {key: table[key] for key in _SOURCE_KEYS if key in table}
+    values = {key: table.text(key) for key in _SOURCE_KEYS if key in table}
     if not values.get("bootstrap_servers"):
         for key in values.keys() - {"bootstrap_servers"}:
-            locator.fail(f"{key} is only for a separate Kafka; name it in bootstrap_servers", key)
+            table.fail(f"{key} is only for a separate Kafka; name it in bootstrap_servers", key)
         return None
     if "sasl_username" in values and "sasl_password_file" not in values:
-        locator.fail("sasl_username needs sasl_password_file, the file with the password", "sasl_username")
+        table.fail("sasl_username needs sasl_password_file, the file with the password", "sasl_username")
     fields = get_declared_fields(KafkaConnection)
     for key, value in values.items():
-        _apply_check(locator, key, functools.partial(check_value, field=fields[key][1], where=key), value)
+        _apply_check(table, key, functools.partial(check_value, field=fields[key][1], where=key), value)
     try:
         return _SourceConnection(**values)
     except SettingsError as error:
-        locator.fail(str(error), "bootstrap_servers")
+        table.fail(str(error), "bootstrap_servers")
 
 
 def _check_broker_urls(text: str) -> str:
@@ -358,84 +338,70 @@ def _check_broker_urls(text: str) -> str:
     return text
 
 
-def _parse_columns(table: dict[str, Any], stream: str, locator: _TableLocator) -> tuple[ColumnRule, ...]:
-    columns = table.get("columns", {})
+def _parse_columns(table: TomlTable, stream: str) -> tuple[ColumnRule, ...]:
+    columns = table.values.get("columns", {})
     if stream == READINGS and columns:
-        locator.fail(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
+        table.fail(f"columns belong to a stream of your own; write stream = ... (it is {READINGS})", "columns")
     if stream != READINGS and not columns:
-        locator.fail(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
+        table.fail(f'stream {stream} needs columns, as in columns = {{ action = "string" }}', "stream")
     for key in ("fields", "names", "reading", "value", "prefix", "units"):
         if columns and key in table:
-            locator.fail(f"{key} is for readings; stream {stream} has columns", key)
+            table.fail(f"{key} is for readings; stream {stream} has columns", key)
     if len(columns) >= BATCH_COLUMNS_MAX:
-        locator.fail(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
-    return tuple(_parse_column(name, declared, locator) for name, declared in columns.items())
+        table.fail(f"{len(columns)} columns; at most {BATCH_COLUMNS_MAX - 1} are allowed", "columns")
+    return tuple(_parse_column(table, name, declared) for name, declared in columns.items())
 
 
-def _parse_column(name: str, declared: Any, locator: _TableLocator) -> ColumnRule:
+def _parse_column(table: TomlTable, name: str, declared: Any) -> ColumnRule:
     if name == "ts":
-        locator.fail("column ts is added automatically; its value is the mapping's `time`", "columns", name)
+        table.fail("column ts is added automatically; its value is the mapping's `time`", "columns", name)
     if name in PROVENANCE:
-        locator.fail(f"column {name} is added to every table automatically; choose another name", "columns", name)
+        table.fail(f"column {name} is added to every table automatically; choose another name", "columns", name)
     if not 1 <= len(name) <= COLUMN_NAME_CHARACTERS_MAX:
-        locator.fail(
+        table.fail(
             f"column name {quote_value(name)}: use 1 to {COLUMN_NAME_CHARACTERS_MAX} characters", "columns", name
         )
     if isinstance(declared, str):
         declared = {"type": declared}
     if not isinstance(declared, dict) or set(declared) - {"type", "field"} or "type" not in declared:
-        locator.fail(f'column {name} is {quote_value(declared)}; write {name} = "int64"', "columns", name)
+        table.fail(f'column {name} is {quote_value(declared)}; write {name} = "int64"', "columns", name)
     if declared["type"] not in COLUMN_TYPES:
-        locator.fail(_format_unknown("type", str(declared["type"]), list(COLUMN_TYPES)), "columns", name)
+        table.fail(_format_unknown("type", str(declared["type"]), list(COLUMN_TYPES)), "columns", name)
     path = declared.get("field", name)
     if not isinstance(path, str) or not path:
-        locator.fail(f'column {name}: field is {quote_value(path)}; write field = "a.b"', "columns", name)
+        table.fail(f'column {name}: field is {quote_value(path)}; write field = "a.b"', "columns", name)
     return ColumnRule(name, declared["type"], path)
 
 
-def _apply_overrides(
-    rule: MappingRule, table: dict[str, Any], columns: tuple[ColumnRule, ...], locator: _TableLocator
-) -> MappingRule:
+def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnRule, ...]) -> MappingRule:
     """Return `rule` with the settings from the user's table applied. Lists and tables extend those of a preset."""
     changes: dict[str, Any] = {"columns": columns}
-    if "time" in table and (rule.time or not table.get("preset")):
-        changes["time"] = table["time"]
-        if "{field:" in table["time"]:
-            changes["time_parts"] = _apply_check(locator, "time", NameTemplate, table["time"])
+    if "time" in table and (rule.time or "preset" not in table):
+        changes["time"] = table.text("time")
+        if "{field:" in table.text("time"):
+            changes["time_parts"] = _apply_check(table, "time", NameTemplate, table.text("time"))
     if "time_format" in table:
-        changes["time_format"] = _apply_check(locator, "time_format", check_time_format, table["time_format"])
+        changes["time_format"] = _apply_check(table, "time_format", check_time_format, table.text("time_format"))
     if "prefix" in table:
-        changes["prefix"] = _apply_check(locator, "prefix", NameTemplate, table["prefix"])
-    changes["units"] = tuple(table.get("units", ()))
+        changes["prefix"] = _apply_check(table, "prefix", NameTemplate, table.text("prefix"))
+    changes["units"] = tuple(table.values.get("units", ()))
     if "timezone" in table:
-        changes["timezone"] = _check_timezone(table["timezone"], locator)
+        changes["timezone"] = _apply_check(table, "timezone", resolve_timezone, table.text("timezone"))
     if "reading" in table:
-        changes["reading"] = _apply_check(locator, "reading", NameTemplate, table["reading"])
+        changes["reading"] = _apply_check(table, "reading", NameTemplate, table.text("reading"))
         changes["value"] = "value"
-    changes |= {key: table[key] for key in ("value", "items") if key in table}
-    changes["fields"] = (*rule.fields, *table.get("fields", ()))
-    changes["ignore"] = (*rule.ignore, *table.get("ignore", ()))
-    names = table.get("names", {})
+    changes |= {key: table.text(key) for key in ("value", "items") if key in table}
+    changes["fields"] = (*rule.fields, *table.values.get("fields", ()))
+    changes["ignore"] = (*rule.ignore, *table.values.get("ignore", ()))
+    names = table.values.get("names", {})
     for field, name in names.items():
         if not isinstance(name, str) or not name:
-            locator.fail(f'names: {field} is {quote_value(name)}; write {field} = "name"', "names", field)
+            table.fail(f'names: {field} is {quote_value(name)}; write {field} = "name"', "names", field)
     changes["names"] = {**rule.names, **names}
     values: dict[str, float] = {}
-    for text, number in table.get("values", {}).items():
+    for text, number in table.values.get("values", {}).items():
         if not isinstance(number, (int, float)) or not -1e300 < number < 1e300:
-            locator.fail(f"values: {text} is {quote_value(number)}; write a number, as in {text} = 1", "values", text)
+            table.fail(f"values: {text} is {quote_value(number)}; write a number, as in {text} = 1", "values", text)
         values[text] = float(number)
     changes["values"] = {**rule.values, **values}
     return dataclasses.replace(rule, **changes)
-
-
-def _check_timezone(name: str, locator: _TableLocator) -> str:
-    try:
-        if _ZONE.match(name) is None:
-            raise ValueError(name)
-        zoneinfo.ZoneInfo(name)
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
-        suggestions = difflib.get_close_matches(name, zoneinfo.available_timezones(), n=1)
-        hint = f"did you mean {suggestions[0]}?" if suggestions else "use one such as Europe/Vienna or UTC"
-        locator.fail(f"there is no timezone {quote_value(name)}; {hint}", "timezone")
-    return name

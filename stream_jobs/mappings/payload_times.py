@@ -1,5 +1,7 @@
 """Parse the timestamps of third-party devices: ISO 8601, or seconds, ms, us or ns since 1970.
 
+Any other text goes to the importer's date parser, which is slower. A date such as 03/04/2024 needs a `time_format`.
+
 Only times from 2000 to 2100 are valid; an unset clock typically reports 1970. A row without a valid time gets the time
 of receipt.
 """
@@ -14,13 +16,14 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import RejectError, quote_value
-from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970
+from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970, us_to_datetime
+from edgewater.text.date_formats import parse_unambiguous_datetime
 
 __all__ = ["check_time_format", "parse_formatted_time_us", "parse_time_us", "parse_times_us"]
 
 _FROM_US = 946_684_800_000_000
 _UNTIL_US = 4_102_444_800_000_000
-_TEXT_CHARACTERS_MAX = 64
+_TEXT_CHARACTERS_MAX = 120
 _CLOCK_AHEAD_US = 300_000_000
 """How far a device's clock may be ahead of the server's."""
 _UNIT_US = {"s": 1_000_000, "ms": 1000, "us": 1}
@@ -45,18 +48,31 @@ def _parse_text(text: str, timezone: str, received_us: int) -> int | None:
     try:
         parsed_time = dt.datetime.fromisoformat(text)
     except ValueError:
-        try:
-            return _parse_number(float(text))
-        except ValueError:
-            return None
+        return _parse_other_text(text, timezone, received_us)
+    if parsed_time.tzinfo is not None:
+        return datetime_to_us(parsed_time)
+    return _local_to_utc(parsed_time, timezone, received_us)
+
+
+def _parse_other_text(text: str, timezone: str, received_us: int) -> int | None:
+    """Parse a text that is not ISO 8601: a number, or a time in one of the importer's formats."""
     try:
-        if parsed_time.tzinfo is not None:
-            return datetime_to_us(parsed_time)
-        parsed_time = parsed_time.replace(tzinfo=_get_timezone(timezone))
-        first = datetime_to_us(parsed_time)
-        second = datetime_to_us(parsed_time.replace(fold=1))
-    except OverflowError:
+        return _parse_number(float(text))
+    except ValueError:
+        pass
+    try:
+        local_us, offset_us = parse_unambiguous_datetime(text)
+        if offset_us is not None:
+            return local_us - offset_us
+        return _local_to_utc(us_to_datetime(local_us), timezone, received_us)
+    except (ValueError, OverflowError):
         return None
+
+
+def _local_to_utc(wall_time: dt.datetime, timezone: str, received_us: int) -> int:
+    zoned_time = wall_time.replace(tzinfo=_get_timezone(timezone))
+    first = datetime_to_us(zoned_time)
+    second = datetime_to_us(zoned_time.replace(fold=1))
     # When daylight saving time ends, an hour repeats. Use its second occurrence unless the message arrived before that.
     return second if first < second <= received_us + _CLOCK_AHEAD_US else first
 

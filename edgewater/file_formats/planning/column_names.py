@@ -5,16 +5,18 @@ from __future__ import annotations
 import re
 
 from edgewater.file_formats.reading.cell_kinds import is_time_name
+from edgewater.text.device_nouns import DEVICE_NOUNS
 
 from .columns import ClassifiedColumn
 
 __all__ = ["describes_rows", "is_measurement", "is_status", "name_words", "names_devices", "names_series"]
 
 _DEVICE = (
-    r"station|stations|stn|site|device|ger(ä|ae)t|node|meter|z(ä|ae)hler|logger|sensor|probe|inverter|machine|asset|plant|"
-    r"turbine|buoy|location|room|raum|host|serial|sn|mac|imei|eui|deveui|mpan|mprn|nmi|cups|pod|ean|esiid|household|"
-    r"building|well|gauge|source|estaci[oó]n|stazione|poste|messstelle|capteur|compteur"
+    rf"{DEVICE_NOUNS}|sensor|probe|gauge|capteur|host|source|"
+    r"site|plant|location|room|raum|household|building|well|poste|"
+    r"serial|sn|mac|imei|eui|deveui|mpan|mprn|nmi|cups|pod|ean|esiid"
 )
+"""In a file, a sensor, a place or a serial number also identifies the device."""
 _SERIES = (
     r"tag|tagname|var|varname|variable|param|parameter|metric|measurement|measurand|quantity|channel|kanal|series|signal|"
     r"point|datapoint|register|obis|phase|element|entity|item|topic|field|pollutant|name|id|uid|uuid|units?|uom"

@@ -8,6 +8,7 @@ from typing import Any
 
 from edgewater.errors import RejectError
 from edgewater.protocol.reading_values import to_reading_value
+from edgewater.text.device_nouns import DEVICE_NOUNS
 from stream_jobs.mappings.units import split_unit
 
 from .samples import LeafPath
@@ -34,9 +35,7 @@ __all__ = [
 ]
 
 _WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^\W\x00-\x7f]+")
-_THING = (
-    "device|dev|node|station|meter|machine|asset|thing|equipment|logger|vehicle|beacon|client|terminal|inverter|tracker"
-)
+_THING = f"{DEVICE_NOUNS}|dev"
 _ID = "id|uid|uuid|guid|eui|mac|serial|serialnumber|sn|no|nr|number|addr|address|name|code|identifier|key"
 _DEVICE_FIELDS = tuple(
     map(

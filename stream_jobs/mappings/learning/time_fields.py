@@ -7,6 +7,7 @@ from collections.abc import Mapping as Map
 from collections.abc import Sequence
 from typing import Any
 
+from edgewater.text.date_formats import parse_unambiguous_datetime
 from stream_jobs.mappings.payload_times import parse_formatted_time_us, parse_time_us
 
 from .field_kinds import last_key, split_words
@@ -75,7 +76,7 @@ def is_other_moment(path: LeafPath) -> bool:
 
 
 def list_time_formats(value: Any) -> list[str]:
-    """Return each `time_format` that reads the value. The empty one stands for ISO 8601 and numbers."""
+    """Return each `time_format` that reads the value. The empty one stands for a time that needs none."""
     text = str(value).strip()
     if re.fullmatch(r"20\d{12}", text):
         formats = ["%Y%m%d%H%M%S"]
@@ -112,7 +113,7 @@ def _format_clock(match: re.Match[str]) -> str:
 def is_time(path: LeafPath, value: Any) -> bool:
     """Return True for a date in text, and for a number since 1970 whose name or position suggests a time."""
     if isinstance(value, str) and not value.replace(".", "", 1).isdecimal():
-        has_date = re.search(r"\d[./ -]\w+[./ -]\d|\d{8}T\d|\d:\d\d \d{4}|\d{4} \d\d:\d", value) is not None
+        has_date = re.search(r"\d[./ -]\w+[./ -]\d|\d{8}T\d|\d:\d\d \d{4}|\d{4} \d\d:\d|^/Date\(", value) is not None
         is_version = value.count(".") == 2 and ":" not in value and not _has_time_word(path)
         is_version &= re.fullmatch(r"\d\d\.\d\d\.20\d\d", value) is None
         return has_date and not is_version and bool(list_time_formats(value) or _LOOKS_LIKE_TIME.fullmatch(value))
@@ -122,8 +123,16 @@ def is_time(path: LeafPath, value: Any) -> bool:
 
 
 def has_no_zone(value: Any) -> bool:
+    """Return True for a time whose meaning depends on the mapping's `timezone`."""
     text = str(value).strip()
-    return bool(re.fullmatch(r"20\d{12}", text)) or (bool(re.search(r"\d[:/T -]\d", text)) and not _ZONE.search(text))
+    if re.fullmatch(r"20\d{12}", text):
+        return True
+    if not re.search(r"\d[:/T -]\d", text) or _ZONE.search(text):
+        return False
+    try:
+        return parse_unambiguous_datetime(text).offset_us is None
+    except ValueError:
+        return True  # It needs a `time_format`, which reads only the zones of _ZONE.
 
 
 def choose_time(fields: Map[str, tuple[LeafPath, Sequence[Any]]], own: Sequence[str]) -> tuple[Keys, list[Finding]]:

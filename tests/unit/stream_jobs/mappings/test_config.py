@@ -39,7 +39,7 @@ HEAD = '# a comment\n\n[[mappings]]\nname = "first"\npreset = "number"\n\n[[mapp
         ('name = "a"\npreset = "number"\nbootstrap_servers = "a:1"', 10, 'write kafka = "..." too'),
         ('name = "a"\ndevice = "b"\nkafka = "b"\nidentity = "c"', 11, "name it in bootstrap_servers"),
         ('name = "a"\npreset = "number"\n[mappings.values]\nON = true\nx = []', 12, "x is []"),
-        ('name = "a"\npreset = "number"\ntimezone = "Europe/Wien"', 10, "no timezone 'Europe/Wien'"),
+        ('name = "a"\npreset = "number"\ntimezone = "Europe/Wien"', 10, "no time zone 'Europe/Wien'"),
         ('name = "a"\npreset = "number"\nstream = "1a"', 10, "stream name '1a'"),
         ('name = "a"\npreset = "number"\nstream = "events"', 10, "needs columns"),
         ('name = "a"\npreset = "number"\ncolumns = { a = "int64" }', 10, "stream of your own"),

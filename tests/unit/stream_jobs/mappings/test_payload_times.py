@@ -35,3 +35,34 @@ def test_time_without_an_offset_uses_the_mappings_timezone() -> None:
 def test_invalid_time_gives_none(value: object) -> None:
     assert parse_time_us(value, "UTC") is None
     assert parse_time_us(value, "Europe/Vienna") is None
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2026-01-02 02:04:05.000000000 +0000 UTC",
+        "/Date(1767319445000)/",
+        "Fri, 02 Jan 2026 02:04:05 GMT",
+        "Fri Jan 02 2026 03:04:05 GMT+0100 (Central European Standard Time)",
+        "2026/01/02 03:04:05",
+        "2 January 2026 03:04:05",
+    ],
+)
+def test_other_formats_of_the_importer_are_read(text):
+    assert parse_time_us(text, "Europe/Vienna") == AT_US
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "02/01/2026 03:04:05",
+        "13/01/2026 03:04:05",
+        "02.01.2026 03:04:05",
+        "26-01-02 03:04:05",
+        "26-Jan-02 03:04:05",
+        "03:04:05 02/01/2026",
+        "2026-01-02 03:04:05 CST",
+    ],
+)
+def test_time_with_an_open_date_order_or_zone_is_not_guessed(text):
+    assert parse_time_us(text, "UTC") is None
