@@ -29,6 +29,8 @@ __all__ = ["PARTIAL_SUFFIX", "ChunkPacer", "DownloadInterruptedError", "Download
 
 LENGTH_MIN = 4 * KIB
 SYNC_BYTES = 256 * KIB
+TIMEOUT_FIRST_S = 10.0
+"""At 12 kbit/s, the first chunk takes 3 s, and its request waits for several more behind rows."""
 TIMEOUT_MIN_S = 2.0
 TIMEOUT_MAX_S = 30.0
 PARTIAL_SUFFIX = ".part"
@@ -45,13 +47,15 @@ class ChunkPacer:
 
     def __init__(self) -> None:
         self.length = LENGTH_MIN
-        self.timeout_s = TIMEOUT_MIN_S
+        self.timeout_s = TIMEOUT_FIRST_S
         self._fastest_s = float("inf")
 
     def record_reply(self, elapsed_s: float, size: int) -> None:
         """Record that a chunk of `size` bytes arrived after `elapsed_s`."""
         self._fastest_s = min(self._fastest_s, elapsed_s)
-        self.timeout_s = min(max(TIMEOUT_MIN_S, 4 * elapsed_s), TIMEOUT_MAX_S)
+        # A small file arrives quickly on any link, so it must not shorten the wait for a full chunk.
+        shortest_s = TIMEOUT_MIN_S if size >= LENGTH_MIN else min(self.timeout_s, TIMEOUT_FIRST_S)
+        self.timeout_s = min(max(shortest_s, 4 * elapsed_s), TIMEOUT_MAX_S)
         delay_s = elapsed_s - self._fastest_s
         if delay_s > _SHRINK_ABOVE_S:
             self.length = max(LENGTH_MIN, self.length // 2)

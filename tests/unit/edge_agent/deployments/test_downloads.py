@@ -56,7 +56,7 @@ class SlowController(threading.Condition):
     def __init__(self, kbit_per_s: int, round_trip_s: float) -> None:
         super().__init__()
         self._bytes_per_s = 125 * kbit_per_s
-        self._round_trip_s = round_trip_s
+        self.round_trip_s = round_trip_s
         self._clock = ManualClock()
         self._replies: deque[tuple[float, Chunk]] = deque()
         self._free_at_s = 0.0
@@ -65,7 +65,7 @@ class SlowController(threading.Condition):
         self.downloader._changed = self
 
     def _on_request(self, request: ChunkRequest) -> None:
-        start_s = max(self._free_at_s, self._clock.monotonic_s() + self._round_trip_s)
+        start_s = max(self._free_at_s, self._clock.monotonic_s() + self.round_trip_s)
         self._free_at_s = start_s + request.length / self._bytes_per_s
         self._replies.append((self._free_at_s, serve(request)))
         self.sent_bytes += request.length
@@ -86,6 +86,15 @@ def test_slow_link_carries_a_download_about_once(tmp_path: Path, kbit_per_s: int
     assert controller.sent_bytes < 110_000
 
 
+@pytest.mark.parametrize("manifest_bytes", [0, 400], ids=["first file", "after a small file"])
+def test_first_full_chunk_is_not_repeated_behind_a_backlog(tmp_path, manifest_bytes):
+    controller = SlowController(12, 1.0)
+    controller.downloader.download(describe_blob(CONTENT[:manifest_bytes]), tmp_path / "manifest", lambda _: None)
+    controller.round_trip_s = 6.0  # Requests now wait behind rows.
+    controller.downloader.download(describe_blob(CONTENT[:20_000]), tmp_path / "file", lambda _: None)
+    assert controller.sent_bytes == manifest_bytes + 20_000
+
+
 def test_chunks_shrink_when_the_link_slows_down_or_loses_them() -> None:
     pacer = ChunkPacer()
     for _ in range(10):
@@ -98,6 +107,7 @@ def test_chunks_shrink_when_the_link_slows_down_or_loses_them() -> None:
 def test_download_survives_lost_late_and_repeated_replies_and_a_busy_controller(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(downloads, "TIMEOUT_FIRST_S", 0.001)
     monkeypatch.setattr(downloads, "TIMEOUT_MIN_S", 0.001)
     monkeypatch.setattr(downloads, "TIMEOUT_MAX_S", 0.001)
     generator, sent = random.Random(seed), []
