@@ -34,7 +34,8 @@ class StreamNameChecker:
         functions = list(functions)
         loaded = [(name, declaration) for name, declaration in functions if declaration is not None]
         if len(loaded) == len(functions) and (loaded != self._functions or self._warnings is None):
-            previous, self._functions = self._warnings or [], loaded
+            previous = self._warnings or []
+            self._functions = loaded
             self._warnings = self._find_unmatched()
             for warning in self._warnings:
                 if warning not in previous:

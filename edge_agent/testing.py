@@ -100,7 +100,8 @@ class FunctionKit:
         try:
             program = load_module(source, config) if isinstance(source, ModuleType) else load_file(Path(source), config)
             if self.app is None and program.app is not None:
-                self.app, self._app_config = program.app, program.config
+                self.app = program.app
+                self._app_config = program.config
         finally:
             # The test calls the app itself, so the app's values apply whenever no function runs.
             function_config.config.active = self._app_config or previous_config

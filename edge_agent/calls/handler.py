@@ -81,15 +81,19 @@ class CallHandler:
             )
 
     def _get_call_targets(self) -> dict[str, CallTarget]:
-        return {
-            function.name: CallTarget(
-                function.process.pid,
-                0 if function.state != "running" else THREADS if function.declaration.http else 1,
-                functools.partial(self._send_call, function),
-            )
-            for function in self._supervisor.functions
-            if function.process is not None and function.declaration is not None and not function.declaration.reads
-        }
+        targets = {}
+        for function in self._supervisor.functions:
+            if function.process is None or function.declaration is None or function.declaration.reads:
+                continue
+            if function.state != "running":
+                capacity = 0
+            elif function.declaration.http:
+                capacity = THREADS
+            else:
+                capacity = 1
+            send = functools.partial(self._send_call, function)
+            targets[function.name] = CallTarget(function.process.pid, capacity, send)
+        return targets
 
     def _send_call(self, function: FunctionProcess, call: Call) -> None:
         function.send_call(call)

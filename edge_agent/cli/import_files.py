@@ -327,7 +327,8 @@ class _ImportCommand(_FileCommand):
         from edgewater.file_formats import Question
         from edgewater.file_formats.planning.plan_description import describe_assumptions
 
-        options, device = self.answers.options(), self.arguments.device
+        options = self.answers.options()
+        device = self.arguments.device
         while True:
             request = ImportRequest(
                 path=path,
@@ -351,7 +352,12 @@ class _ImportCommand(_FileCommand):
         name = path.name if self._file_count == 1 else f"{path.name} ({index + 1} of {self._file_count})"
         now_us = self._clock.time_us()
         expires_us = {table: now_us - age_s * 1_000_000 for table, age_s in self._retention_s.items()}
-        overlap = "again" if self.arguments.again else "replace" if self.arguments.replace else ""
+        if self.arguments.again:
+            overlap = "again"
+        elif self.arguments.replace:
+            overlap = "replace"
+        else:
+            overlap = ""
         while isinstance(counts := self._importer.import_file(result, path, name, expires_us, overlap), Question):
             self._importer.clear_progress()
             if overlap:

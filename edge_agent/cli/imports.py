@@ -66,7 +66,8 @@ def _list_imports(arguments: argparse.Namespace) -> int:
     from edge_agent.file_import.imports.import_store import ImportStore
     from edge_agent.file_import.imports.row_changes import RowChanges
 
-    target, entries = find_import_target(arguments), []
+    target = find_import_target(arguments)
+    entries = []
     if _has_store(target):
         with contextlib.closing(ImportStore(target.state)) as store:
             RowChanges(store).forget_deleted_rows()
@@ -98,7 +99,9 @@ def _describe_entry(entry: ImportEntry, is_unfinished: bool) -> dict[str, object
 
 
 def _format_cell(value: object) -> str:
-    return "-" if value is None else f"{value:,}" if isinstance(value, int) else escape_text(str(value))
+    if value is None:
+        return "-"
+    return f"{value:,}" if isinstance(value, int) else escape_text(str(value))
 
 
 def _undo_import(arguments: argparse.Namespace) -> int:

@@ -138,7 +138,9 @@ def _install(arguments: argparse.Namespace) -> int:
     names = ("join", "device", "mqtt", "token", "identity", "dir", "spool")
     kept = None if any(getattr(arguments, name) for name in names) else read_installed_settings(layout)
     if kept is not None:
-        arguments.device, arguments.mqtt, arguments.dir = kept.device, kept.mqtt, kept.dir
+        arguments.device = kept.device
+        arguments.mqtt = kept.mqtt
+        arguments.dir = kept.dir
     elif joining is None and not (arguments.device and arguments.mqtt):
         raise SettingsError(
             "no broker specified; give --join, as `edgewater up --host 0.0.0.0` prints it, or --device and --mqtt"

@@ -44,6 +44,7 @@ def _run(arguments: argparse.Namespace) -> int:
         renew_login(folder)
     else:
         raise StopError("you have not logged in; run the line that `edgewater enroll user:NAME` prints on the server")
-    holder, url = read_certificate_info(folder), (folder / CONTROLLER_URL).read_text("utf-8", "replace").strip()
+    holder = read_certificate_info(folder)
+    url = (folder / CONTROLLER_URL).read_text("utf-8", "replace").strip()
     print(escape_text(f"logged in to {url} as {holder.name}, until {format_utc_minute(holder.until_s)}"))
     return 0

@@ -113,7 +113,8 @@ class Baseline(msgspec.Struct, omit_defaults=True):
             return False
         new_counts = count_calls(status.functions, self.last_counts)
         elapsed_s = -1.0 if self.last_observed_s is None else now_s - self.last_observed_s
-        self.last_counts, self.last_observed_s = count_calls(status.functions, {}), now_s
+        self.last_counts = count_calls(status.functions, {})
+        self.last_observed_s = now_s
         if not 0 <= elapsed_s <= _GAP_MAX_S or _has_negative_count(new_counts.values()):
             return False  # The clock or the counters have started again, so the differences mean nothing.
         self.newer = self.newer.add(Period(new_counts, elapsed_s))

@@ -105,7 +105,8 @@ class Downloader:
     def on_connected(self) -> None:
         """Repeat the open request now, because its reply was lost with the old connection. Measure the link anew."""
         with self._changed:
-            self._reconnected, self._pacer = True, ChunkPacer()
+            self._reconnected = True
+            self._pacer = ChunkPacer()
             self._changed.notify()
 
     def interrupt(self, interrupted: bool = True) -> None:
@@ -158,11 +159,15 @@ class Downloader:
         with self._changed:
             if self._interrupted:
                 raise DownloadInterruptedError("the download was interrupted")
-            self._request, self._reply, self._reconnected = request, None, False
+            self._request = request
+            self._reply = None
+            self._reconnected = False
         self._send(request)
         with self._changed:
             self._changed.wait_for(lambda: self._reply or self._interrupted or self._reconnected, self._pacer.timeout_s)
-            reply, self._request, self._reply = self._reply, None, None
+            reply = self._reply
+            self._request = None
+            self._reply = None
         return reply
 
 

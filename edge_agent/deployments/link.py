@@ -61,15 +61,19 @@ class ControllerLink:
         """Start to use the topics, or pause if the broker seems to disconnect because of them."""
         connections = self._sender.status.connections
         if connections != self._last_connection or not self.connected:
-            self._last_connection, self._connected_at_s = connections, now_s
+            self._last_connection = connections
+            self._connected_at_s = now_s
         if self._paused_until_s is not None:
             if now_s >= self._paused_until_s:
-                self._paused_until_s, self._first_connection, self._connected_at_s = None, connections, now_s
+                self._paused_until_s = None
+                self._first_connection = connections
+                self._connected_at_s = now_s
                 self._set_filters((self.topic,))
         elif now_s - self._connected_at_s >= STABLE_AFTER_S:
             self.has_worked = True
         elif not self.has_worked and connections - self._first_connection > DROPS_MAX:
-            self._paused_until_s, self._subscribed = now_s + PAUSE_S, None
+            self._paused_until_s = now_s + PAUSE_S
+            self._subscribed = None
             self._set_filters(())
             self._set_problem(f"the broker disconnects when {self.topic} or {self._reported_topic} is used; {_ADVICE}")
 

@@ -126,7 +126,8 @@ class Reconciler:
             else:
                 self._limit_error = f"{name} is not deployed: a device has at most {DEPLOYMENTS_MAX} deployments"
         self.state.id = state_id
-        self._changed, self._save_at_s = True, 0.0
+        self._changed = True
+        self._save_at_s = 0.0
         self._installer.retry_now()
 
     def finish_jobs(self) -> bool:
@@ -147,7 +148,8 @@ class Reconciler:
 
     def _advance(self, name: str, deployment: Deployment, connected: bool, is_saved: bool) -> None:
         now_s = self._clock.monotonic_s()
-        trial, candidate = deployment.trial, deployment.candidate
+        trial = deployment.trial
+        candidate = deployment.candidate
         is_installed = candidate is not None and candidate.release in self._installer.installed
         if trial is None or trial.verdict:
             self._run(name, deployment.current)
@@ -193,13 +195,15 @@ class Reconciler:
         releases = self.state.releases
 
         def on_result(_: None) -> None:
-            self._saved_releases, self._save_error = releases, ""
+            self._saved_releases = releases
+            self._save_error = ""
 
         def on_error(error: EdgewaterError) -> None:
             problem = f"cannot save the state of deployments in {self._folder}: {error}"
             if problem != self._save_error:
                 log.warning("%s", problem)
-            self._changed, self._save_error = True, problem
+            self._changed = True
+            self._save_error = problem
             self._save_at_s = self._clock.monotonic_s() + SAVE_RETRY_S
 
         self._changed = False
@@ -236,20 +240,26 @@ class Reconciler:
         return tuple(self._describe(name, deployment) for name, deployment in self.state.deployments.items())
 
     def _describe(self, name: str, deployment: Deployment) -> DeploymentReport:
-        desired, trial = deployment.candidate or deployment.current, deployment.trial
+        desired = deployment.candidate or deployment.current
+        trial = deployment.trial
         assert desired is not None, "a deployment has a revision"
         status = self._supervisor.deployment_status(name)
         progress = self._installer.describe(desired.release)
         if trial is not None and trial.verdict:
-            state, reason = protocol.FAILED if trial.verdict == "failed" else protocol.INCONCLUSIVE, trial.reason
+            state = protocol.FAILED if trial.verdict == "failed" else protocol.INCONCLUSIVE
+            reason = trial.reason
         elif desired.release not in self._installer.installed:
-            state, reason = protocol.BLOCKED if progress.error else protocol.DOWNLOADING, progress.error
+            state = protocol.BLOCKED if progress.error else protocol.DOWNLOADING
+            reason = progress.error
         elif deployment.candidate is None:
-            state, reason = protocol.RUNNING, ""
+            state = protocol.RUNNING
+            reason = ""
         elif self._save_error and self._deployed.get(name) != desired:
-            state, reason = protocol.BLOCKED, self._save_error
+            state = protocol.BLOCKED
+            reason = self._save_error
         else:
-            state, reason = protocol.TRIAL, (status and status.problem) or (trial and trial.reason) or ""
+            state = protocol.TRIAL
+            reason = (status and status.problem) or (trial and trial.reason) or ""
         before, after = deployment.compare_counters()
         deployed = self._deployed.get(name)
         return DeploymentReport(

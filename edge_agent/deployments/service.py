@@ -178,7 +178,8 @@ class DeploymentService:
 
     def _change_nonce(self) -> None:
         """Choose and report a new nonce. If a state that was refused is still desired, it comes again."""
-        self._refusal, self._report_requested = "", True
+        self._refusal = ""
+        self._report_requested = True
         self._nonce = secrets.token_bytes(protocol.NONCE_BYTES)
         self._nonce_expires_at_s = self._clock.monotonic_s() + NONCE_LIFE_S
 
@@ -196,8 +197,11 @@ class DeploymentService:
         interval_s = min(interval_s, max(REPEAT_MIN_S, self._reported_at_s - self._subscribed_at_s))
         self._report_requested |= essentials != self._reported or now_s >= self._reported_at_s + interval_s
         if self._report_requested and now_s >= self._reported_at_s + REPORT_GAP_S:
-            self._report_requested, self._reported, self._reported_at_s = False, essentials, now_s
-            state_id, certificate = self._reconciler.state.id, self._read_certificate()
+            self._report_requested = False
+            self._reported = essentials
+            self._reported_at_s = now_s
+            state_id = self._reconciler.state.id
+            certificate = self._read_certificate()
             self._last_report = Report(self._nonce, self._platform, state_id, self._deployments, certificate, problem)
             self.link.send(self._last_report)
 

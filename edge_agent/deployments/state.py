@@ -99,7 +99,10 @@ class Deployment(msgspec.Struct, omit_defaults=True):
     def assign(self, revision: Revision, options: TrialOptions | None) -> None:
         """Make `revision` the desired one. A trial of the same content continues, and is not repeated unless asked."""
         if revision.has_same_content(self.current):
-            self.current, self.candidate, self.options, self.trial = revision, None, None, None
+            self.current = revision
+            self.candidate = None
+            self.options = None
+            self.trial = None
             return
         old = self.candidate
         if old is None or not revision.has_same_content(old):
@@ -108,7 +111,8 @@ class Deployment(msgspec.Struct, omit_defaults=True):
             keeps_trial = (revision.number, revision.attempt) == (old.number, old.attempt)
         else:
             keeps_trial = options == self.options
-        self.candidate, self.options = revision, options
+        self.candidate = revision
+        self.options = options
         if not keeps_trial:
             self.trial = None
 
@@ -124,7 +128,10 @@ class Deployment(msgspec.Struct, omit_defaults=True):
             self.previous = self.current.release
         self.before, _ = self.compare_counters()
         self.baseline = self.trial.create_baseline()
-        self.current, self.candidate, self.options, self.trial = self.candidate, None, None, None
+        self.current = self.candidate
+        self.candidate = None
+        self.options = None
+        self.trial = None
 
 
 class DeviceState(msgspec.Struct):

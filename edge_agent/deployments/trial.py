@@ -133,7 +133,8 @@ class Trial(msgspec.Struct, omit_defaults=True):
         window = self.window = self.window or _Window(now_s, now_s)
         if not window.connected:
             window.offline_s += now_s - window.observed_s
-        window.observed_s, window.connected = now_s, connected
+        window.observed_s = now_s
+        window.connected = connected
         return window
 
     def _read_functions(self, status: DeploymentStatus | None, window: _Window) -> dict[str, FunctionWindow]:
@@ -157,7 +158,8 @@ class Trial(msgspec.Struct, omit_defaults=True):
         elapsed_s = window.observed_s - window.started_s
         tolerated_s = max(elapsed_s / 2, 0.0 if self.fault is None else _RECONNECT_S)
         if elapsed_s >= self._length_s and window.offline_s > tolerated_s:
-            offline, elapsed = format_duration(window.offline_s), format_duration(elapsed_s)
+            offline = format_duration(window.offline_s)
+            elapsed = format_duration(elapsed_s)
             return _Fault(f"the broker was unreachable for {offline} of {elapsed}", elapsed_s)
         for name, function in functions.items():
             if reason := function.find_fault():
@@ -181,7 +183,9 @@ class Trial(msgspec.Struct, omit_defaults=True):
             function.has_stopped_working for function in functions.values()
         )
         if not self._length_s or (window.connected and (has_worked or (self.before is None and not calls))):
-            self.verdict, self.reason, self.window = "passed", "", None
+            self.verdict = "passed"
+            self.reason = ""
+            self.window = None
         elif not is_complete:
             self._end_inconclusive(f"too few calls succeeded in {format_duration(elapsed_s)} to judge it")
         else:
@@ -200,7 +204,9 @@ class Trial(msgspec.Struct, omit_defaults=True):
         )
 
     def _start_control(self, fault: _Fault) -> None:
-        self.fault, self.waited_s, self.window = fault, None, None
+        self.fault = fault
+        self.waited_s = None
+        self.window = None
         self.reason = fault.reason[:TEXT_CHARACTERS_MAX]
         self.windows += 1
 
@@ -230,7 +236,9 @@ class Trial(msgspec.Struct, omit_defaults=True):
             if self.options is not None and self.waited_s < _WAIT_WINDOWS * self.options.window_s:
                 self._open_next_window(status, window)
                 return not was_waiting
-        self.fault, self.waited_s, self.window = None, None, None
+        self.fault = None
+        self.waited_s = None
+        self.window = None
         if self.strikes >= STRIKES_MAX:
             self.verdict = "failed"
         else:
@@ -247,4 +255,6 @@ class Trial(msgspec.Struct, omit_defaults=True):
             self._end_inconclusive(f"no verdict in {WINDOWS_MAX} windows; the last: {self.reason}")
 
     def _end_inconclusive(self, reason: str) -> None:
-        self.verdict, self.reason, self.window = "inconclusive", reason[:TEXT_CHARACTERS_MAX], None
+        self.verdict = "inconclusive"
+        self.reason = reason[:TEXT_CHARACTERS_MAX]
+        self.window = None

@@ -86,7 +86,8 @@ class FunctionWindow(NamedTuple):
         return bool(self.counts.calls and not self.counts.succeeded and self.before.succeeded)
 
     def _find_errors(self) -> str:
-        counts, before = self.counts, self.before
+        counts = self.counts
+        before = self.before
         failed = min(counts.failed, counts.calls)
         text = f"{failed:,} of {count_of(counts.calls, 'call')} failed"
         if failed < 2:
@@ -98,8 +99,10 @@ class FunctionWindow(NamedTuple):
         return self._with_last_error(f"{text} (before: {before.failed:,} of {before.calls:,})")
 
     def _find_skips(self) -> str:
-        counts, before = self.counts, self.before
-        due, due_before = counts.calls + counts.skipped, before.calls + before.skipped
+        counts = self.counts
+        before = self.before
+        due = counts.calls + counts.skipped
+        due_before = before.calls + before.skipped
         rate = max(_TOLERATED_SKIP_RATE, _smooth_rate(before.skipped, due_before))
         if not before.calls or binomial_tail(counts.skipped, due, rate) >= _SIGNIFICANCE:
             return ""
@@ -109,7 +112,8 @@ class FunctionWindow(NamedTuple):
         )
 
     def _find_silence(self) -> str:
-        counts, before = self.counts, self.before
+        counts = self.counts
+        before = self.before
         if counts.calls_with_rows or counts.succeeded < self._calls_for_rows:
             return ""
         return (

@@ -31,6 +31,7 @@ from typing import Protocol, SupportsFloat, SupportsIndex
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol import columns, wire
+from edgewater.protocol.columns import choose_code_type
 from edgewater.protocol.reading_values import to_reading_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
@@ -108,7 +109,7 @@ def iterate_raw_readings(result: object, function: str) -> Iterator[RawReading]:
 
 
 def _narrow_codes(codes: array[int], entries: int) -> array[int]:
-    typecode = "B" if entries <= 256 else "h" if entries <= 32_768 else "i"
+    typecode = choose_code_type(entries)
     return codes if codes.typecode == typecode else array(typecode, codes)
 
 

@@ -186,8 +186,10 @@ def activate_functions(files: Sequence[FunctionFile], functions: Path) -> None:
     staging = functions / _STAGING
     os.sync()
     for file in files:
-        folder, replaced = functions / file.folder_name, functions / (REPLACED_PREFIX + file.folder_name)
-        had_folder, has_folder = _links_into_folder(file, functions), (staging / file.folder_name).is_dir()
+        folder = functions / file.folder_name
+        replaced = functions / (REPLACED_PREFIX + file.folder_name)
+        had_folder = _links_into_folder(file, functions)
+        has_folder = (staging / file.folder_name).is_dir()
         if folder.exists() and replaced.exists():
             shutil.rmtree(replaced)
         if has_folder:

@@ -52,7 +52,9 @@ __all__ = [
 ]
 
 TRIES_MAX = 3
-TRIAL, VERDICT, CURRENT = "trial.json", "verdict.json", "current"
+TRIAL = "trial.json"
+VERDICT = "verdict.json"
+CURRENT = "current"
 ACCEPT_DEPLOYMENTS = "accept-deployments"
 FOLDER_SUFFIX = ".d"
 """`boiler.py` links into the folder `boiler.d` if it has included files or packages."""

@@ -133,5 +133,6 @@ class SpoolWriter:
         # The error has the spool's size, so it changes with every small batch that still fits.
         if str(error) != self._warning and now_s >= self._warn_at_s:
             log.warning("%s", error)
-            self._warning, self._warn_at_s = str(error), now_s + _WARNING_INTERVAL_S
+            self._warning = str(error)
+            self._warn_at_s = now_s + _WARNING_INTERVAL_S
         self._problems.record("append", str(error), quiet=True)

@@ -144,7 +144,8 @@ def _case_pattern(all_commands: list[CommandCompletion]) -> str:
 
 
 def _render_bash(all_commands: list[CommandCompletion]) -> str:
-    values, words = [], []
+    values = []
+    words = []
     for command in all_commands:
         for option in command.options:
             if option.value is not None:
@@ -214,7 +215,8 @@ def _zsh_entry(name: str, help: str) -> str:
 
 
 def _render_zsh(all_commands: list[CommandCompletion]) -> str:
-    values, words = [], []
+    values = []
+    words = []
     for command in all_commands:
         for option in command.options:
             if option.value is not None:

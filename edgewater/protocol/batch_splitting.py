@@ -97,7 +97,8 @@ def split_body(body: bytes, rows: int, size: Callable[[bytes, int], int], bytes_
         raise LimitError(
             "bytes of a row", message_bytes, bytes_max, "send shorter texts, or raise the broker's limit on messages"
         )
-    columns, middle = decode_body(body, rows), rows // 2
+    columns = decode_body(body, rows)
+    middle = rows // 2
     halves = [(0, middle), (middle, rows)]
     return [
         part

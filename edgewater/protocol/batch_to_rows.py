@@ -33,7 +33,8 @@ def _decode_bits(data: bytes, count: int) -> list[bool]:
 
 
 def _decode_strings(column: Column) -> list[str]:
-    offsets, data = _decode_numbers("i", column.buffers[0]), column.buffers[1]
+    offsets = _decode_numbers("i", column.buffers[0])
+    data = column.buffers[1]
     return [data[start:end].decode() for start, end in itertools.pairwise(offsets)]
 
 

@@ -35,6 +35,7 @@ __all__ = [
     "Column",
     "boolean_column",
     "build_column",
+    "choose_code_type",
     "dictionary_column",
     "float_column",
     "integer_column",
@@ -195,6 +196,13 @@ def _utf8(name: str, value: str) -> bytes:
         ) from None
 
 
+def choose_code_type(entries: int) -> str:
+    """Return the narrowest array type for the codes of a dictionary with this many entries."""
+    if entries <= 256:
+        return "B"
+    return "h" if entries <= 32_768 else "i"
+
+
 def dictionary_column(name: str, codes: Sequence[int | None] | array[int], names: tuple[str, ...]) -> Column:
     """Build a column in which row i is `names[codes[i]]`. An array of type 'B', 'h' or 'i' is used as it is."""
     if len(names) > limits.DICTIONARY_ENTRIES_MAX:
@@ -207,7 +215,7 @@ def dictionary_column(name: str, codes: Sequence[int | None] | array[int], names
         if codes.typecode not in widths:
             raise RejectError(f"column {name}: array of type {codes.typecode!r}; use 'B', 'h' or 'i'")
         return Column(name, "dictionary", len(codes), None, (_little_endian(codes),), names, widths[codes.typecode])
-    typecode = "B" if len(names) <= 256 else "h" if len(names) <= 32768 else "i"
+    typecode = choose_code_type(len(names))
     data = array(typecode, [0 if code is None else code for code in codes])
     # A dictionary of nothing but nulls still needs an entry for its codes to point at.
     entries = names or ("",)

@@ -82,7 +82,9 @@ class Outcome(Enum):
 
 
 # Looking up the member of an enum is too slow for code that runs for every record.
-_ACCEPTED, _CLOSE, _MARKERS = Outcome.ACCEPTED, Kind.CLOSE, (Kind.OUT, Kind.IN)
+_ACCEPTED = Outcome.ACCEPTED
+_CLOSE = Kind.CLOSE
+_MARKERS = (Kind.OUT, Kind.IN)
 
 
 class Verdict(msgspec.Struct, frozen=True, gc=False):
@@ -183,14 +185,18 @@ class PartitionDedup:
                 return Verdict(Outcome.DUPLICATE)
             state.closed_at_ms = state.closed_at_ms or append_time_ms
             device.due_ms = min(device.due_ms, state.closed_at_ms + _FORGET_AFTER_MS)
-            device.epochs[header.epoch], device.encoded = state, None
+            device.epochs[header.epoch] = state
+            device.encoded = None
             return Verdict(Outcome.CLOSED)
         if header.seq_last <= state.acknowledged:
             return Verdict(Outcome.DUPLICATE)
         if header.seq_first > state.acknowledged + 1:
             return Verdict(Outcome.GAP)
-        first, state.acknowledged, state.closed_at_ms = state.acknowledged + 1, header.seq_last, 0
-        device.epochs[header.epoch], device.encoded = state, None
+        first = state.acknowledged + 1
+        state.acknowledged = header.seq_last
+        state.closed_at_ms = 0
+        device.epochs[header.epoch] = state
+        device.encoded = None
         return Verdict(_ACCEPTED, first, header.seq_last)
 
     def _move(self, offset: int, header: Header, body: bytes) -> Verdict:
@@ -200,7 +206,9 @@ class PartitionDedup:
         if header.kind is Kind.OUT:
             if not shard.owned:
                 return Verdict(Outcome.FENCED)
-            shard.owned, shard.table_number, shard.out_offset = False, header.table_number, offset
+            shard.owned = False
+            shard.table_number = header.table_number
+            shard.out_offset = offset
             return Verdict(Outcome.MOVED)
         try:
             devices = _shard_decoder.decode(batch_body(header, memoryview(body)))
@@ -218,13 +226,15 @@ class PartitionDedup:
         of `others` had, so that nothing is accepted twice. All epochs are reopened until their close records are read
         again, because a close that the log has lost counts for no other reader.
         """
-        self.next_offset, self._changed_devices = 0, None
+        self.next_offset = 0
+        self._changed_devices = None
         for other in others:
             for shard, state in other._shards.items():  # noqa: SLF001 - an instance of this class
                 _keep_higher(self._shards[shard], state)
         for shard, state in self._shards.items():
             state.owned = table[shard] == self.partition
-            state.table_number, state.out_offset = int(state.owned), -1
+            state.table_number = int(state.owned)
+            state.out_offset = -1
             for device in state.devices.values():
                 device.encoded = None
                 for epoch in device.epochs.values():
@@ -259,18 +269,18 @@ class PartitionDedup:
         known_from_s = ((_NEVER_MS if start_ms is None else start_ms) - _FORGET_AFTER_MS) // 1000
         missed_seqs = 0
         for number, later_shard in later._shards.items():
-            shard, kind = self._shards[number], first_markers.get(number)
+            shard = self._shards[number]
+            kind = first_markers.get(number)
             if kind is Kind.IN:
                 shard.owned = False  # The IN marker will restore ownership and bring the shard's state.
                 continue
             if kind is Kind.OUT and (later_shard.owned or later_shard.out_offset >= start):
-                shard.owned, shard.out_offset = True, -1
+                shard.owned = True
+                shard.out_offset = -1
             else:  # A repeated OUT is ignored; the one that counted was deleted.
-                shard.owned, shard.table_number, shard.out_offset = (
-                    later_shard.owned,
-                    later_shard.table_number,
-                    later_shard.out_offset,
-                )
+                shard.owned = later_shard.owned
+                shard.table_number = later_shard.table_number
+                shard.out_offset = later_shard.out_offset
             missed_seqs += _catch_up_shard(shard, later_shard, ranges, known_from_s)
         return missed_seqs
 
@@ -433,7 +443,8 @@ def _catch_up_shard(
     missed_seqs = 0
     for name, device in later.devices.items():
         target = shard.devices.setdefault(name, _DeviceState())
-        target.due_ms, target.encoded = 0, None
+        target.due_ms = 0
+        target.encoded = None
         forgotten_before_s = target.forgotten_s
         target.forgotten_s = max(target.forgotten_s, min(device.forgotten_s, known_from_s))
         forgotten = {
@@ -467,7 +478,8 @@ def _keep_higher(target: _ShardState, source: _ShardState) -> None:
     """
     for name, device in source.devices.items():
         target_device = target.devices.setdefault(name, _DeviceState())
-        target_device.due_ms, target_device.encoded = 0, None
+        target_device.due_ms = 0
+        target_device.encoded = None
         for epoch in [epoch_id for epoch_id in target_device.epochs if epoch_id not in device.epochs]:
             if epoch_created_s(epoch) <= device.forgotten_s:
                 del target_device.epochs[epoch]

@@ -104,7 +104,8 @@ class WeightedRoundRobin:
         if not any(weights.values()):
             weights = dict.fromkeys(allowed, 1.0)
         if weights != self._weights:
-            self._weights, self._credit = weights, dict.fromkeys(allowed, 0.0)
+            self._weights = weights
+            self._credit = dict.fromkeys(allowed, 0.0)
             (chosen,) = self._generator.choices(allowed, list(weights.values()))
         else:
             chosen = max(allowed, key=lambda endpoint: self._credit[endpoint] + weights[endpoint])

@@ -26,7 +26,8 @@ __all__ = [
     "parse_mqtt_url",
 ]
 
-MQTT_PORT, MQTTS_PORT = 1883, 8883
+MQTT_PORT = 1883
+MQTTS_PORT = 8883
 MQTT_URL_DEFAULT = f"mqtt://127.0.0.1:{MQTT_PORT}"
 BROKERS_MAX = 64
 """The number of brokers that one bridge or mapping service can connect to."""

@@ -120,7 +120,9 @@ class GapReason(IntEnum):
 
 # Calling an enum, and even looking up one of its members, is too slow for code that runs for every message.
 _KINDS = {kind.value: kind for kind in Kind}
-_BATCH, _NO_REASON, _UNCOMPRESSED = Kind.BATCH, GapReason.NONE, Coding.NONE
+_BATCH = Kind.BATCH
+_NO_REASON = GapReason.NONE
+_UNCOMPRESSED = Coding.NONE
 
 
 class Header(msgspec.Struct, frozen=True, gc=False):
@@ -198,7 +200,8 @@ def _encode_message(
     if compress and raw_bytes >= _COMPRESS_FROM_BYTES:
         compressed = zlib.compress(body, 1)
         if len(compressed) < raw_bytes * 0.9:
-            body, coding = compressed, Coding.ZLIB
+            body = compressed
+            coding = Coding.ZLIB
     names = device.encode() + stream.encode() + function.encode() + trace
     size = _FIXED.size + len(names) + _CRC.size
     if size + len(body) > bytes_max:
@@ -405,7 +408,8 @@ def parse_message_header(data: bytes | memoryview) -> Header:
 def _parse_names(names: bytes, device_bytes: int, stream_bytes: int, has_stream: bool) -> tuple[str, str, str]:
     """Return the device, stream and function of a header. Raise ValueError or RejectError for an invalid name."""
     text = names.decode("ascii")
-    device, stream = text[:device_bytes], text[device_bytes : device_bytes + stream_bytes]
+    device = text[:device_bytes]
+    stream = text[device_bytes : device_bytes + stream_bytes]
     function = text[device_bytes + stream_bytes :]
     if device:
         check_device(device)

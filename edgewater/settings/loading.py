@@ -213,7 +213,8 @@ def _setting_for_variable(variable: str, value: str, section: str, names: Mappin
         if variable.startswith(prefix) and name in names and not _KUBERNETES_PORT.match(value):
             raise SettingsError(f"{where} sets nothing; did you mean {prefix}_{name.upper()}?")
         return None
-    variable_section, name = match.group(1).lower(), match.group(2).lower()
+    variable_section = match.group(1).lower()
+    name = match.group(2).lower()
     hint = hint_for_unknown_section(variable_section, section)
     if hint is not None:
         raise SettingsError(f"{where}: there is no section {quote_value(variable_section)}; {hint}")

@@ -36,7 +36,8 @@ def prepare_volume(directory: Path) -> None:
     if os.statvfs(existing).f_flag & os.ST_RDONLY:
         raise StopError(f"{existing} is read-only; mount a writable volume there")
     if not os.access(existing, os.W_OK | os.X_OK):
-        owner, user = existing.stat(), f"{os.getuid()}:{os.getgid()}"
+        owner = existing.stat()
+        user = f"{os.getuid()}:{os.getgid()}"
         as_owner = f", or run the container with --user {owner.st_uid}:{owner.st_gid}" if owner.st_uid else ""
         raise StopError(
             f"the container's user {user} cannot write to {existing}, which belongs to user {owner.st_uid}; use a "

@@ -62,7 +62,8 @@ class ProcessHealth:
 
     def report(self, status: Mapping[str, Any]) -> None:
         """Record the service's status, and a heartbeat of its main loop."""
-        self._status, self._status_at_s = status, self._monotonic_s()
+        self._status = status
+        self._status_at_s = self._monotonic_s()
         self.beat()
 
     def add_readiness_check(self, check: Callable[[], str]) -> None:

@@ -89,7 +89,8 @@ class HealthServer:
         method, _, rest = request.partition(" ")
         find_problem = self._routes.get(rest.partition(" ")[0].partition("?")[0])
         if method not in ("GET", "HEAD") or find_problem is None:
-            status, text = "404 Not Found", f"use GET {' or '.join(self._routes)}"
+            status = "404 Not Found"
+            text = f"use GET {' or '.join(self._routes)}"
         else:
             try:
                 problem = find_problem()

@@ -23,9 +23,11 @@ def _list_limit_files(root: Path) -> Iterator[Path]:
     for line in _read_or_empty(root / "proc/self/cgroup").splitlines():
         _, controllers, group = line.split(":", 2)
         if not controllers:
-            mount, name = "sys/fs/cgroup", "memory.max"
+            mount = "sys/fs/cgroup"
+            name = "memory.max"
         elif "memory" in controllers.split(","):
-            mount, name = "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+            mount = "sys/fs/cgroup/memory"
+            name = "memory.limit_in_bytes"
         else:
             continue
         # A container may have its own group mounted as the root, whatever path is listed.

@@ -158,7 +158,8 @@ class PacketFedPahoClient(BasePahoClient):
     def _create_socket(self) -> Any:
         # paho accepts no existing socket, and would block the event loop while it opens one.
         prepared, self.prepared = self.prepared, None
-        self._packet, self._ended = b"", False
+        self._packet = b""
+        self._ended = False
         return prepared
 
     def fill_buffer(self) -> bool:
@@ -179,12 +180,14 @@ class PacketFedPahoClient(BasePahoClient):
 
     def feed_eof(self) -> None:
         """Make paho see the end of the stream, so that it closes the connection."""
-        self._packet, self._ended = b"", True
+        self._packet = b""
+        self._ended = True
         self.loop_read()
 
     def _sock_recv(self, bufsize: int) -> bytes:
         # paho parses only what it reads itself, so the packet takes the place of the socket.
-        data, self._packet = self._packet[:bufsize], self._packet[bufsize:]
+        data = self._packet[:bufsize]
+        self._packet = self._packet[bufsize:]
         if not data and not self._ended:
             raise BlockingIOError
         return data

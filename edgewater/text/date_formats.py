@@ -198,8 +198,10 @@ def parse_time_of_day(text: str, *, iso: bool = False) -> ParsedTime:
     08:00-09:00 is a range and gives its start. In ISO 8601 (`iso`) the same text is a time with a UTC offset.
     """
     if (plain := _PLAIN_CLOCK.fullmatch(text)) is not None:
-        h, m, s = int(text[:2]), int(text[3:5]), int(text[6:8])
-        return ParsedTime((h * 3600 + m * 60 + s) * SECOND_US + int((plain[1] or "0").ljust(6, "0")), None)
+        hours, minutes, seconds = int(text[:2]), int(text[3:5]), int(text[6:8])
+        return ParsedTime(
+            (hours * 3600 + minutes * 60 + seconds) * SECOND_US + int((plain[1] or "0").ljust(6, "0")), None
+        )
     text = _start_of_range(text.strip(), iso=iso)
     if dashed := _DASHED_CLOCK.match(text):
         text = text.replace(dashed[1], ":", 2)
@@ -211,13 +213,16 @@ def parse_time_of_day(text: str, *, iso: bool = False) -> ParsedTime:
         if match is None:
             raise ValueError(f"{quote_value(text)} is no time of day")
         hour, minute, second, fraction, half = match[1], match[2], match[3], match[4], None
-    h, m, s = int(hour), int(minute or 0), int(second or 0)
+    hours, minutes, seconds = int(hour), int(minute or 0), int(second or 0)
     if half is not None:
         # Some programs append AM or PM to a 24-hour time, as in 13:00 PM.
-        h = h + 12 * (half[0] in "pP" and h < 12) - 12 * (half[0] in "aA" and h == 12)
-    if h > 24 or m > 59 or s > 60 or (h == 24 and (m or s)):
+        if half[0] in "pP" and hours < 12:
+            hours += 12
+        elif half[0] in "aA" and hours == 12:
+            hours = 0
+    if hours > 24 or minutes > 59 or seconds > 60 or (hours == 24 and (minutes or seconds)):
         raise ValueError(f"{quote_value(text)} is no time of day")
-    us = (h * 3600 + m * 60 + s) * SECOND_US + int((fraction or "0")[:6].ljust(6, "0"))
+    us = (hours * 3600 + minutes * 60 + seconds) * SECOND_US + int((fraction or "0")[:6].ljust(6, "0"))
     return ParsedTime(us, _parse_zone(match["zone"].strip(), text))
 
 

@@ -18,8 +18,11 @@ from edgewater.errors import DecodeError
 
 __all__ = ["CertificateId", "CertificateInfo", "is_revoked", "parse_certificate_id", "parse_certificate_info"]
 
-_SEQUENCE, _SET, _VERSION = 0x30, 0x31, 0xA0
-_UTC_TIME, _GENERALIZED_TIME = 0x17, 0x18
+_SEQUENCE = 0x30
+_SET = 0x31
+_VERSION = 0xA0
+_UTC_TIME = 0x17
+_GENERALIZED_TIME = 0x18
 _COMMON_NAME = bytes([0x06, 3, 0x55, 0x04, 0x03])
 _END = "-----END CERTIFICATE-----"
 _LIST_BEGIN = "-----BEGIN X509 CRL-----"
@@ -117,7 +120,8 @@ def _der_elements(data: bytes) -> Iterator[tuple[int, bytes]]:
     while offset < len(data):
         if offset + 2 > len(data):
             raise ValueError("an element is truncated")
-        tag, size = data[offset], data[offset + 1]
+        tag = data[offset]
+        size = data[offset + 1]
         offset += 2
         if size > 0x84 or size == 0x80:
             raise ValueError("a length has more than 4 bytes")

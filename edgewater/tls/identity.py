@@ -107,7 +107,8 @@ class _ReloadingContext(ssl.SSLContext):
         """Load `directory` with `configure`, and check it for changes before each later handshake."""
         self.minimum_version = ssl.TLSVersion.TLSv1_2
         _load(directory, install_staged_identity)
-        self._directory, self._stamp = directory, identity_file_versions(directory)
+        self._directory = directory
+        self._stamp = identity_file_versions(directory)
         self._configure = configure
         configure(self)
         return self
@@ -119,7 +120,8 @@ class _ReloadingContext(ssl.SSLContext):
             self._stamp = stamp
             context = ssl.SSLContext(self.protocol)
             context.minimum_version = self.minimum_version
-            context.check_hostname, context.verify_mode = self.check_hostname, self.verify_mode
+            context.check_hostname = self.check_hostname
+            context.verify_mode = self.verify_mode
             try:
                 self._configure(context)
             except SettingsError as error:

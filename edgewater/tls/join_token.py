@@ -57,7 +57,8 @@ class JoinToken:
         except (ValueError, SettingsError):
             raise DecodeError(message) from None
         body = data[_CHECKSUM_BYTES:]
-        port, rest = int.from_bytes(body[:_PORT_BYTES], "big"), body[_PORT_BYTES:]
+        port = int.from_bytes(body[:_PORT_BYTES], "big")
+        rest = body[_PORT_BYTES:]
         is_intact = len(rest) == FINGERPRINT_BYTES + SECRET_BYTES and data[:_CHECKSUM_BYTES] == _checksum(body) and port
         if not is_intact or broker.user is not None:
             raise DecodeError(message)

@@ -53,7 +53,8 @@ class BatchColumns:
     def add(self, item: DecodedItem, rows_max: int) -> bool:
         """Add an item, and return True if the batch is now full."""
         self.bytes += item.bytes
-        times, names = self._times, self._names
+        times = self._times
+        names = self._names
         device_code = self._devices.get(item.device)
         if device_code is None:
             device_code = self._devices[item.device] = len(self._devices)
@@ -84,7 +85,8 @@ class BatchColumns:
 
     def add_uniform(self, items: UniformItems, part: slice, rows_max: int) -> bool:
         """Add a part of the items that `count_fitting()` allows, and return True if the batch is now full."""
-        devices, width = items.devices[part], len(items.readings)
+        devices = items.devices[part]
+        width = len(items.readings)
         self.bytes += len(devices) * items.bytes
         try:
             device_codes = [*map(self._devices.__getitem__, devices)]

@@ -130,7 +130,8 @@ class BatchCollector:
     def _add_uniform(
         self, mapping: Mapping, session: str, items: UniformItems, message: PendingMessage | None, bytes_max: int
     ) -> int:
-        key, added = (session, mapping.name, mapping.stream), 0
+        key = (session, mapping.name, mapping.stream)
+        added = 0
         while added < len(items.devices) and self.bytes < bytes_max:
             _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
             count = min(
@@ -193,7 +194,8 @@ class BatchNumbering:
         device = self._devices.get(batch.device) or self._add(batch.device, self._epoch_for(time_us))
         self._devices.move_to_end(batch.device)
         device.seq += 1
-        batch.epoch, batch.seq = device.epoch, device.seq
+        batch.epoch = device.epoch
+        batch.seq = device.seq
 
     def _add(self, name: str, epoch: int, seq: int = 0) -> _ProducerSession:
         device = self._devices[name] = _ProducerSession(epoch, seq)

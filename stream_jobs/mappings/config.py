@@ -316,7 +316,7 @@ class _SourceConnection(KafkaConnection):
 
 def _parse_source(table: TomlTable) -> KafkaConnection | None:
     """Return the connection to the mapping's own Kafka, or None if it has none."""
-    values = {key: table.text(key) for key in _SOURCE_KEYS if key in table}
+    values = {key: table.values[key] for key in _SOURCE_KEYS if key in table}
     if not values.get("bootstrap_servers"):
         for key in values.keys() - {"bootstrap_servers"}:
             table.fail(f"{key} is only for a separate Kafka; name it in bootstrap_servers", key)

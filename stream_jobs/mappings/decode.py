@@ -348,7 +348,8 @@ class MessageDecoder:
             routes = [route for topic in topics if (route := self._routes.get(topic) or self._get_route(topic))]
             if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
                 return None
-            rule, flat = routes[0].rule, routes[0].flat
+            rule = routes[0].rule
+            flat = routes[0].flat
             if flat is None or {route.flat for route in routes} != {flat}:
                 return None
             if (columns := flat.read_uniform(payloads, (route.reading for route in routes))) is None:
@@ -394,7 +395,8 @@ class MessageDecoder:
         if rule.time and rule.time in columns.fields:
             times_us, untimed = parse_times_us(columns.fields[rule.time], rule.timezone, received_us)
         else:
-            times_us, untimed = [*received_us], [*range(len(devices))]
+            times_us = [*received_us]
+            untimed = [*range(len(devices))]
         return UniformItems(devices, times_us, untimed, columns.readings, columns.bytes)
 
     def _get_route(self, topic: str) -> _TopicRoute | None:

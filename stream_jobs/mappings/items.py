@@ -29,7 +29,8 @@ class Item(NamedTuple):
             return self.key or None
         scopes = (self.value, *self.outer)
         while path.startswith("../"):
-            path, scopes = path.removeprefix("../"), scopes[1:]
+            path = path.removeprefix("../")
+            scopes = scopes[1:]
         for scope in scopes:
             if (value := find_field(scope, path)) is not None:
                 return value
@@ -46,13 +47,15 @@ def split_items(payload: Any, path: str) -> list[Item]:
         return [Item(value, (payload,)) for value in (inner if isinstance(inner, list) else [inner])]
     items = [Item(payload)]
     while "*" in steps:
-        before, steps = ".".join(steps[: steps.index("*")]), steps[steps.index("*") + 1 :]
+        before = ".".join(steps[: steps.index("*")])
+        steps = steps[steps.index("*") + 1 :]
         items = [child for item in items for child in _list_children(item, before)]
     return [element for item in items for element in _list_elements(item, ".".join(steps))]
 
 
 def _list_children(item: Item, path: str) -> list[Item]:
-    parent, outer = find_field(item.value, path), (item.value, *item.outer)
+    parent = find_field(item.value, path)
+    outer = (item.value, *item.outer)
     if isinstance(parent, dict):
         prefix = f"{item.key}." if item.key else ""
         return [

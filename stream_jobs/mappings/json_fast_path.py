@@ -117,7 +117,8 @@ class FlatJsonReader:
 
     def _to_columns(self, objects: list[dict[str, Any]], text: bytes, reading: str) -> ObjectColumns | None:
         """Return the columns of the objects that were parsed from `text`, or None if their layouts differ."""
-        layout, names = self._get_layout(objects[0], reading), [*objects[0]]
+        layout = self._get_layout(objects[0], reading)
+        names = [*objects[0]]
         # No object with these fields and types has fewer quotes than the layout, so the total is enough to check.
         if text.count(b'"') != layout.quotes * len(objects) or [*chain.from_iterable(objects)] != names * len(objects):
             return None

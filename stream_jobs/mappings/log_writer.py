@@ -335,7 +335,12 @@ class MappingLogWriter(Wakeup):
 
     def _start_poll(self) -> None:
         now_s = self._clock.monotonic_s()
-        interval_s = 0.0 if self._unverified else MOVING_POLL_INTERVAL_S if self._blocked else TABLE_POLL_INTERVAL_S
+        if self._unverified:
+            interval_s = 0.0
+        elif self._blocked:
+            interval_s = MOVING_POLL_INTERVAL_S
+        else:
+            interval_s = TABLE_POLL_INTERVAL_S
         if self._watcher is None or self._poll is not None or now_s - self._polled_at_s < interval_s:
             return
         self._polled_at_s = now_s

@@ -62,7 +62,8 @@ _TASMOTA_SWITCH_TOPICS = (
 
 def _tasmota_rules(device: str) -> tuple[MappingRule, ...]:
     # The second-to-last level is the device, whatever groups precede it. Two groups may have devices of the same name.
-    name, identity = NameTemplate(device or "{-2}"), None if device else NameTemplate("{1:-1}")
+    name = NameTemplate(device or "{-2}")
+    identity = None if device else NameTemplate("{1:-1}")
     return (
         MappingRule(topic="+/+/#/LWT", device=name, identity=identity, values=_AVAILABILITY_VALUES),
         *(
@@ -102,7 +103,8 @@ ESPHOME_COMPONENTS = (
 
 
 def _esphome_rules(device: str) -> tuple[MappingRule, ...]:
-    name, identity = NameTemplate(device or "{-4}"), None if device else NameTemplate("{:-3}")
+    name = NameTemplate(device or "{-4}")
+    identity = None if device else NameTemplate("{:-3}")
     return tuple(
         MappingRule(topic=f"+/#/{kind}/+/state", device=name, identity=identity, reading=NameTemplate("{-2}"))
         for kind in ESPHOME_COMPONENTS

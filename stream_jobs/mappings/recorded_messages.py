@@ -37,7 +37,8 @@ def parse_recording(data: bytes, file_name: str, *, is_hex: bool) -> Iterator[Sa
     lines = data.removeprefix(b"\xef\xbb\xbf").splitlines()
     number = 0
     while number < len(lines):
-        line, number = lines[number], number + 1
+        line = lines[number]
+        number = number + 1
         place = f"{file_name}:{number}"
         if not line.strip():
             continue
@@ -60,7 +61,8 @@ def parse_recording(data: bytes, file_name: str, *, is_hex: bool) -> Iterator[Sa
 def _parse_object(line: bytes, place: str) -> tuple[bytes, bytes]:
     try:
         entry = json.loads(line)
-        topic, payload = entry["topic"], entry["payload"]
+        topic = entry["topic"]
+        payload = entry["payload"]
         return str(topic).encode(), (payload if isinstance(payload, str) else json.dumps(payload)).encode()
     except (ValueError, KeyError, RecursionError):
         raise SettingsError(f'{place}: expected an object with "topic" and "payload"') from None

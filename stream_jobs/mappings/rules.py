@@ -108,7 +108,9 @@ class Mapping:
     def topic_for_key(self, key: bytes | None) -> str:
         """Return the MQTT-style topic that stands for a Kafka record with this key."""
         text = (key or b"")[:_KEY_BYTES_MAX].decode("utf-8", "backslashreplace")
-        return text or self.kafka if self.topic_in_key else f"{self.kafka}/{text}" if text else self.kafka
+        if not text:
+            return self.kafka
+        return text if self.topic_in_key else f"{self.kafka}/{text}"
 
     def rule_for(self, topic: str) -> MappingRule | None:
         """Return the rule that applies to the topic, or None if the topic is skipped."""

@@ -57,12 +57,17 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
     If the names do not give a device, it is the last level of the topic.
     """
     messages = []
-    base_name, base_time, base_value, base_unit = "", 0.0, 0.0, ""
+    base_name = ""
+    base_time = 0.0
+    base_value = 0.0
+    base_unit = ""
     for record in value if isinstance(value, list) else [value]:
         if not isinstance(record, dict):
             raise DecodeError(f"{quote_value(record)} is no SenML record")
-        base_name, base_unit = _get_text(record, "bn", base_name), _get_text(record, "bu", base_unit)
-        base_time, base_value = _get_number(record, "bt", base_time), _get_number(record, "bv", base_value)
+        base_name = _get_text(record, "bn", base_name)
+        base_unit = _get_text(record, "bu", base_unit)
+        base_time = _get_number(record, "bt", base_time)
+        base_value = _get_number(record, "bv", base_value)
         key = next((key for key in _VALUE_KEYS if key in record), None)
         if key is None:
             continue

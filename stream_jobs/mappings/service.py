@@ -383,10 +383,16 @@ class MappingService:
         ]
         writers = self._log_writers
         states = {session.connection.state for session in self._sessions}
+        if not states:
+            mqtt_state = "not used"
+        elif len(states) == 1:
+            mqtt_state = states.pop()
+        else:
+            mqtt_state = "partly connected"
         self._status.write(
             state=state,
             ready=self._is_ready(),
-            mqtt=states.pop() if len(states) == 1 else "partly connected" if states else "not used",
+            mqtt=mqtt_state,
             waiting_for=", ".join(source.waiting_for for source in kafka_mappings if source.waiting_for),
             mqtt_connects=sum(session.connection.connects for session in self._sessions),
             log=_combine_states([writer.state for writer in writers]),

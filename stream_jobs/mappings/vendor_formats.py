@@ -118,7 +118,8 @@ def unpack_things_network(topic: str, value: Any, _received_us: int) -> list[Any
 
 def unpack_chirpstack(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack application/ID/device/EUI/event/up|status|location of ChirpStack 3 and 4."""
-    levels, event = topic.split("/"), _require_object(value, "event")
+    levels = topic.split("/")
+    event = _require_object(value, "event")
     time = event.get("time") or event.get("timestamp") or event.get("publishedAt")
     if levels[-1] == "up":
         signal = _best_signal(_require_objects(event.get("rxInfo", []), "rxInfo"), "rssi", "snr", "loRaSNR")
@@ -172,7 +173,8 @@ def unpack_neuron(_topic: str, value: Any, _received_us: int) -> list[Any]:
 def unpack_meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack msh/REGION/2/json/CHANNEL/!GATEWAY. The device is the original sender, as eight hexadecimal digits."""
     packet = _require_object(value, "packet")
-    sender, readings = packet.get("from"), packet.get("payload")
+    sender = packet.get("from")
+    readings = packet.get("payload")
     if not isinstance(sender, int) or not isinstance(readings, dict) or packet.get("type") == "nodeinfo":
         return []
     return [_make_message(f"{sender:08x}", readings, time=packet.get("timestamp"))]

@@ -65,7 +65,8 @@ def stage_file(
     on_batch: Callable[[FileBatch, ImportCounts], None],
 ) -> tuple[ImportRecord, ImportCounts]:
     """Store the rows after the file's position, and return its finished record. Call it in a transaction."""
-    rows, import_id = RowStore(store), file.import_id
+    rows = RowStore(store)
+    import_id = file.import_id
     tag = store.read_import(import_id).tag
     tail: dict[tuple[str, str], Counter[RowKey]] = {}
     for block in rows.find("tail", import_id=import_id):
@@ -76,7 +77,9 @@ def stage_file(
     blocks: list[tuple[Label, list[Series]]] = []
     last_rows = 0
     for batch in read_batches(_limit_to_planned_bytes(file), path, position):
-        start, position, last_rows = position, batch.position, batch.rows
+        start = position
+        position = batch.position
+        last_rows = batch.rows
         counts.rows += batch.rows
         blocks = [
             (Label("new", import_id, import_id, device, stream), series)

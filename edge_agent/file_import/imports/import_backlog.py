@@ -94,7 +94,8 @@ class ImportBacklog:
         return self.pending_rows[device] >= BATCH_READINGS
 
     def reconcile(self, sender: DeviceSender) -> None:
-        device, sessions = sender.device, sender.spool.list_sessions()
+        device = sender.device
+        sessions = sender.spool.list_sessions()
         self._spools[device] = sender.spool, sessions
         if not sender.spool.drained:
             # The sender deletes these sessions once it has drained them, and a crash may follow.

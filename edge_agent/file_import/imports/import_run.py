@@ -122,7 +122,8 @@ class Importer:
             self._drain()
 
         def report(batch: FileBatch, counts: ImportCounts) -> None:
-            progress.rows, progress.end = max(0, counts.rows), batch.position.row
+            progress.rows = max(0, counts.rows)
+            progress.end = batch.position.row
             for rejected in batch.rejected:
                 if rejected.row >= file.position.line:
                     progress.report_unreadable_row(f"{path.name}:{rejected.row}", rejected.reason)
@@ -160,7 +161,8 @@ class Importer:
         last_deletion = self.deletions.last_id()
         overlap = self._changes.queue_differences(counts.import_id, planned.other_tables)
         counts.live = self._live.skip_live_rows(counts.import_id)
-        counts.identical, counts.replaced = overlap.identical, overlap.replaced.total()
+        counts.identical = overlap.identical
+        counts.replaced = overlap.replaced.total()
         self.store.record_replacements(counts.import_id, overlap.replaced)
         for import_id in sorted({*(entry.id for entry in corrected), *planned.completes}):
             counts.replaced += self._changes.retire(import_id, "replaced")[0]
@@ -223,7 +225,8 @@ class Importer:
             rows += block.rows
             if rows >= HANDOVER_ROWS or block is blocks[-1]:
                 self._hand_over(group)
-                group, rows = [], 0
+                group = []
+                rows = 0
 
     def _hand_over(self, blocks: list[Block]) -> None:
         entries = {number: self.store.read_import(number) for number in {block.label.import_id for block in blocks}}
@@ -232,7 +235,9 @@ class Importer:
         self._dispatcher.wait_for_room()
 
     def _build_chunks(self, block: Block, entry: ImportEntry) -> Iterator[PendingChunk]:
-        device, stream, series = block.label.device, block.label.stream, self._rows.read(block)
+        device = block.label.device
+        stream = block.label.stream
+        series = self._rows.read(block)
         if stream == DEAD_LETTERS:
             rejected = sorted(
                 RejectedRow(line, str(text), reason) for item in series for reason, line, text in item.iterate_keys()

@@ -101,7 +101,8 @@ class LakeDeletions:
         for deletion in deletions:
             if group and rows + deletion.rows > TRANSACTION_ROWS:
                 self._delete(group)
-                group, rows = [], 0
+                group = []
+                rows = 0
             group.append(deletion)
             rows += deletion.rows
         if group:

@@ -64,7 +64,8 @@ def compare_series(
         (identical.setdefault(unused.pop(), []) if (unused := holders.get(key)) else fresh).append(key)
     fresh_values = {ts_us: value for _, ts_us, value in fresh}
     contradicted: dict[int, Counter[RowKey]] = {}
-    example, confirmed = None, set(keys)
+    example = None
+    confirmed = set(keys)
     for key, unused in holders.items():
         if key[1] in fresh_values and key not in confirmed:
             for holder in reversed(unused):

@@ -201,7 +201,8 @@ class RowChanges:
 
     def _keep_claimed(self, window: Window, label: Label) -> int:
         """Store the rows of `label` that the window's shared blocks have too, and return the number of the others."""
-        block, kept = window.pop(label, {}).values(), []
+        block = window.pop(label, {}).values()
+        kept = []
         for series in block:
             claims = [named[series.name] for named in window.values() if series.name in named]
             if series in claims:

@@ -81,7 +81,9 @@ def decode_series(body: bytes) -> list[Series]:
 
 def group_by_name(part: DeviceReadings) -> list[Series]:
     """Split readings into series, each in the order of the file."""
-    codes, series, start = part.codes, [], 0
+    codes = part.codes
+    series = []
+    start = 0
     # A table with one column for each reading arrives column by column, and needs no work for each cell.
     while start < len(codes):
         code = codes[start]
@@ -110,7 +112,8 @@ def join_series(pieces: Sequence[Series]) -> Series:
     """Concatenate series under the name of the first."""
     if len(pieces) == 1:
         return pieces[0]
-    times, values = array("q"), pieces[0].values[:0]
+    times = array("q")
+    values = pieces[0].values[:0]
     for piece in pieces:
         times += piece.times
         values += piece.values
@@ -123,7 +126,8 @@ def count_rows(block: Iterable[Series]) -> int:
 
 def find_time_range(block: Iterable[Series]) -> tuple[int, int]:
     """Return the first and the last time."""
-    ends, previous = [], None
+    ends = []
+    previous = None
     for series in block:
         if series.times != previous:
             ends += [min(series.times), max(series.times)]
@@ -134,10 +138,12 @@ def find_time_range(block: Iterable[Series]) -> tuple[int, int]:
 def cut_series(block: Iterable[Series], cuts: Sequence[int]) -> dict[int, list[Series]]:
     """Split series at the sorted times `cuts`. Part i has the times from `cuts[i - 1]` up to, but not at, `cuts[i]`."""
     parts: dict[int, list[Series]] = {}
-    previous, order = None, None
+    previous = None
+    order = None
     for series in block:
         if series.times != previous:
-            previous, times = series.times, series.times.tolist()
+            previous = series.times
+            times = series.times.tolist()
             order = None if times == sorted(times) else sorted(range(len(times)), key=times.__getitem__)
         name, ts, values = series if order is None else series.take(order)
         start = 0

@@ -68,7 +68,13 @@ def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> tu
     sep_line = re.fullmatch(r'"?sep=(.)"?\s*', lines[skipped]) if skipped < len(lines) else None
     if sep_line is not None:
         lines = [*[""] * (skipped + 1), *lines[skipped + 1 :]]
-    candidates = (delimiter,) if delimiter else (sep_line[1],) if sep_line else _DELIMITERS
+    candidates: tuple[str, ...]
+    if delimiter:
+        candidates = (delimiter,)
+    elif sep_line:
+        candidates = (sep_line[1],)
+    else:
+        candidates = tuple(_DELIMITERS)
     best: tuple[Dialect, TableLayout] | None = None
     for candidate in candidates:
         if candidate in _SPACED:
@@ -211,12 +217,14 @@ def _skip_preamble(rows: Sequence[Sequence[str]], body: list[int], data_rows: li
         headings = [cells[column] for column in _time_columns(kinds)] or cells
         return cells if is_header and any(map(is_time_heading, headings)) else []
 
-    first, fitting = data_rows[0], 0
+    first = data_rows[0]
+    fitting = 0
     seen: list[list[str]] = []
     for index in body:
         if names := names_of(index):
             if index > first and names not in seen:
-                first, fitting = next((later for later in data_rows if later > index), first), 0
+                first = next((later for later in data_rows if later > index), first)
+                fitting = 0
             seen.append(names)
         elif index >= first:
             fitting += fits(index)
@@ -264,7 +272,8 @@ def _detect_header(
         return TableLayout((), (), first, len(kinds))
     is_campbell_toa = len(lines) > 1 and rows[before[0]][0].startswith(("TOA5", "TOACI"))
     if is_campbell_toa:
-        block, name_row = before[1:], 0
+        block = before[1:]
+        name_row = 0
     elif name_row is not None:
         block = [index for index, cells in lines.items() if len(cells) == len(rows[0])] or [*lines]
     else:

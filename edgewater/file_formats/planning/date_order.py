@@ -51,7 +51,8 @@ def detect_date_order(
     if dates is None or not columns[0].open:
         return ""
     orders = dates.orders
-    table, index = file_columns.survey.table, columns[0].index
+    table = file_columns.survey.table
+    index = columns[0].index
     if declared := _declared_order(table.date_pattern):
         return declared
     if (named := _declared_order(" ".join([columns[0].name, *table.units[index : index + 1]]))) in orders:
@@ -142,7 +143,8 @@ def _is_continuous(
     times = TimestampParser(
         TimePlan(indexes=(0,), parts=parts, order=order, interval_us=interval.us, first_interval=interval.first)
     )
-    steps_within_day, steps_over_midnight = [], []
+    steps_within_day = []
+    steps_over_midnight = []
     for rows in changes:
         timestamps = times.parse([[row[column.index] for row in rows] for column in columns])
         if None in timestamps:

@@ -114,7 +114,8 @@ def _interval_ambiguity(
     columns: FileColumns, day: ClassifiedColumn, interval: DayInterval, *, is_hour: bool
 ) -> AmbiguousFileError:
     assert interval.column is not None, "the caller detected an interval column"
-    name, minutes = interval.column.name, interval.us // 60_000_000
+    name = interval.column.name
+    minutes = interval.us // 60_000_000
     date_option = f"--time {shlex.quote(day.name)}"
     meaning = f"{name} {interval.first} begins at 00:00"
     answers = [

@@ -103,7 +103,8 @@ def detect_text_export(
     is_json = first_lines[0].startswith("{")
     with open_text(path, content, encoding) as text, report_damage(path):
         rows = _json_rows(text) if is_json else _csv_rows(text)
-        header, first = next(rows, []), next(rows, [])
+        header = next(rows, [])
+        first = next(rows, [])
         if len(first) != len(header) or not _is_export(header, options):
             return None
         if not _TIME.fullmatch(str(first[header.index("ts")])):
@@ -166,7 +167,8 @@ def plan_export(profile: FileProfile, options: FileOptions, notes: list[str]) ->
     """Return the plan for a file whose table has `export` set."""
     table = profile.table
     index = {name: position for position, name in enumerate(table.header)}
-    is_long, names = _is_long(table.header), _value_names(table.header)
+    is_long = _is_long(table.header)
+    names = _value_names(table.header)
     notes.append("it is an export of Edgewater: names and values are taken as they are")
     left_out = []
     if origin := [name for name in table.header if is_long and name in _ORIGIN_COLUMNS]:

@@ -50,7 +50,8 @@ def format_date_in_words(us: int) -> str:
 
 def describe_plan(plan: Plan) -> str:
     """Return the decisions of a plan for the user to read, one on each line."""
-    table, time = plan.table, plan.time
+    table = plan.table
+    time = plan.time
     file_details = [table.format]
     if table.format == "csv":
         delimiter_names = {
@@ -80,7 +81,10 @@ def describe_plan(plan: Plan) -> str:
         lines.append(f"names     in column {' and '.join(table.header[index] for index in plan.name_indexes)}")
     for index, column in enumerate(plan.columns):
         details = [column.unit] if column.unit else []
-        details += ["texts"] if column.texts else ["decimal comma"] if column.decimal == "," else []
+        if column.texts:
+            details.append("texts")
+        elif column.decimal == ",":
+            details.append("decimal comma")
         lines.append(
             ("readings  " if not index else " " * 10) + column.name + (f"  ({', '.join(details)})" if details else "")
         )
@@ -116,7 +120,8 @@ def _describe_time(plan: Plan, time: TimePlan) -> str:
 def plan_to_arguments(plan: Plan, options: FileOptions | None = None) -> list[str]:
     """Return the command-line options that state the decisions of a plan, which was made with `options`, explicitly."""
     options = options or FileOptions()
-    table, time = plan.table, plan.time
+    table = plan.table
+    time = plan.time
     header = [name or f"column {number}" for number, name in enumerate(table.header, start=1)]
     words = [part for index in time.indexes for part in ("--time", header[index])]
     if time.order:

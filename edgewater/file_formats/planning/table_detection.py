@@ -132,7 +132,8 @@ def _read_first_lines(text: TextIO, skipped: int) -> list[str]:
     while skipped and (line := text.readline(_HEAD_CHARACTERS)):
         skipped -= line.endswith(("\n", "\r"))
     lines: list[str] = []
-    remaining, comments = _HEAD_CHARACTERS, 0
+    remaining = _HEAD_CHARACTERS
+    comments = 0
     while len(lines) < HEAD_ROWS + comments and remaining > 0 and (line := text.readline(remaining)):
         lines.append(line)
         remaining -= len(line)

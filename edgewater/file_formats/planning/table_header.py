@@ -49,7 +49,7 @@ def read_header(block: Rows, time_columns: Sequence[int], name_row: int | None =
     pattern = next((cell for cell in block[-1] if _DATE_PATTERN.fullmatch(cell)), "")
     if pattern:
         named = [row for row in block[:-1] if not _is_statistic_row(row)]
-        names = block[name_row] if name_row is not None else named[-1] if named else block[-1]
+        names = (named or block)[-1] if name_row is None else block[name_row]
         units = block[-1] if names is not block[-1] and _may_be_units(block[-1]) else ()
         return Header(_stripped(names), [cell.strip() for cell in units], len(block), pattern)
     at = find_name_row(block, time_columns) if name_row is None else name_row
@@ -155,5 +155,10 @@ def _merge_group_headings(groups: Sequence[str], names: Sequence[str]) -> list[s
     for group, name in itertools.zip_longest(groups, names, fillvalue=""):
         heading = group.strip() or heading
         repeated = name.strip() and names.count(name) > 1
-        merged.append(f"{heading} {name.strip()}" if repeated else name if name.strip() else group)
+        if repeated:
+            merged.append(f"{heading} {name.strip()}")
+        elif name.strip():
+            merged.append(name)
+        else:
+            merged.append(group)
     return merged

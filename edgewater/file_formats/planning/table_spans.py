@@ -47,11 +47,12 @@ def find_table_spans(rows: Iterable[_NumberedRow]) -> Iterator[TableSpan]:
         if between or time is None or cell_shape(time) not in time_shapes:
             if not count_filled(row) or is_comment(row):
                 continue
-            found = _start_span(between, row)
-            if found is not None and (span is None or _is_another_table(span, found, between)):
+            next_span = _start_span(between, row)
+            if next_span is not None and (span is None or _is_another_table(span, next_span, between)):
                 if span is not None:
                     yield span
-                span, time_shapes = found, set()
+                span = next_span
+                time_shapes = set()
             elif span is None or not _is_timed(row, span.time_column):
                 between.append((line, row))
                 continue

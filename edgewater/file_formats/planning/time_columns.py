@@ -72,7 +72,9 @@ class _TimeColumnFinder:
         parts = () if interval.us else parts
         if interval.column is not None and len(columns) == 1:
             columns.append(interval.column)
-        unit, start_us, counted = "", 0, False
+        unit = ""
+        start_us = 0
+        counted = False
         chosen_by_user = bool(self._options.time and columns[0].numbers and not columns[0].has_times)
         if len(columns) == 1 and not parts and (columns[0].is_numeric or chosen_by_user):
             unit, start_us, counted = self._numbers.detect_unit(columns[0])
@@ -282,7 +284,8 @@ class _TimeColumnFinder:
 
     def _zone_from_name(self, match: re.Match[str]) -> str:
         """Return the zone in a column's name. Ask if the text after it may change its meaning."""
-        name, rest = match.string, _text_after(match)
+        name = match.string
+        rest = _text_after(match)
         try:
             zone = _format_offset(parse_utc_offset((match[1] or "+0").replace(" ", "")))
         except ValueError:
@@ -328,4 +331,7 @@ def _has_offset(cell: str) -> bool:
 
 def _format_offset(offset_us: int) -> str:
     minutes = offset_us // 60_000_000
-    return f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}" if minutes else "UTC"
+    if not minutes:
+        return "UTC"
+    sign = "-" if minutes < 0 else "+"
+    return f"{sign}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}"

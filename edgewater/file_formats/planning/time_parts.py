@@ -66,7 +66,8 @@ class TimePartFinder:
         columns = self._columns.all
         for year in columns:
             if self._is_within(year, 1800, 2200):
-                found, following = [year], columns[year.index + 1 :]
+                part_columns = [year]
+                following = columns[year.index + 1 :]
                 if len(following) > 1 and self._is_within(following[0], 13, 366):
                     # This is the day of the year. Either the time of day or the month and its day follow.
                     if is_compact_clock(self._columns, following[1]):
@@ -75,9 +76,9 @@ class TimePartFinder:
                 for part, column in zip(CALENDAR_PARTS[1:5], following, strict=False):
                     if not self._is_within(column, *_RANGES[part]):
                         break
-                    found.append(column)
-                if len(found) > 2:
-                    return found
+                    part_columns.append(column)
+                if len(part_columns) > 2:
+                    return part_columns
         return []
 
     def find_clock(self, date: Sequence[ClassifiedColumn]) -> list[ClassifiedColumn]:
@@ -149,11 +150,14 @@ class TimePartFinder:
         if all(map(_DOTTED_CLOCK.fullmatch, cells)) and not {cell[-2:] for cell in cells} <= {"00", "25", "50"}:
             return "clock"
         digits = max(len(re.split("[.,]", cell)[0]) for cell in column.number_examples)
-        return "hhmmss" if digits > 4 else "hhmm" if digits > 2 else "hour"
+        if digits > 4:
+            return "hhmmss"
+        return "hhmm" if digits > 2 else "hour"
 
     def _is_coded_clock(self, column: ClassifiedColumn) -> bool:
         """Return True if the cells are times of day without a colon, and not plain hours, which may count intervals."""
-        cells, part = self._columns.cells(column), self._clock_part(column)
+        cells = self._columns.cells(column)
+        part = self._clock_part(column)
         if not cells or (part == "hour" and all(map(str.isdigit, cells))):
             return False
         if not all(map((_DOTTED_CLOCK if part == "clock" else _NUMBER).fullmatch, cells)):

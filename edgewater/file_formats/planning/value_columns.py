@@ -239,7 +239,8 @@ class ValueColumnPlanner:
 
     def _detect_missing_markers(self, column: ClassifiedColumn) -> str:
         """Return the numbers that mean "no reading". Raise AmbiguousFileError if they could be real readings."""
-        profile, given = column.survey, self._given_marks(column.name, numbers=True)
+        profile = column.survey
+        given = self._given_marks(column.name, numbers=True)
         marks = sorted(profile.nines)
         if given:
             # A mark for this column alone comes on top of those that are detected.
@@ -255,7 +256,8 @@ class ValueColumnPlanner:
                 ),
                 Answer(option="--missing none", field="missing", value="none", meaning=f"{marks[0]} is a reading"),
             ]
-            name, other = quote_value(column.name), profile.large_negative
+            name = quote_value(column.name)
+            other = profile.large_negative
             raise AmbiguousFileError(f"column {name} has {marks[0]}, and numbers as {other}", answers, self._survey)
         return " ".join(marks)
 

@@ -62,7 +62,8 @@ def split_with_arrow(
     if table.num_rows != lines:  # A line is empty.
         return None
     columns = [column.chunk(0) for column in table.combine_chunks().columns]
-    pc, limit = pa.compute, csv.field_size_limit()
+    pc = pa.compute
+    limit = csv.field_size_limit()
     if any(cells.buffers()[2].size > limit and pc.max(pc.binary_length(cells)).as_py() > limit for cells in columns):
         return None  # The csv module rejects cells of that size.
     if quote in text:
@@ -88,7 +89,8 @@ def find_small_remainders(values: Sequence[int | None], modulus: int, limit: int
     """Return the indexes of the integers for which `value % modulus < limit`."""
     if not (isinstance(values, array) and values and (pa := _import_arrow())):
         return [at for at, value in enumerate(values) if value is not None and value % modulus < limit]
-    pc, numbers = pa.compute, _to_arrow(values)
+    pc = pa.compute
+    numbers = _to_arrow(values)
     divisor, bound, zero = _to_arrow(array("q", [modulus, limit, 0]))
     remainders = pc.subtract(numbers, pc.multiply(pc.divide(numbers, divisor), divisor))
     # pyarrow rounds towards zero, and Python downwards.
@@ -178,7 +180,8 @@ class ArrowCells(Sequence[str]):
 
     def mask_digits(self) -> ArrowCells:
         """Return the cells with every ASCII digit replaced by 9."""
-        cells, pa = self.arrow, self._pa
+        cells = self.arrow
+        pa = self._pa
         _, offsets, data = cells.buffers()
         masked = pa.py_buffer(data.to_pybytes().translate(_DIGITS))
         return ArrowCells(pa.Array.from_buffers(cells.type, len(cells), [None, offsets, masked], offset=cells.offset))
@@ -189,9 +192,11 @@ class ArrowCells(Sequence[str]):
 
     def cut(self, position: int) -> tuple[ArrowCells, ArrowCells]:
         """Return `cell[:position]` and `cell[position:]` for each cell."""
-        cells, cut = self.arrow, self._pa.compute.utf8_slice_codeunits
+        cells = self.arrow
+        cut = self._pa.compute.utf8_slice_codeunits
         if cells.buffers()[2].to_pybytes().isascii():  # Bytes are cut three times as fast as characters.
-            cells, cut = cells.view(self._pa.binary()), self._pa.compute.binary_slice
+            cells = cells.view(self._pa.binary())
+            cut = self._pa.compute.binary_slice
         before, after = (part.view(self.arrow.type) for part in (cut(cells, 0, position), cut(cells, position)))
         return ArrowCells(before), ArrowCells(after)
 
@@ -219,7 +224,8 @@ class ArrowCells(Sequence[str]):
         Cells that are empty, in `words` or equal to one of `marks` are left out. Return None if another cell is not a
         plain number whose magnitude is below `limit`.
         """
-        pa, pc = self._pa, self._pa.compute
+        pa = self._pa
+        pc = self._pa.compute
         columns = [self.arrow, *map(_to_arrow, beside)]
         columns = _filter(columns, pc.binary_length(self.arrow).cast(pa.bool_()))
         for word in words:

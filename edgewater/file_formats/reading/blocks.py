@@ -119,7 +119,8 @@ def _chunks_to_blocks(chunks: Iterator[Chunk], table: TableFormat, row: int) -> 
             row += len(chunk.lines)
             yield Block(chunk.columns, chunk.lines, [], row, chunk.next_line - 1)
             continue
-        rows, lines = chunk.rows, chunk.lines
+        rows = chunk.rows
+        lines = chunk.lines
         bad = [RejectedRow(line, text.rstrip("\r\n"), reason) for line, text, reason in chunk.bad]
         if table.comments or table.pairs or set(map(len, rows)) != {width}:
             rows, lines = _normalize_rows(chunk, table, bad)
@@ -135,7 +136,8 @@ def _normalize_rows(chunk: Chunk, table: TableFormat, bad: list[RejectedRow]) ->
     """
     width = len(table.header)
     expected_cells = 2 * width - 1 if table.pairs else width
-    rows, lines = [], []
+    rows = []
+    lines = []
     for row, line in zip(chunk.rows, chunk.lines, strict=True):
         size = len(row)
         if size != expected_cells:

@@ -99,10 +99,8 @@ def _case_cost(word: str) -> int:
     """Return a cost for unusual capitalization. Names are expected to be capitalized or all uppercase."""
     if word.isupper():
         return 0
-    non_ascii, ascii_letters = (
-        [letter for letter in word[1:] if letter > "\x7f"],
-        [letter for letter in word if letter < "\x7f"],
-    )
+    non_ascii = [letter for letter in word[1:] if letter > "\x7f"]
+    ascii_letters = [letter for letter in word if letter < "\x7f"]
     mixed = any(map(str.isupper, non_ascii)) or (len(ascii_letters) > 1 and "".join(ascii_letters).isupper())
     return _LOWERCASE_START_COST * ("\x7f" < word[0].lower() == word[0]) + _MIXED_CASE_COST * mixed
 
@@ -117,13 +115,9 @@ def _unknown_character_cost(character: str) -> int:
     """Return the cost of a character that a CJK table lacks. Latin letters are plausible there, but symbols are not."""
     if character < "\x7f":
         return _ASCII_IN_CJK_COST
-    return (
-        _UNKNOWN_NGRAM_COST
-        if character < "\u0250"
-        else _UNKNOWN_CHARACTER_COST
-        if character.isalpha()
-        else 2 * _UNKNOWN_CHARACTER_COST
-    )
+    if character < "\u0250":
+        return _UNKNOWN_NGRAM_COST
+    return _UNKNOWN_CHARACTER_COST if character.isalpha() else 2 * _UNKNOWN_CHARACTER_COST
 
 
 def _word_cost(word: str, language: str) -> int:

@@ -54,7 +54,8 @@ def find_column_gaps(lines: Sequence[str]) -> tuple[tuple[int, int], ...]:
 
 def _split_aligned_line(line: str, cuts: tuple[tuple[int, int], ...]) -> list[str]:
     """Split a fixed-width line into cells. Return the line as one cell if a value runs into the next column."""
-    cells, begin = [], 0
+    cells = []
+    begin = 0
     for start, end in cuts:
         gap = line.find(" ", start, end)
         if gap < 0 and start < len(line.rstrip()):
@@ -78,7 +79,8 @@ class Chunk(NamedTuple):
 
 def _read_line_groups(text: TextIO) -> Iterator[str]:
     """Yield texts of whole lines with their endings (LF, CR LF or CR). A line that is too long is truncated."""
-    rest, dropping = "", False
+    rest = ""
+    dropping = False
     while chunk := text.read(limits.MIB):
         if dropping:
             end = re.search(r"\r\n?|\n", chunk)
@@ -90,7 +92,8 @@ def _read_line_groups(text: TextIO) -> Iterator[str]:
         cut = data.rfind("\n") + 1 or data.rfind("\r", 0, -1) + 1
         if not cut and len(data) > LINE_CHARACTERS_MAX:
             yield data[:LINE_CHARACTERS_MAX] + "\n"
-            rest, dropping = "", True
+            rest = ""
+            dropping = True
             continue
         rest = data[cut:]
         if cut:
@@ -133,7 +136,8 @@ def text_chunks(
     with open_text(path, content, encoding) as text:
         try:
             groups = _skip_lines(_read_line_groups(text), after_line)
-            rest, number = "", after_line + 1
+            rest = ""
+            number = after_line + 1
             if width and _splitter(dialect) is None:
                 rest, number = yield from _leading_clean_chunks(groups, dialect, number, rows, width)
             lines = chain.from_iterable(map(_split_lines, chain([rest], groups)))
@@ -149,7 +153,8 @@ def _leading_clean_chunks(
 
     Return the text that was taken from `groups` but not used, and the number of its first line.
     """
-    text, count = "", 0
+    text = ""
+    count = 0
     for group in groups:
         text += group
         if "\r" in group and group.count("\r") != group.count("\r\n"):
@@ -158,12 +163,15 @@ def _leading_clean_chunks(
         start = 0
         while count >= size:
             end = _find_end_of_lines(text, start, size, count)
-            part, layout = text[start:end], (dialect.delimiter, dialect.quote, width)
+            part = text[start:end]
+            layout = (dialect.delimiter, dialect.quote, width)
             columns = split_with_arrow(part, size, *layout, number) or columns_of([*_split_lines(part)], *layout)
             if columns is None:
                 return text[start:], number
             yield Chunk([], range(number, number + size), [], number + size, columns)
-            start, count, number = end, count - size, number + size
+            start = end
+            count = count - size
+            number = number + size
         text = text[start:]
     return text, number
 
@@ -171,11 +179,13 @@ def _leading_clean_chunks(
 def _find_end_of_lines(text: str, start: int, wanted: int, count: int) -> int:
     """Return the position after the first `wanted` of the `count` lines that follow `start`."""
     end = start + (len(text) - start) * wanted // count  # This guess is right if the lines are equally long.
-    found = text.count("\n", start, end)
-    while found >= wanted:
-        end, found = text.rindex("\n", start, end), found - 1
-    while found < wanted:
-        end, found = text.index("\n", end) + 1, found + 1
+    lines_counted = text.count("\n", start, end)
+    while lines_counted >= wanted:
+        end = text.rindex("\n", start, end)
+        lines_counted = lines_counted - 1
+    while lines_counted < wanted:
+        end = text.index("\n", end) + 1
+        lines_counted = lines_counted + 1
     return end
 
 

@@ -28,9 +28,11 @@ _INTERVALS_PER_DAY = {24, 25, 48, 50, 96, 100, 144, 288}
 def detect_day_columns(table: TableFormat, options: FileOptions, notes: list[str]) -> TableFormat:
     """Return the table with `day_columns` and its new header, or unchanged if it has no such columns."""
     header = table.header
-    name, labels = "time of day", _clock_labels(header)
+    name = "time of day"
+    labels = _clock_labels(header)
     if not labels and options.interval:
-        name, labels = "interval", numbered_intervals(header)
+        name = "interval"
+        labels = numbered_intervals(header)
     if not labels:
         name, labels = _calendar_labels(header)
     if not labels or table.pairs or table.export or table.format not in {"csv", "excel"}:
@@ -55,7 +57,8 @@ def _clock_labels(header: Sequence[str]) -> dict[int, str]:
     if len(times) < 3:
         return {}
     if times[-1] == 0:
-        labels[max(labels)], times[-1] = "24:00", DAY_US
+        labels[max(labels)] = "24:00"
+        times[-1] = DAY_US
     return labels if all(a < b for a, b in itertools.pairwise(times)) else {}
 
 

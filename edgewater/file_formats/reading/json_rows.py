@@ -69,7 +69,8 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
     in_array = data[offset : offset + 1] == "["
     offset += in_array
     at_eof = is_closed = False
-    line, lines_counted_to = 1, 0
+    line = 1
+    lines_counted_to = 0
     while True:
         offset = _BETWEEN.match(data, offset).end()  # type: ignore[union-attr]
         if not in_array:
@@ -77,12 +78,15 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
         lines_counted_to = offset
         if in_array and data[offset : offset + 1] == ("[" if is_closed else "]"):
             # A program that appends each response of a server writes one array after the other.
-            offset, is_closed = offset + 1, not is_closed
+            offset = offset + 1
+            is_closed = not is_closed
             continue
         if offset >= len(data):
             if at_eof:
                 return
-            data, offset, lines_counted_to = text.read(limits.MIB), 0, 0
+            data = text.read(limits.MIB)
+            offset = 0
+            lines_counted_to = 0
             at_eof = not data
             continue
         try:
@@ -101,7 +105,10 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
                 and len(data) - offset < JSON_VALUE_MAX
             ):
                 more = text.read(max(limits.MIB, len(data) - offset))
-                data, offset, lines_counted_to, at_eof = data[offset:] + more, 0, 0, not more
+                data = data[offset:] + more
+                offset = 0
+                lines_counted_to = 0
+                at_eof = not more
                 continue
             if (
                 not in_array
@@ -110,7 +117,10 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
                 and len(data) - offset < JSON_VALUE_MAX
             ):
                 more = text.read(max(limits.MIB, len(data) - offset))
-                data, offset, lines_counted_to, at_eof = data[offset:] + more, 0, 0, not more
+                data = data[offset:] + more
+                offset = 0
+                lines_counted_to = 0
+                at_eof = not more
                 continue
             end = end_of_line + 1 if end_of_line >= 0 else len(data)
             yield line, data[offset:end]
@@ -119,7 +129,10 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
             continue
         if end == len(data) and not at_eof and not isinstance(value, (dict, list)):
             more = text.read(limits.MIB)
-            data, offset, lines_counted_to, at_eof = data[offset:] + more, 0, 0, not more
+            data = data[offset:] + more
+            offset = 0
+            lines_counted_to = 0
+            at_eof = not more
             continue
         yield line, value
         line += in_array

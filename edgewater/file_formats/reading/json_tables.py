@@ -187,7 +187,9 @@ def _names(cells: list[Any], parent: Record) -> list[str]:
     time = next((index for index, cell in enumerate(cells) if _is_time("", cell)), None)
     if time is None:
         return []
-    return ["time" if at == time else _UNNAMED if len(cells) == 2 else f"column {at + 1}" for at in range(len(cells))]
+    column_names = [_UNNAMED if len(cells) == 2 else f"column {index + 1}" for index in range(len(cells))]
+    column_names[time] = "time"
+    return column_names
 
 
 def _keyed_rows(record: Record, *, is_only: bool) -> list[Record]:

@@ -265,8 +265,11 @@ class _ReadingsBuilder:
         self._plan = plan
         self._device = device
         self._names: dict[str, int] = {}
-        self._ts, self._codes, self._values = array("q"), array("i"), array("d")
-        self._text_ts, self._text_codes = array("q"), array("i")
+        self._ts = array("q")
+        self._codes = array("i")
+        self._values = array("d")
+        self._text_ts = array("q")
+        self._text_codes = array("i")
         self._texts: list[str] = []
 
     def add(
@@ -296,7 +299,8 @@ class _ReadingsBuilder:
 
     def _name_codes(self, column: ColumnPlan, block: Block, rows: Sequence[int] | None, count: int) -> array[int]:
         """Return each row's reading name as an index into `_names`, which grows by the names that are new."""
-        names, index = self._names, self._plan.name_index
+        names = self._names
+        index = self._plan.name_index
         if index is None:
             return array("i", [names.setdefault(column.name, len(names))]) * count
         cells = block.columns[index]

@@ -48,7 +48,8 @@ LOCAL_UNITS = frozenset({"days", "ticks"})
 _CACHE_SIZE_MAX = 100_000
 _DAY_STATE = "\nday "
 """Begins the keys in `states` that hold the last time of day and the number of days, in a file without dates."""
-_HOUR_US = 3_600_000_000
+_MINUTE_US = 60 * SECOND_US
+_HOUR_US = 60 * _MINUTE_US
 _MINUTE = re.compile(r"(?:[01]?\d|2[0-3]):[0-5]\d", re.ASCII)
 _SECOND = re.compile(r":([0-5]\d)(?:\.(\d{1,12}))?(Z|[+-]\d\d:?\d\d)?", re.ASCII)
 """Matches the most common format of what follows the minute: seconds, a fraction and a zone."""
@@ -78,13 +79,13 @@ def parse_timezone(name: str) -> tzinfo:
 class _ParseCache(dict[str, int]):
     """A cache of parsed texts. Looking up an unparsable text raises ValueError."""
 
-    def __init__(self, read: Callable[[str], int]) -> None:
-        self._read = read
+    def __init__(self, parse: Callable[[str], int]) -> None:
+        self._parse = parse
 
     def __missing__(self, text: str) -> int:
         if len(self) >= _CACHE_SIZE_MAX:
             self.clear()
-        value = self[text] = self._read(text)
+        value = self[text] = self._parse(text)
         return value
 
 
@@ -103,16 +104,34 @@ def _parse_aware_time(text: str, *, iso: bool) -> int:
 
 
 def _parse_seconds(text: str, *, aware: bool) -> int:
+    """Parse what follows the minute, such as :15 or :15.250Z. The result of an `aware` text includes its UTC offset."""
     match = _SECOND.fullmatch(text)
-    if match is None or (match[3] is not None) != aware:
+    if match is None:
         raise ValueError("it is spelled otherwise")
-    offset_us = parse_utc_offset(match[3]) if aware else 0
-    return int(match[1]) * SECOND_US + int((match[2] or "0")[:6].ljust(6, "0")) - offset_us
+    seconds, fraction, zone = match.groups("")
+    if bool(zone) != aware:
+        raise ValueError("it is spelled otherwise")
+    fraction_us = int(fraction[:6].ljust(6, "0"))
+    offset_us = parse_utc_offset(zone) if aware else 0
+    return int(seconds) * SECOND_US + fraction_us - offset_us
+
+
+def _parse_minute_of_day(text: str) -> int:
+    if _MINUTE.fullmatch(text) is None:
+        raise ValueError("it is spelled otherwise")
+    hours, _, minutes = text.partition(":")
+    return int(hours) * _HOUR_US + int(minutes) * _MINUTE_US
+
+
+def _find_separator(timestamp: str) -> str:
+    """Return the character that is expected between the date and the time of day."""
+    return "T" if "T" in timestamp else " "
 
 
 def _first_two(cells: Sequence[str]) -> list[str]:
     """Return the first two cells, or empty strings in place of those that are missing."""
-    return [*(cells.head(2) if isinstance(cells, ArrowCells) else cells[:2]), "", ""][:2]
+    head = cells.head(2) if isinstance(cells, ArrowCells) else cells[:2]
+    return [*head, "", ""][:2]
 
 
 def _add_lookups(
@@ -130,17 +149,20 @@ class TimestampParser:
         self._plan = plan
         self._zone = parse_timezone(plan.zone)
         self._days = _ParseCache(lambda text: parse_date_us(text, plan.order))
-        self._clocks = {
-            (aware, iso): _ParseCache(functools.partial(_parse_aware_time if aware else _parse_naive_time, iso=iso))
-            for aware in (False, True)
-            for iso in (False, True)
+        # A time is "aware" if its text has a UTC offset, and "naive" if it is in the plan's zone.
+        self._naive_clocks = {iso: _ParseCache(functools.partial(_parse_naive_time, iso=iso)) for iso in (False, True)}
+        self._aware_clocks = {iso: _ParseCache(functools.partial(_parse_aware_time, iso=iso)) for iso in (False, True)}
+        self._minutes_of_day = _ParseCache(_parse_minute_of_day)
+        self._dated_minutes = {
+            separator: _ParseCache(functools.partial(self._parse_dated_minute, separator=separator))
+            for separator in ("T", " ")
         }
-        self._minutes = {mark: _ParseCache(functools.partial(self._parse_minute, mark=mark)) for mark in ("T", " ", "")}
         self._seconds = {aware: _ParseCache(functools.partial(_parse_seconds, aware=aware)) for aware in (False, True)}
-        self._offsets: dict[int, int | None] = {}
-        self._by_minute: dict[int, tuple[int, int]] = {}
-        fixed = self._zone.utcoffset(None)
-        self._fixed_us = None if fixed is None else fixed // timedelta(microseconds=1)
+        self._offsets_by_day: dict[int, int] = {}
+        self._dst_days: set[int] = set()
+        """The days seen so far on which the offset changes. They are not in `_offsets_by_day`."""
+        self._offsets_by_minute: dict[int, tuple[int, int]] = {}
+        self._has_fixed_offset = self._zone.utcoffset(None) is not None
         self.states = dict(states or {})
         self.gap_us = -1
         """How far the timestamps reach into an hour that daylight saving time skipped, or -1 if none does."""
@@ -158,16 +180,16 @@ class TimestampParser:
     def parse_compact(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None) -> Sequence[int | None]:
         """Like `parse`, but the result may be an array('q'), which saves an object for each row."""
         if self._plan.unit:
-            local = self._parse_numbers(columns[0])
-            if self._plan.unit not in LOCAL_UNITS or self._plan.counted:
-                return local
-            return self._local_to_utc(local, keys)
+            timestamps_us = self._parse_numbers(columns[0])
+            is_local = self._plan.unit in LOCAL_UNITS and not self._plan.counted
+            return self._local_to_utc(timestamps_us, keys) if is_local else timestamps_us
         if self._plan.interval_us:
             return [self._interval_start(day, number) for day, number in zip(*columns, strict=True)]
         if self._plan.parts == ("clock",):
             return self._parse_clocks(columns[0], keys)
         if len(columns) > 2 or self._plan.parts:
             columns = join_time_parts(self._plan.parts, columns)
+        # A fast path raises ValueError at the first cell that does not fit its format.
         for fast_path in (self._by_minutes, self._parse_by_time_of_day):
             for aware in (False, True):
                 try:
@@ -181,43 +203,44 @@ class TimestampParser:
         """Parse rows that share minutes and end alike (:15 or :15.250Z). Raise ValueError for other rows."""
         cells = columns[-1]
         first, second = _first_two(cells)
-        cut = first.find(":") + 3 - len(first)
+        # The position counts from the end, because the hour and the day may have one digit or two.
+        cut = first.find(":") + len(":MM") - len(first)
         if len(cells) < 2 or second[:cut] != first[:cut]:
             raise ValueError("each row has a minute of its own")
-        minutes = self._minutes["" if len(columns) == 2 else "T" if "T" in first else " "]
+        has_date_column = len(columns) == 2
+        minutes = self._minutes_of_day if has_date_column else self._dated_minutes[_find_separator(first)]
         seconds = self._seconds[aware]
-        if isinstance(cells, ArrowCells) and isinstance(columns[0], ArrowCells):
-            terms = [(self._days, columns[0])] if len(columns) == 2 else []
-            return ArrowCells.sum_lookups(*terms, *zip((minutes, seconds), cells.cut(cut), strict=True))
-        if len(columns) == 1:
-            return [minutes[cell[:cut]] + seconds[cell[cut:]] for cell in cells]
         days = self._days
-        return [days[day] + minutes[cell[:cut]] + seconds[cell[cut:]] for day, cell in zip(*columns, strict=True)]
+        if isinstance(cells, ArrowCells) and isinstance(columns[0], ArrowCells):
+            minute_cells, second_cells = cells.cut(cut)
+            date_lookups = [(days, columns[0])] if has_date_column else []
+            return ArrowCells.sum_lookups(*date_lookups, (minutes, minute_cells), (seconds, second_cells))
+        if has_date_column:
+            return [days[day] + minutes[cell[:cut]] + seconds[cell[cut:]] for day, cell in zip(*columns, strict=True)]
+        return [minutes[cell[:cut]] + seconds[cell[cut:]] for cell in cells]
 
-    def _parse_minute(self, text: str, mark: str) -> int:
-        """Parse 2024-03-13 08:00 with the separator `mark`, or just 08:00 if `mark` is empty."""
-        if mark:
-            day, _, clock = text.partition(mark)
-            return self._minutes[""][clock] + self._days[day]
-        if _MINUTE.fullmatch(text) is None:
-            raise ValueError("it is spelled otherwise")
-        return (int(text[:-3]) * 60 + int(text[-2:])) * 60 * SECOND_US
+    def _parse_dated_minute(self, text: str, separator: str) -> int:
+        """Parse a date with an hour and a minute, such as 2024-03-13 08:00."""
+        day, _, clock = text.partition(separator)
+        return self._minutes_of_day[clock] + self._days[day]
 
     def _parse_by_time_of_day(self, columns: Sequence[Sequence[str]], *, aware: bool) -> Sequence[int | None]:
-        days, clocks = self._days, self._clocks[aware, False]
+        """Parse rows by looking up the date and the time of day. Raise ValueError if a row has another format."""
+        days = self._days
+        clocks_by_iso = self._aware_clocks if aware else self._naive_clocks
         if len(columns) == 2:
-            return _add_lookups(days, columns[0], clocks, columns[1])
+            return _add_lookups(days, columns[0], clocks_by_iso[False], columns[1])
         cells = columns[0]
         first, _ = _first_two(cells)
-        mark = "T" if "T" in first else " "
-        if mark not in first.strip():
+        separator = _find_separator(first)
+        if separator not in first.strip():
             if aware:
                 raise ValueError("dates have no zone")
             return [days[cell] for cell in cells]
-        clocks = self._clocks[aware, mark == "T"]
-        if isinstance(cells, ArrowCells) and (parts := cells.partition(mark)):
+        clocks = clocks_by_iso[separator == "T"]
+        if isinstance(cells, ArrowCells) and (parts := cells.partition(separator)):
             return _add_lookups(days, parts[0], clocks, parts[1])
-        return [days[day] + clocks[clock] for cell in cells for day, _, clock in (cell.partition(mark),)]
+        return [days[day] + clocks[clock] for cell in cells for day, _, clock in (cell.partition(separator),)]
 
     def _parse_clocks(self, cells: Sequence[str], keys: Sequence[str] | None) -> Sequence[int | None]:
         """Parse times of day without dates. A step back by more than 12 hours begins the next day of its series."""
@@ -225,13 +248,14 @@ class TimestampParser:
         local: list[int | None] = []
         for row, cell in enumerate(cells):
             try:
-                clock = self._clocks[False, False][cell]
+                clock = self._naive_clocks[False][cell]
             except ValueError:
                 local.append(None)
                 continue
             key = _DAY_STATE + (keys[row] if keys else "")
-            last, day, _ = days.get(key, (0, 0, 0))
-            day += last - clock > DAY_US // 2
+            last_clock, day, _ = days.get(key, (0, 0, 0))
+            if last_clock - clock > DAY_US // 2:
+                day += 1
             days[key] = (clock, day, 0)
             local.append(self._plan.start_us + day * DAY_US + clock)
         timestamps = self._local_to_utc(local, keys)
@@ -245,8 +269,11 @@ class TimestampParser:
             elapsed_us = (int(number) - self._plan.first_interval) * self._plan.interval_us
         except ValueError:
             return None
-        begin, end = (us - self._offset(us, 0) for us in (midnight, midnight + DAY_US))
-        return begin + elapsed_us if 0 <= elapsed_us < end - begin else None
+        next_midnight = midnight + DAY_US
+        day_start_us = midnight - self._offset(midnight, fold=0)
+        day_end_us = next_midnight - self._offset(next_midnight, fold=0)
+        start_us = day_start_us + elapsed_us
+        return start_us if day_start_us <= start_us < day_end_us else None
 
     def _parse_row(self, cells: Sequence[str]) -> ParsedTime:
         if len(cells) == 1:
@@ -258,17 +285,22 @@ class TimestampParser:
         return ParsedTime(self._days[cells[0]] + clock.us, clock.offset_us)
 
     def _parse_each_row(self, columns: Sequence[Sequence[str]], keys: Sequence[str] | None) -> list[int | None]:
-        aware: list[int | None] = []
-        naive: list[int | None] = []
-        for cells in zip(*columns, strict=True):
+        """Parse rows of any format, which may mix times with and without a UTC offset."""
+        local_times: list[int | None] = [None] * len(columns[0])
+        utc_by_row: dict[int, int] = {}
+        for row, cells in enumerate(zip(*columns, strict=True)):
             try:
                 us, offset_us = self._parse_row(cells)
             except ValueError:
-                us, offset_us = None, None
-            aware.append(None if us is None or offset_us is None else us - offset_us)
-            naive.append(us if offset_us is None else None)
-        converted = self._local_to_utc(naive, keys)
-        return [converted_us if us is None else us for us, converted_us in zip(aware, converted, strict=True)]
+                continue  # The row keeps None, and `explain_invalid()` gives the reason.
+            if offset_us is None:
+                local_times[row] = us
+            else:
+                utc_by_row[row] = us - offset_us
+        timestamps = list(self._local_to_utc(local_times, keys))
+        for row, utc_us in utc_by_row.items():
+            timestamps[row] = utc_us
+        return timestamps
 
     def explain_invalid(self, cells: Sequence[str]) -> str:
         """Return the reason why these cells of one row are not a valid timestamp."""
@@ -280,9 +312,9 @@ class TimestampParser:
             return f"{quote_value(cells[0])} is no time of day in {self._plan.zone}"
         if len(cells) > 2 or self._plan.parts:
             cells = [column[0] for column in join_time_parts(self._plan.parts, [[cell] for cell in cells])]
+        if self._plan.unit:
+            return f"time {quote_value(cells[0])} is no number, or outside the years 1 to 9999"
         try:
-            if self._plan.unit:
-                return f"time {quote_value(cells[0])} is no number, or outside the years 1 to 9999"
             us, _ = self._parse_row(cells)
         except ValueError as error:
             return f"time: {error}"
@@ -304,57 +336,64 @@ class TimestampParser:
     def _parse_number(self, cell: str) -> int | None:
         unit = self._plan.unit
         try:
-            if unit != "days":
-                us = self._plan.start_us + int(Decimal(cell.replace(",", ".")) * MICROSECONDS_PER_UNIT[unit] // 1)
+            number = Decimal(cell.replace(",", "."))
+            if unit == "days":
+                elapsed_us = _spreadsheet_days_to_us(number)
             else:
-                us = self._plan.start_us + _spreadsheet_days_to_us(Decimal(cell.replace(",", ".")))
+                elapsed_us = int(number * MICROSECONDS_PER_UNIT[unit] // 1)
         except (InvalidOperation, ValueError, OverflowError):
             return None
+        us = self._plan.start_us + elapsed_us
         return us if TIME_US_MIN <= us <= TIME_US_MAX else None
 
     # Local time and daylight saving time
 
     def _local_to_utc(self, local: Sequence[int | None], keys: Sequence[str] | None) -> Sequence[int | None]:
         """Convert local times in the plan's zone to UTC."""
-        fixed = self._fixed_us
-        if fixed == 0:
-            return local
-        if fixed is not None:
-            return [None if us is None else us - fixed for us in local]
+        if self._has_fixed_offset:
+            offset_us = self._offset(0, fold=0)
+            if offset_us == 0:
+                return local
+            return [None if us is None else us - offset_us for us in local]
         timestamps: list[int | None] = []
-        offsets = self._offsets
+        offsets_by_day = self._offsets_by_day
         for row, us in enumerate(local):
             if us is None:
                 timestamps.append(None)
                 continue
             day = us // DAY_US
-            offset = offsets[day] if day in offsets else self._offset_of_day(day)
-            if offset is not None:
-                timestamps.append(us - offset)
+            if day in offsets_by_day or not self._is_dst_day(day):
+                timestamps.append(us - offsets_by_day[day])
             else:
-                timestamps.append(self._to_utc_on_dst_day(us, "" if keys is None else keys[row]))
-        if local and local[-1] is not None and offsets[local[-1] // DAY_US] is not None:
-            self.states.clear()
+                timestamps.append(self._to_utc_on_dst_day(us, keys[row] if keys else ""))
+        if local and local[-1] is not None and local[-1] // DAY_US in offsets_by_day:
+            self.states.clear()  # The file has left the daylight saving day.
         return timestamps
 
-    def _offset_of_day(self, day: int) -> int | None:
-        """Return the UTC offset of a day, or None if it changes during that day."""
-        times = (day * DAY_US, day * DAY_US + DAY_US // 2, (day + 1) * DAY_US - 1)
+    def _is_dst_day(self, day: int) -> bool:
+        """Return True if the UTC offset changes during a day. Otherwise put the offset into `_offsets_by_day`."""
+        if day in self._dst_days:
+            return True
+        midnight = day * DAY_US
+        times = (midnight, midnight + DAY_US // 2, midnight + DAY_US - 1)
         offsets = {self._offset(us, fold) for us in times for fold in (0, 1)}
-        self._offsets[day] = offset = offsets.pop() if len(offsets) == 1 else None
-        return offset
+        if len(offsets) > 1:
+            self._dst_days.add(day)
+            return True
+        self._offsets_by_day[day] = offsets.pop()
+        return False
 
     def _both_offsets(self, us: int) -> tuple[int, int]:
         """Return the UTC offsets for fold 0 and fold 1. They differ only in a skipped or repeated hour.
 
         Offsets change at whole minutes, so they are cached by minute.
         """
-        minute = us // 60_000_000
-        offsets = self._by_minute.get(minute)
+        minute = us // _MINUTE_US
+        offsets = self._offsets_by_minute.get(minute)
         if offsets is None:
-            if len(self._by_minute) >= _CACHE_SIZE_MAX:
-                self._by_minute.clear()
-            offsets = self._by_minute[minute] = (self._offset(us, 0), self._offset(us, 1))
+            if len(self._offsets_by_minute) >= _CACHE_SIZE_MAX:
+                self._offsets_by_minute.clear()
+            offsets = self._offsets_by_minute[minute] = (self._offset(us, 0), self._offset(us, 1))
         return offsets
 
     def _offset(self, us: int, fold: int) -> int:
@@ -364,46 +403,51 @@ class TimestampParser:
         return offset // timedelta(microseconds=1)
 
     def _to_utc_on_dst_day(self, us: int, key: str) -> int | None:
-        first, second = self._both_offsets(us)
-        last, fold, step = self.states.get(key, (0, 0, 0))
-        if first < second:
-            self._note_gap(us, first)
+        """Convert a local time of the device `key`. Return None for a time in the skipped hour."""
+        offset_before, offset_after = self._both_offsets(us)
+        if offset_before < offset_after:
+            self._note_gap(us, offset_before)
             return None
-        fold = 0 if first == second else self._resolve_fold(us, last, fold, step)
-        self.states[key] = (us, fold, abs(us - last) or step)
-        return us - (second if fold else first)
+        last_us, last_fold, last_step_us = self.states.get(key, (0, 0, 0))
+        is_in_repeated_hour = offset_before > offset_after
+        fold = self._resolve_fold(us, last_us, last_fold, last_step_us) if is_in_repeated_hour else 0
+        step_us = abs(us - last_us) or last_step_us
+        self.states[key] = (us, fold, step_us)
+        return us - (offset_after if fold else offset_before)
 
-    def _resolve_fold(self, us: int, last: int, fold: int, step: int) -> int:
+    def _resolve_fold(self, us: int, last_us: int, last_fold: int, last_step_us: int) -> int:
         """Return 1 if a time in the repeated hour belongs to its second occurrence, otherwise 0."""
         day = us // DAY_US
-        before, after = self._both_offsets(last)
-        inside = before > after and last // DAY_US == day
-        forward = -1 if self._plan.descending else 1
-        if not inside:
-            return int(self._plan.descending and day in self._plan.twice)
+        descending = self._plan.descending
+        offset_before, offset_after = self._both_offsets(last_us)
+        was_in_repeated_hour = offset_before > offset_after and last_us // DAY_US == day
+        if not was_in_repeated_hour:
+            # A file that runs backwards meets the second occurrence first, if it has both.
+            return int(descending and day in self._plan.twice)
         # Hourly rows repeat the same time, while more frequent rows step back.
-        if (us - last) * forward < 0 or (us == last and step >= _HOUR_US):
+        steps_back = us > last_us if descending else us < last_us
+        repeats_hour = us == last_us and last_step_us >= _HOUR_US
+        if steps_back or repeats_hour:
             self.twice.add(day)
-            return 0 if self._plan.descending else 1
-        return fold
+            return 0 if descending else 1
+        return last_fold
 
-    def _note_gap(self, us: int, first: int) -> None:
+    def _note_gap(self, us: int, winter_offset_us: int) -> None:
         # Walk back to the start of the skipped hour.
-        begin = us
-        while self._offset(begin - 60_000_000, 0) < self._offset(begin - 60_000_000, 1):
-            begin -= 60_000_000
-        if us - begin > self.gap_us:
-            self.gap_us = us - begin
+        gap_start_us = us
+        while self._offset(gap_start_us - _MINUTE_US, fold=0) < self._offset(gap_start_us - _MINUTE_US, fold=1):
+            gap_start_us -= _MINUTE_US
+        if us - gap_start_us > self.gap_us:
+            self.gap_us = us - gap_start_us
             self.gap_text = str(_EPOCH + timedelta(microseconds=us))
-            self.winter_offset_hours = first // _HOUR_US
+            self.winter_offset_hours = winter_offset_us // _HOUR_US
 
 
 def _spreadsheet_days_to_us(days: Decimal) -> int:
-    """Convert a spreadsheet's serial days to microseconds, rounding to a whole second if the fraction's precision
-    allows.
-    """
+    """Convert a spreadsheet's serial days to microseconds, rounded to seconds or else to milliseconds."""
     seconds = days * 86_400
-    digits = max(0, -int(days.as_tuple().exponent))
-    if abs(seconds - round(seconds)) * 10**digits <= 43_200:
-        return round(seconds) * 1_000_000
+    decimals = max(0, -int(days.as_tuple().exponent))
+    # If a whole second is within half a unit of the last decimal, the difference is only a rounding error.
+    if abs(seconds - round(seconds)) * 10**decimals <= 86_400 // 2:
+        return round(seconds) * SECOND_US
     return round(seconds * 1000) * 1000

@@ -64,7 +64,8 @@ class _Node:
     request_interval_s: float = REBIRTH_INTERVAL_S[0]
 
     def forget_aliases(self, reason: str) -> None:
-        self.bd_seq, self.lost_because = None, reason
+        self.bd_seq = None
+        self.lost_because = reason
         for birth in self.births.values():
             birth.names.clear()
 
@@ -112,7 +113,8 @@ class SparkplugNodes:
             return []
         if len(levels) != _LEVELS.get(kind) or not all(levels) or not _is_topic_name(topic):
             raise DecodeError("the topic is not Sparkplug's spBv1.0/GROUP/TYPE/NODE[/DEVICE]")
-        key, device = (*levels[:2], levels[3]), "".join(levels[4:])
+        key = (*levels[:2], levels[3])
+        device = "".join(levels[4:])
         node = self._get_node(key)
         if kind == "NDEATH":
             return self._read_node_death(key, node, self._parse(payload))
@@ -141,7 +143,9 @@ class SparkplugNodes:
 
     def _parse_in_sequence(self, node: _Node, payload: bytes, *, is_first: bool) -> Any:
         """Parse the payload, and forget the node's aliases if messages are missing before it."""
-        is_repeated, node.last_digest = node.last_digest == hash(payload), hash(payload)
+        digest = hash(payload)
+        is_repeated = digest == node.last_digest
+        node.last_digest = digest
         expected = None if is_first or is_repeated else node.next_seq
         if expected is not None:
             node.next_seq = (expected + 1) % 256  # An unreadable message has a number too.
@@ -179,7 +183,8 @@ class SparkplugNodes:
         node.lost_because = "no birth that declares it has been received"
 
     def _add_birth(self, node: _Node, device: str, message: Any) -> None:
-        birth, ambiguous = _Birth(bytes=2 * _ENTRY_BYTES + len(device)), set()
+        birth = _Birth(bytes=2 * _ENTRY_BYTES + len(device))
+        ambiguous = set()
         for name, metric in _list_declarations(message.metrics, "", 0):
             birth.datatypes[name] = metric.datatype
             birth.bytes += _ENTRY_BYTES + len(name)

@@ -38,7 +38,9 @@ _SCHEMA = {
 """Maps each message to its fields, as "type name number". The fields named `..._value` exclude each other."""
 
 _SIGNED_BITS = {1: 8, 2: 16, 3: 32, 4: 64}
-_BOOLEAN, _BOOLEAN_ARRAY, _STRING_ARRAY = 11, 32, 33
+_BOOLEAN = 11
+_BOOLEAN_ARRAY = 32
+_STRING_ARRAY = 33
 _ARRAY_CODES = {**dict(zip(range(22, 32), "bhiqBHIQfd", strict=True)), 34: "q"}
 """Maps the datatypes Int8Array to DoubleArray, and DateTimeArray, to the `struct` code of an element."""
 
@@ -54,7 +56,8 @@ def _build_payload_class() -> Any:
             label = "LABEL_REPEATED" if kind.endswith("[]") else "LABEL_OPTIONAL"
             field = message.field.add(name=name, number=int(number), label=label)
             if (element := kind.removesuffix("[]")) in _SCHEMA:
-                field.type, field.type_name = field.TYPE_MESSAGE, f".{element}"
+                field.type = field.TYPE_MESSAGE
+                field.type_name = f".{element}"
             else:
                 field.type = field.Type.Value(f"TYPE_{element.upper()}")
             if name.endswith("_value"):

@@ -61,7 +61,7 @@ def check_mappings(
     tracers = [Tracer(mapping, now_us) for mapping in mappings]
     parsed = [sample for sample in samples if sample.value is not None]
     traces = [[*filter(None, map(tracer.trace, parsed))] for tracer in tracers]
-    all_traces = [trace for each in traces for trace in each]
+    all_traces = [trace for mapping_traces in traces for trace in mapping_traces]
     times = {path for trace in all_traces for path, _, use in trace.leaves if use.is_time}
     results = []
     for mapping, tracer, own_traces in zip(mappings, tracers, traces, strict=True):
@@ -206,7 +206,7 @@ def _check_merges(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding
     """Ask about each field that changes within a series, if it is a label or it separates values of one time."""
     labels: dict[object, Any] = {}
     moments: dict[object, tuple[Any, dict[str, Any]]] = {}
-    found: dict[str, tuple[LeafPath, str, str]] = {}
+    varying_fields: dict[str, tuple[LeafPath, str, str]] = {}
     device_numbers = find_device_numbers(traces)
     for number, trace in enumerate(traces):
         suspects = {path for path, value, _ in trace.leaves if _may_separate(path, value)} | device_numbers
@@ -226,13 +226,13 @@ def _check_merges(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding
                     first = first_context.get(field, value)
                 else:
                     continue
-                if first != value and field not in found:
+                if first != value and field not in varying_fields:
                     text = (
                         f"{field} is {quote_value(first)} and {quote_value(value)} for the same reading {row.name} of "
                         f"{row.device}; does it tell different things apart?"
                     )
-                    found[field] = (path, text, trace.sample.topic)
-    for path, text, topic in [*found.values()][:_ANSWERED_FIELDS_MAX]:
+                    varying_fields[field] = (path, text, trace.sample.topic)
+    for path, text, topic in [*varying_fields.values()][:_ANSWERED_FIELDS_MAX]:
         yield Finding(
             "question", text, _list_separations(mapping, path, topic), topic, format_path(path, any_index=True)
         )

@@ -194,7 +194,8 @@ def _explain_split(topic: _Topic, others: Sequence[_Topic]) -> str:
             continue
         end = max(other.used, default=0) + 1
         is_below = end > 1 and topic.levels[:end] == other.levels[:end] and "{field" not in other.table["device"]
-        own, foreign = f"-{topic.devices[0]}-", f"-{other.devices[0]}-"
+        own = f"-{topic.devices[0]}-"
+        foreign = f"-{other.devices[0]}-"
         # Of two names, the longer one is in doubt, unless a preset gives it.
         is_part = foreign in own or (own in foreign and "preset" in other.table)
         if (is_below or is_part) and len(topic.devices) == len(other.devices) == 1:
@@ -241,7 +242,8 @@ def _is_proven(topic: _Topic, number: int, repeated: set[tuple[str, ...]]) -> bo
 
 def _explain_levels(topic: _Topic, everything: Sequence[_Topic], repeated: set[tuple[str, ...]]) -> str:
     """Return why the levels in the device's name may not be the device, or ""."""
-    levels, used = topic.levels, topic.used
+    levels = topic.levels
+    used = topic.used
     if not used:
         return ""
     last = levels[used[-1]]
@@ -283,7 +285,9 @@ def _explain_levels(topic: _Topic, everything: Sequence[_Topic], repeated: set[t
 
 def _list_answers(topic: _Topic, all_topics: Sequence[str]) -> Iterator[Keys]:
     """Yield other devices, the likeliest first. The levels that leave the device's name go into the readings'."""
-    table, levels, used = topic.table, topic.levels, topic.used
+    table = topic.table
+    levels = topic.levels
+    used = topic.used
     candidates = sorted(
         (number for number in range(len(levels)) if rate_level(levels, number) and [number] != used),
         key=lambda number: (-rate_level(levels, number), number not in used, not number, number),

@@ -51,7 +51,7 @@ class _Family(NamedTuple):
 
     format: str
     skeleton: tuple[str | None, ...]
-    """The first level and the generic levels."""
+    """The first level and the generic levels, with None for each other level."""
     roles: LevelRoles
     device_in_topic: bool
     """Whether the topic repeats the field that names the device."""
@@ -79,17 +79,21 @@ def draft_mappings(by_topic: Map[str, list[Sample]], formats: Map[str, str], all
     return drafts
 
 
+def _list_readings(topic: str, roles: LevelRoles, samples: Sequence[Sample]) -> set[str]:
+    """Return the names of what the samples of one topic measure."""
+    levels = topic.split("/")
+    prefix = [levels[number] for number in roles.reading]
+    return {
+        ".".join([*prefix, format_path(path)])
+        for sample in samples
+        for path, value in list_leaves(sample.value)
+        if is_measured(path, value)
+    }
+
+
 def _align_siblings(families: Map[str, _Family], by_topic: Map[str, list[Sample]]) -> dict[str, _Family]:
     """Give the topics below a device to that device, unless their own levels are evidently other things."""
-    readings = {
-        topic: {
-            ".".join([*(topic.split("/")[number] for number in families[topic].roles.reading), format_path(path)])
-            for sample in samples
-            for path, value in list_leaves(sample.value)
-            if is_measured(path, value)
-        }
-        for topic, samples in by_topic.items()
-    }
+    readings = {topic: _list_readings(topic, families[topic].roles, samples) for topic, samples in by_topic.items()}
     repeated = find_repeated_things(readings)
     parents = {
         (*topic.split("/")[: family.roles.device[-1] + 1],): family.roles.device
@@ -120,7 +124,8 @@ def _find_family(topic: str, samples: Sequence[Sample], payload_format: str) -> 
         return _Family(payload_format, skeleton, guess_levels(levels, needs_reading=False), False)
     record_sets = find_record_sets(samples)
     layouts = [guess_layout(record_set) for record_set in record_sets]
-    first, records = layouts[0], record_sets[0].records
+    first = layouts[0]
+    records = record_sets[0].records
     needs_reading = not record_sets[0].items and not first.names and _has_unnamed_value(first, record_sets[0])
     name = _find_repeated_level(topic, first, records)
     roles = guess_levels(levels, needs_reading=needs_reading, device_name=name)
@@ -133,14 +138,16 @@ def _find_family(topic: str, samples: Sequence[Sample], payload_format: str) -> 
 
 
 def _list_values(field: str, records: Sequence[Record]) -> list[Any]:
-    return [(record.own.get(field) or record.outer[field])[1] for record in records]
+    return [record.get_value(field) for record in records]
 
 
 def _find_repeated_level(topic: str, layout: Layout, records: Sequence[Record]) -> str:
     """Return the level of the topic that a field repeats as the name of its device, in lower case, or ""."""
     fields = [layout.device, *layout.device_parts, *layout.unused_labels]
     # A field that is called just `device` or `meter` may hold a model, so any other label is as good.
-    for field in fields[:1] if layout.device and not layout.is_device_vague else fields:
+    if layout.device and not layout.is_device_vague:
+        fields = [layout.device]
+    for field in fields:
         names = {str(value).lower() for value in _list_values(field, records)} if field else set()
         if len(names) == 1 and names <= {*topic.lower().split("/")}:
             return names.pop()
@@ -168,34 +175,59 @@ def _draft_tables(family: _Family, roles: LevelRoles, samples: list[Sample]) -> 
     if family.format == "influx":
         return [_draft_line_protocol(levels, roles, samples)]
     record_sets = find_record_sets(samples)
+    is_alone = len(record_sets) == 1
     tables = []
     for record_set in record_sets:
         layout = guess_layout(record_set)
         keys, findings = _draft_device(levels, roles, record_set, layout, in_topic=family.device_in_topic)
-        keys |= _draft_names(levels, roles, record_set, layout, is_alone=len(record_sets) == 1)
-        items = record_set.items
-        is_plain_list = items.count("*") == 1 and len(items) > 1 and not any(each.key for each in record_set.records)
-        if (
-            is_plain_list
-            and len(record_sets) == 1
-            and len({each.message for each in record_set.records}) == len(samples)
-        ):
-            items = items.removesuffix(".*")
-        own = {field for record in record_set.records for field in record.own}
-        ignore = [] if keys["value"] or (layout.value and keys["reading"]) else [*filter(own.__contains__, layout.used)]
-        keys |= {"items": items, **layout.time, "ignore": ignore + record_set.nested}
-        words = {sample.value for sample in samples if isinstance(sample.value, str)}
-        keys["values"] = {word: 1 - pair.index(word) for pair in _BOOLEAN_WORDS if words & {*pair} for word in pair}
-        for field in layout.doubtful:
-            without = {
-                key: re.sub(rf"[-.]?{re.escape(_field(field))}", "", keys[key])
-                for key in ("device", "prefix", "reading")
-            }
-            changes = {key: text for key, text in without.items() if text != keys[key]}
-            text = f"{field} is different in every message; does it name a thing, as assumed, or only the message?"
-            findings.append(Finding("question", text, (changes,)))
+        keys |= _draft_names(levels, roles, record_set, layout, is_alone=is_alone)
+        keys["items"] = _draft_items(record_set, len(samples), is_alone=is_alone)
+        keys |= layout.time
+        keys["ignore"] = _list_ignored_fields(keys, record_set, layout)
+        keys["values"] = _draft_boolean_values(samples)
+        findings += [_ask_about_doubtful_field(field, keys) for field in layout.doubtful]
         tables.append((keys, layout.findings + findings))
     return tables
+
+
+def _draft_items(record_set: RecordSet, message_count: int, *, is_alone: bool) -> str:
+    """Return the `items` key. It needs no `.*` if it is the only list, and every message has it."""
+    items = record_set.items
+    is_plain_list = items.count("*") == 1 and len(items) > 1 and not any(record.key for record in record_set.records)
+    is_in_every_message = len({record.message for record in record_set.records}) == message_count
+    if is_plain_list and is_alone and is_in_every_message:
+        return items.removesuffix(".*")
+    return items
+
+
+def _list_ignored_fields(keys: Keys, record_set: RecordSet, layout: Layout) -> list[str]:
+    """Return the fields that must not become readings, because they are part of a name or belong to another set."""
+    reads_one_field = keys["value"] or (layout.value and keys["reading"])
+    if reads_one_field:
+        return [*record_set.nested]
+    own_fields = {field for record in record_set.records for field in record.own}
+    return [field for field in layout.used if field in own_fields] + record_set.nested
+
+
+def _draft_boolean_values(samples: Sequence[Sample]) -> dict[str, int]:
+    words = {sample.value for sample in samples if isinstance(sample.value, str)}
+    values = {}
+    for true_word, false_word in _BOOLEAN_WORDS:
+        if true_word in words or false_word in words:
+            values[true_word] = 1
+            values[false_word] = 0
+    return values
+
+
+def _ask_about_doubtful_field(field: str, keys: Keys) -> Finding:
+    """Return a question whose answer removes `field` from the names."""
+    placeholder = re.compile(rf"[-.]?{re.escape(_field(field))}")
+    answer = {}
+    for key in ("device", "prefix", "reading"):
+        if placeholder.search(keys[key]):
+            answer[key] = placeholder.sub("", keys[key])
+    text = f"{field} is different in every message; does it name a thing, as assumed, or only the message?"
+    return Finding("question", text, (answer,))
 
 
 def _field(field: str) -> str:
@@ -204,7 +236,7 @@ def _field(field: str) -> str:
 
 def _is_word(record: Record, field: str) -> bool:
     """Return True if the field is text that is neither a number nor as long as a UUID."""
-    value = (record.outer | record.own)[field][1]
+    value = record.get_value(field)
     return isinstance(value, str) and not value.isdecimal() and len(value) < 32
 
 
@@ -222,7 +254,7 @@ def _draft_device(
 
     def repeats_topic(field: str) -> bool:
         return in_topic and all(
-            str((record.outer | record.own)[field][1]).lower() in record.topic.lower().split("/") for record in records
+            str(record.get_value(field)).lower() in record.topic.lower().split("/") for record in records
         )
 
     parts = [_field(field) for field in layout.device_parts if not repeats_topic(field)]
@@ -245,7 +277,12 @@ def _draft_device(
     # A level without a digit may be a kind of message, and then a textual `id` is more likely to be the device.
     is_vague = base == from_topic and not parts and not any(re.search(r"\d", levels[number]) for number in roles.device)
     ids = [field for field in labels if field.lower().removeprefix("../") == "id" and _is_word(records[0], field)]
-    if chosen := labels if is_unnamed else ids if is_vague else []:
+    chosen = []
+    if is_unnamed:
+        chosen = labels
+    elif is_vague:
+        chosen = ids
+    if chosen:
         findings.append(Finding("assumed", f"{chosen[0]} names a device", ({"device": device},)))
         device += f"-{_field(chosen[0])}"
         layout.device_parts.append(chosen[0])
@@ -266,17 +303,19 @@ def _draft_names(
     names = [*(["{key}"] if is_keyed else []), *map(_field, layout.names)]
     from_topic = format_levels(roles.reading, ".")
     steps = [step for step in record_set.items.split(".") if step not in ("", "*")]
-    is_numbered = bool(layout.names) and str((records[0].outer | records[0].own)[layout.names[0]][1]).isdecimal()
+    is_numbered = bool(layout.names) and str(records[0].get_value(layout.names[0])).isdecimal()
     is_plain = any(not isinstance(record.value, dict) for record in records)
     list_name = re.sub("[{}]", "", steps[-1]) if steps else ""
     if is_numbered and not is_keyed and (list_name or not layout.value):
         names.insert(0, list_name or re.sub(r".*[./]", "", layout.names[0]))
     elif list_name and not names and (is_plain or (layout.value and not is_alone)):
         names = [list_name]
-    if not (is_plain or (layout.value and (names or from_topic))):
+    has_one_named_value = layout.value and (names or from_topic)
+    if not (is_plain or has_one_named_value):
         return {"prefix": ".".join(part for part in (from_topic, *names) if part), "reading": "", "value": ""}
     last = len(levels) - 1
-    reading = ".".join(names) or from_topic or ("value" if last in roles.device else f"{{{last}}}")
+    default_name = "value" if last in roles.device else f"{{{last}}}"
+    reading = ".".join(names) or from_topic or default_name
     value = "" if layout.value == "value" else layout.value
     return {"prefix": from_topic if names else "", "reading": reading, "value": value}
 

@@ -14,6 +14,8 @@ from stream_jobs.mappings.units import split_unit
 from .samples import LeafPath
 
 __all__ = [
+    "NOUN_RANK",
+    "PART_RANK",
     "find_unit",
     "is_annotation",
     "is_bad_quality",
@@ -48,6 +50,11 @@ _DEVICE_FIELDS = tuple(
         ),
     )
 )
+"""The names of fields that identify a device, by rank: the most reliable come first."""
+NOUN_RANK = 2
+"""The rank of a bare noun such as `device`, whose value may also be a model."""
+PART_RANK = 3
+"""The rank of a name such as `sensor_id`, which identifies a part of a device."""
 _NETWORK = re.compile(
     r"gateway|^gw|^gmac$|^hub|^wifi$|^ap$|^router|^application|^tenant|profile|^parent|^session|^devaddr$|^fport$"
 )
@@ -146,7 +153,7 @@ def rank_device_field(path: LeafPath, value: Any) -> int | None:
         return 1
     for rank, pattern in enumerate(_DEVICE_FIELDS):
         if pattern.fullmatch(name) or pattern.fullmatch(_join_words(path[:-1]) + name):
-            return None if rank == 2 and is_number(value) else rank
+            return None if rank == NOUN_RANK and is_number(value) else rank
     return None
 
 

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from .field_kinds import (
+    NOUN_RANK,
+    PART_RANK,
     is_annotation,
     is_encoded,
     is_hardware_id,
@@ -105,26 +107,28 @@ def guess_layout(record_set: RecordSet) -> Layout:
     columns = _Columns(records)
     layout = Layout(*choose_time(columns.fields, columns.own))
     measured = {field: leaf[0] for record in records for field, leaf in record.own.items() if is_measured(*leaf)}
-    has_values = any(is_value_field(path[:1]) for path in measured.values()) and all(
-        isinstance(record.value, dict) for record in records
-    )
+    are_objects = all(isinstance(record.value, dict) for record in records)
+    has_values = are_objects and any(is_value_field(path[:1]) for path in measured.values())
+    is_keyed = any(record.key for record in records)
     in_list = bool(record_set.items) or len({record.message for record in records}) < len(records)
-    if has_values and not any(record.key for record in records):
+    if has_values and not is_keyed:
         layout.names = _choose_name_fields(columns)
     _choose_device_fields(layout, columns)
     _add_separating_fields(layout, columns, records, has_values=has_values)
     labels = [field for field, leaf in columns.naming.items() if field not in layout.used and is_label(*leaf)]
     labels = [field for field in labels if not is_annotation(columns.naming[field][0])]
     own_labels = [field for field in labels if field in columns.own and not _is_counter(field, columns)]
-    if in_list and own_labels and not {*layout.used} & {*columns.own} and not any(record.key for record in records):
+    if in_list and own_labels and not {*layout.used} & {*columns.own} and not is_keyed:
         # The samples may have one element where later messages have several.
         _use_field(layout, own_labels[0], columns, has_values=has_values)
     layout.unused_labels = [
         field for field in labels if field not in layout.used and len({*columns.fields[field][1]}) == 1
     ]
     remaining = [field for field in measured if field not in layout.used]
-    if has_values and len(remaining) == 1 and remaining[0] in columns.fields and is_value_field(measured[remaining[0]]):
-        layout.value = remaining[0]
+    if has_values and len(remaining) == 1:
+        (field,) = remaining
+        if field in columns.fields and is_value_field(measured[field]):
+            layout.value = field
     return layout
 
 
@@ -149,7 +153,9 @@ def _choose_name_fields(columns: _Columns) -> list[str]:
         names = [field for field in names if columns.name_of(field) != "sensor"]
     own = [field for field in names if field in columns.own][:1] + [field for field in kinds if field in columns.own]
     has_own_label = any(is_label(*columns.naming[field]) for field in columns.own if field in columns.naming)
-    return own or ([] if has_own_label else names[:1] + kinds)
+    if own or has_own_label:
+        return own
+    return names[:1] + kinds
 
 
 def _choose_device_fields(layout: Layout, columns: _Columns) -> None:
@@ -160,8 +166,11 @@ def _choose_device_fields(layout: Layout, columns: _Columns) -> None:
     )
     for is_outer, rank, *_, field in ranked:
         values = columns.fields[field][1]
-        if all(map(is_hardware_id, values)) or (rank < 3 and not all(len(str(value)) < 4 for value in values)):
-            layout.device, layout.is_device_vague = field, rank == 2 and len({*values}) == 1
+        # A short value such as 7 is unique only within its topic or gateway.
+        has_long_values = any(len(str(value)) >= 4 for value in values)
+        if all(map(is_hardware_id, values)) or (rank < PART_RANK and has_long_values):
+            layout.device = field
+            layout.is_device_vague = rank == NOUN_RANK and len({*values}) == 1
             return
         if not any((other not in columns.own) == is_outer for other in layout.device_parts):
             layout.device_parts.insert(0, field)
@@ -177,10 +186,11 @@ def _is_counter(field: str, columns: _Columns) -> bool:
 
 
 def _use_field(layout: Layout, field: str, columns: _Columns, *, has_values: bool) -> None:
-    is_name = (has_values and field in columns.own and not layout.names) or _PART_FIELD.fullmatch(
-        columns.name_of(field)
-    )
-    (layout.names if is_name else layout.device_parts).append(field)
+    names_the_value = has_values and field in columns.own and not layout.names
+    if names_the_value or _PART_FIELD.fullmatch(columns.name_of(field)):
+        layout.names.append(field)
+    else:
+        layout.device_parts.append(field)
 
 
 def _add_separating_fields(layout: Layout, columns: _Columns, records: Sequence[Record], *, has_values: bool) -> None:
@@ -192,11 +202,13 @@ def _add_separating_fields(layout: Layout, columns: _Columns, records: Sequence[
         or (isinstance(value, str) and not (is_measured(path, value) or is_state(path) or is_encoded(path, value)))
     ]
     candidates.sort(key=lambda field: (is_annotation(columns.naming[field][0]), not is_label(*columns.naming[field])))
-    time_fields = re.findall(r"\{field:(.*?)\}", time := layout.time.get("time", "")) or [time]
+    time = layout.time.get("time", "")
+    time_fields = re.findall(r"\{field:(.*?)\}", time) or [time]
     for field in candidates:
         if field in layout.used or field in time_fields or len({*columns.fields[field][1]}) == 1:
             continue
-        by_series, by_moment = defaultdict(set), defaultdict(set)
+        by_series = defaultdict(set)
+        by_moment = defaultdict(set)
         for record in records:
             values = {name: value for name, (_, value) in (record.outer | record.own).items()}
             thing = (record.topic, record.key, *(values[used] for used in layout.used))
@@ -204,9 +216,9 @@ def _add_separating_fields(layout: Layout, columns: _Columns, records: Sequence[
             for name in (name for name, leaf in record.own.items() if is_measured(*leaf)):
                 by_series[thing, name].add(values[field])
                 by_moment[thing, name, moment].add(values[field])
-        if any(len(found) > 1 for found in by_moment.values()):
+        if any(len(labels) > 1 for labels in by_moment.values()):
             _use_field(layout, field, columns, has_values=has_values)
-        elif any(len(found) > 1 for found in by_series.values()) and _is_lasting_label(field, columns):
+        elif any(len(labels) > 1 for labels in by_series.values()) and _is_lasting_label(field, columns):
             _use_field(layout, field, columns, has_values=has_values)
             names = columns.fields[field][1]
             never_repeats = len({*names}) == len(records) == len({record.message for record in records})

@@ -61,14 +61,26 @@ def check_times_in_names(traces: Sequence[Trace]) -> Iterator[Finding]:
     for trace in traces:
         names = [name for row in trace.rows for name in (row.name, row.device)]
         steps = [(path[:end], step) for path, _, _ in trace.leaves for end, step in enumerate(path)]
-        for parent, step in [*steps, *((None, level) for level in trace.sample.topic.split("/"))]:
-            if _TIME_KEY.fullmatch(str(step)) and is_time(("time",), step) and any(str(step) in n for n in names):
-                answers: tuple[Keys, ...] = ()
-                if parent is not None:
-                    answers = ({"items": format_path((*parent, "*"), any_index=True), "time": "{key}"},)
-                text = f"{step} looks like a time, but is part of a name, so each time would start a new series"
-                yield Finding("question", text, answers)
+        for parent, key in steps:
+            if _is_time_in_name(key, names):
+                answer: Keys = {"items": format_path((*parent, "*"), any_index=True), "time": "{key}"}
+                yield _ask_about_time_in_name(key, answer)
                 return
+        for level in trace.sample.topic.split("/"):
+            if _is_time_in_name(level, names):
+                yield _ask_about_time_in_name(level)
+                return
+
+
+def _is_time_in_name(step: str | int, names: Sequence[str]) -> bool:
+    return (
+        bool(_TIME_KEY.fullmatch(str(step))) and is_time(("time",), step) and any(str(step) in name for name in names)
+    )
+
+
+def _ask_about_time_in_name(step: str | int, *answers: Keys) -> Finding:
+    text = f"{step} looks like a time, but is part of a name, so each time would start a new series"
+    return Finding("question", text, answers)
 
 
 def check_compact_dates(traces: Sequence[Trace]) -> Iterator[Finding]:
@@ -91,7 +103,8 @@ def check_compact_dates(traces: Sequence[Trace]) -> Iterator[Finding]:
 
 def check_modifiers(traces: Sequence[Trace]) -> Iterator[Finding]:
     """Warn about fields that would shift the time or scale the values beside them, which a mapping cannot do."""
-    shifts, scales = [], []
+    shifts = []
+    scales = []
     for trace in traces:
         for path, value, use in trace.leaves:
             if use.is_time or use.is_name or not is_number(value) or is_radio_detail(path):
@@ -116,21 +129,23 @@ def find_device_numbers(traces: Sequence[Trace]) -> set[LeafPath]:
                 numbers[trace.sample.topic, trace.rows[use.stored_in[0]].device, path].append((int(value), trace))
     # The readings of different things separate each other too, but have more values than the things' numbers.
     suspects: dict[str, LeafPath] = {}
-    for (topic, _, path), found in sorted(numbers.items(), key=lambda entry: len({number for number, _ in entry[1]})):
-        is_varied = len({number for number, _ in found}) > 1
-        if is_varied and (last_key(path).lower() in _THING_WORDS or _separates_series(path, found)):
+    for (topic, _, path), occurrences in sorted(
+        numbers.items(), key=lambda entry: len({number for number, _ in entry[1]})
+    ):
+        is_varied = len({number for number, _ in occurrences}) > 1
+        if is_varied and (last_key(path).lower() in _THING_WORDS or _separates_series(path, occurrences)):
             suspects.setdefault(topic, path)
     return {*suspects.values()}
 
 
-def _separates_series(path: LeafPath, found: Sequence[tuple[int, Trace]]) -> bool:
+def _separates_series(path: LeafPath, occurrences: Sequence[tuple[int, Trace]]) -> bool:
     """Return True if the field returns to an earlier value, and another reading jumps back and forth with it."""
-    runs = [number for number, _ in itertools.groupby(number for number, _ in found)]
+    runs = [number for number, _ in itertools.groupby(number for number, _ in occurrences)]
     is_known = is_state(path) or is_radio_detail(path) or ends_with_quantity(last_key(path))
     if is_known or len(runs) == len({*runs}) or {*runs} == {0, 1}:
         return False
     readings: dict[LeafPath, dict[int, list[float]]] = defaultdict(lambda: defaultdict(list))
-    for number, trace in found:
+    for number, trace in occurrences:
         for other, _, use in trace.leaves:
             if other != path and use.stored_in and type(value := trace.rows[use.stored_in[0]].value) is float:
                 readings[other][number].append(value)

@@ -73,7 +73,7 @@ def check_times(
 ) -> list[Finding]:
     """Report times that are far from today, have no zone, or are unused. Other mappings use the times in `taken`."""
     findings: dict[object, Finding] = {}
-    times_us = [row.time_us for each in rows for row in each if row.time_us is not None]
+    times_us = [row.time_us for sample_rows in rows for row in sample_rows if row.time_us is not None]
     if far_us := [time_us for time_us in times_us if not -_PAST_MAX_US < time_us - now_us < _FUTURE_MAX_US]:
         text = f"a row has the time {format_time(far_us[0])}; is the clock wrong, or does it count from another start?"
         findings["far"] = Finding("question", text, ({"time": "", "time_format": ""},))
@@ -93,7 +93,7 @@ def check_times(
                 findings[field] = finding
     if any(finding.subject and finding.answers for finding in findings.values()):
         findings.pop("nested", None)  # The question about the other time covers it.
-    untimed = sum(any(row.time_us is None for row in each) for each in rows)
+    untimed = sum(any(row.time_us is None for row in sample_rows) for sample_rows in rows)
     if untimed and not any(finding.kind != "assumed" for finding in findings.values()):
         which = f"{untimed} of the messages" if times_us else "the messages"
         findings["receipt"] = Finding("assumed", f"{which} have no time, so the time of receipt is used")
@@ -122,7 +122,8 @@ def _check_nested_time(trace: Trace) -> Finding | None:
 
 
 def _check_unused_time(trace: Trace, path: LeafPath, value: object, now_us: int) -> Finding | None:
-    field, topic = format_path(path, any_index=True), trace.sample.topic
+    field = format_path(path, any_index=True)
+    topic = trace.sample.topic
     if any(row.time_us is None for row in trace.rows):
         is_recent = -_RECENT_US < (parse_time_us(value, "UTC") or 0) - now_us < _FUTURE_MAX_US
         is_id = is_identifier(path, value) or is_sequence_number(path, value) or is_label(path, value)
@@ -182,7 +183,7 @@ def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
         example = quote_value(next(iter(texts.values()))[0])
         remedy = "have the sender publish JSON or one number on each topic, or split the text in SQL"
         yield Finding("warning", f"the numbers in {list_some(texts)} are stored as text, such as {example}; {remedy}")
-    if mixed := {name: found for (_, name), found in units.items() if len(found) > 1}:
+    if mixed := {name: reading_units for (_, name), reading_units in units.items() if len(reading_units) > 1}:
         example = " and ".join(sorted(next(iter(mixed.values()))))
         yield Finding("warning", f"the unit of {list_some(mixed)} changes, as between {example}")
     for field, is_doubtful in positional.items():

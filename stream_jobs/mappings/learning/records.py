@@ -32,6 +32,11 @@ class Record(NamedTuple):
     outer: Fields
     """The fields of the objects around the record."""
 
+    def get_value(self, field: str) -> Any:
+        """Return the value of the record's own field, or else of that of an object around it."""
+        _, value = self.own.get(field) or self.outer[field]
+        return value
+
 
 class RecordSet(NamedTuple):
     """The records that one mapping reads."""
@@ -49,22 +54,28 @@ def is_measured(path: LeafPath, value: Any) -> bool:
 
 def find_record_sets(samples: Sequence[Sample]) -> list[RecordSet]:
     """Return the sets of records that have measurements, or else the innermost set."""
-    records, is_list = [], False
+    records = []
+    is_list = False
     for number, sample in enumerate(samples):
         is_split = _is_list_of(sample.value, dict)
         is_list |= is_split
         values = sample.value if is_split else [sample.value]
         records += [Record(sample.topic, number, value, "", {}, {}) for value in values if value is not None]
-    found = [*_descend("", "*" if is_list else "", records, 0)]
-    sets = [each._replace(records=kept) for each in found if (kept := [*filter(_has_measurement, each.records)])]
-    return _join_batches(sets) or found[-1:]
+    all_sets = [*_descend("", "*" if is_list else "", records, 0)]
+    narrowed_sets = [_keep_measured_records(record_set) for record_set in all_sets]
+    measured_sets = [record_set for record_set in narrowed_sets if record_set.records]
+    return _join_batches(measured_sets) or all_sets[-1:]
+
+
+def _keep_measured_records(record_set: RecordSet) -> RecordSet:
+    return record_set._replace(records=[record for record in record_set.records if _has_measurement(record)])
 
 
 def _join_batches(sets: list[RecordSet]) -> list[RecordSet]:
     """Return one set for a topic that sends the same records singly in some messages and as a list in others."""
     if len(sets) != 2 or sets[0].items or sets[1].items != f"{sets[0].nested[0]}.*":
         return sets
-    single, batched = (each.records for each in sets)
+    single, batched = (record_set.records for record_set in sets)
     is_apart = not {record.message for record in single} & {record.message for record in batched}
     if is_apart and not batched[0].key and batched[0].own.keys() <= single[0].own.keys():
         return [RecordSet(sets[0].nested[0], single + batched, sets[1].nested)]
@@ -78,9 +89,10 @@ def _has_measurement(record: Record) -> bool:
 def _descend(items: str, base: str, records: list[Record], depth: int) -> Iterator[RecordSet]:
     """Yield the set of `records`, and those inside them. `base` is the start of the inner sets' paths."""
     collections: dict[str, set[LeafPath]] = defaultdict(set)
-    for record in records if depth < _NESTING_MAX else ():
-        for pattern, paths in _find_collections(record.value, ()):
-            collections[pattern].update(paths)
+    if depth < _NESTING_MAX:
+        for record in records:
+            for pattern, paths in _find_collections(record.value, ()):
+                collections[pattern].update(paths)
     nested = {path for paths in collections.values() for path in paths}
     for record in records:
         for path, value in list_leaves(record.value):
@@ -97,10 +109,10 @@ def _split_records(parents: list[Record], pattern: str) -> list[Record]:
     shadowing = {key for _, item in pairs if isinstance(item.value, dict) for key in item.value}
     records = []
     for parent, item in pairs:
-        outer = {
-            f"../{field}" if field.startswith("../") or field.partition(".")[0] in shadowing else field: leaf
-            for field, leaf in (parent.outer | parent.own).items()
-        }
+        outer = {}
+        for field, leaf in (parent.outer | parent.own).items():
+            is_shadowed = field.startswith("../") or field.partition(".")[0] in shadowing
+            outer[f"../{field}" if is_shadowed else field] = leaf
         key = ".".join(part for part in (parent.key, item.key) if part)
         records.append(Record(parent.topic, parent.message, item.value, key, {}, outer))
     return records
@@ -120,7 +132,8 @@ def _find_collections(value: Any, path: LeafPath) -> Iterator[tuple[str, list[Le
     elif isinstance(value, dict):
         children = {key: child for key, child in value.items() if isinstance(child, (dict, list)) and child}
         if _is_keyed(children):
-            yield pattern, [path] if path and len(children) == len(value) else [(*path, key) for key in children]
+            has_only_records = bool(path) and len(children) == len(value)
+            yield pattern, [path] if has_only_records else [(*path, key) for key in children]
             return
         for key, child in children.items():
             if key and not re.search(r"[.*]", key):
@@ -140,12 +153,14 @@ def _is_record_list(value: Any) -> bool:
     if not _is_list_of(value, dict):
         return False
     leaves = [leaf for element in value for leaf in list_leaves(element)]
-    return any(is_measured(*leaf) or is_encoded(*leaf) for leaf in leaves) and any(
-        is_time(*leaf)
-        or is_label(*leaf)
-        or (isinstance(leaf[1], str) and not is_number(leaf[1]) and not is_measured(*leaf))
-        for leaf in leaves
-    )
+    has_values = any(is_measured(*leaf) or is_encoded(*leaf) for leaf in leaves)
+    return has_values and any(_can_identify_record(*leaf) for leaf in leaves)
+
+
+def _can_identify_record(path: LeafPath, value: Any) -> bool:
+    if is_time(path, value) or is_label(path, value):
+        return True
+    return isinstance(value, str) and not is_number(value) and not is_measured(path, value)
 
 
 def _is_keyed(children: dict[str, Any]) -> bool:
@@ -161,8 +176,7 @@ def _is_keyed(children: dict[str, Any]) -> bool:
         time_keys = {key for member in members for key, value in member.items() if is_time((key,), value)}
         return (has_values and timed > 0) or (timed == len(members) > 1 and len(time_keys) == 1)
     if len(members) > 1 and all(isinstance(member, list) and all(map(_is_timed, member)) for member in members):
-        return (
-            len({frozenset(each) if isinstance(each, dict) else len(each) for member in members for each in member})
-            == 1
-        )
+        records = [record for member in members for record in member]
+        shapes = {frozenset(record) if isinstance(record, dict) else len(record) for record in records}
+        return len(shapes) == 1
     return False

@@ -40,7 +40,8 @@ def correct_draft(draft: Draft, now_us: int) -> None:
         # `ignore` applies before the prefix does.
         tracer = Tracer(parse_table(table | {"prefix": ""}), now_us)
         unwanted: dict[str, None] = {}
-        wanted, units = set(), defaultdict(set)
+        measured_names = set()
+        units = defaultdict(set)
         for trace in filter(None, map(tracer.trace, draft.samples)):
             for path, value, use in trace.leaves:
                 if use.is_time and isinstance(path[-1], int):
@@ -53,11 +54,11 @@ def correct_draft(draft: Draft, now_us: int) -> None:
                     elif unit := find_unit(value):
                         units[row.device, row.name].add(unit)
                     elif not isinstance(row.value, str):
-                        wanted.add(row.name)
-        ignored = [*table.get("ignore", ()), *(name for name in unwanted if name not in wanted)]
+                        measured_names.add(row.name)
+        ignored = [*table.get("ignore", ()), *(name for name in unwanted if name not in measured_names)]
         table["ignore"] = [*dict.fromkeys(ignored)][:ENTRIES_MAX]
-        mixed = {unit for found in units.values() if len(found) > 1 for unit in found}
-        table["units"] = sorted({unit for found in units.values() for unit in found} - mixed)
+        mixed = {unit for reading_units in units.values() if len(reading_units) > 1 for unit in reading_units}
+        table["units"] = sorted({unit for reading_units in units.values() for unit in reading_units} - mixed)
 
 
 def _find_merges(drafts: Sequence[Draft], now_us: int) -> Iterator[tuple[Row, dict[tuple[int, int, str], None]]]:
@@ -72,9 +73,9 @@ def _find_merges(drafts: Sequence[Draft], now_us: int) -> Iterator[tuple[Row, di
                 for row in sample_rows:
                     sources[row.device, row.name][draft_number, table_number, topic] = None
                     examples[row.device, row.name] = row
-    for series, found in sources.items():
-        if len(found) > 1:
-            yield examples[series], found
+    for series, series_sources in sources.items():
+        if len(series_sources) > 1:
+            yield examples[series], series_sources
 
 
 def _list_differing_levels(topics: Sequence[str], topic: str) -> list[int]:
@@ -121,7 +122,8 @@ def separate_topics(drafts: Sequence[Draft], now_us: int) -> None:
         table = drafts[draft_number].tables[table_number]
         # The topics of one Sparkplug device or one Tasmota plug differ only in the kind of message.
         kinds = {
-            re.sub(r"/[ND](BIRTH|DATA|DEATH)/|^(tele|stat)/|/(STATE|RESULT|POWER\d?)$", "/", each) for each in topics
+            re.sub(r"/[ND](BIRTH|DATA|DEATH)/|^(tele|stat)/|/(STATE|RESULT|POWER\d?)$", "/", source_topic)
+            for source_topic in topics
         }
         kind = "assumed" if "preset" in table and len(kinds) == 1 else "question"
         if (draft_number, table_number, kind) not in reported:
@@ -153,7 +155,7 @@ def _verify_answers(table: Keys, finding: Finding, samples: Sequence[Sample], no
             except SettingsError:
                 continue  # A field's name cannot be written in a template, or the format forbids the key.
             new_rows, new_errors = decode_samples(mapping, samples, now_us)
-            is_timed = not answer.get("time") or any(row.time_us for each in new_rows for row in each)
+            is_timed = not answer.get("time") or any(row.time_us for sample_rows in new_rows for row in sample_rows)
             if (
                 len(answers) == _ANSWERS_MAX
                 or new_rows in outcomes

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping as Map
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.text.date_formats import parse_unambiguous_datetime
 from stream_jobs.mappings.payload_times import parse_formatted_time_us, parse_time_us
@@ -46,6 +46,20 @@ _SHORT_PARTS = {"mon": "month", "min": "minute", "minutes": "minute", "sec": "se
 _DATE_PARTS = ("year", "month", "day", "hour", "minute", "second")
 
 
+class _TimeRank(NamedTuple):
+    """The drawbacks of a field as the time of the rows, the most serious first. The lowest rank wins."""
+
+    is_date_only: bool
+    is_outer: bool
+    negated_count: int
+    """The number of samples that have the time, negated so that more are better."""
+    has_other_name: bool
+    is_not_source_time: bool
+    """OPC UA sends the time of the source beside that of the server."""
+    has_no_zone: bool
+    depth: int
+
+
 def _join(path: LeafPath) -> str:
     return "".join(split_words(last_key(path)))
 
@@ -64,15 +78,16 @@ def _has_time_word(path: LeafPath) -> bool:
     words = {word for step in path[-2:] for word in split_words(str(step))}
     own = {*split_words(last_key(path))}
     is_part = _join(path) in ("seconds", "sec", "secs", "value", "unix", "ms", "iso")
-    return (
-        is_time_name(path) or _join(path).endswith(("time", "stamp")) or bool(_TIME_WORDS & (words if is_part else own))
-    )
+    if is_time_name(path) or _join(path).endswith(("time", "stamp")):
+        return True
+    # In `created.seconds`, the parent's name says that it is a time.
+    return bool(_TIME_WORDS & (words if is_part else own))
 
 
 def is_other_moment(path: LeafPath) -> bool:
     """Return True for a name such as `boot_time` or `sunrise`, whose time is not that of the measurement."""
     words = [split_words(str(step)) for step in path[-2:]]
-    return any(_OTHER_MOMENT.search("".join(each)) or {"max", "min"} & {*each} for each in words)
+    return any(_OTHER_MOMENT.search("".join(name)) or {"max", "min"} & {*name} for name in words)
 
 
 def list_time_formats(value: Any) -> list[str]:
@@ -92,21 +107,28 @@ def list_time_formats(value: Any) -> list[str]:
 
 def _list_date_formats(date: str, mark: str) -> list[str]:
     first, middle, last = date.split(mark)
-    month, year = "%m" if middle.isdecimal() else "%b", "%Y" if len(last) == 4 else "%y"
+    month = "%m" if middle.isdecimal() else "%b"
+    year = "%Y" if len(last) == 4 else "%y"
     if len(first) == 4:
         return [mark.join(("%Y", month, "%d"))]
     orders = [("%d", month, year)]
     if month == "%m" and mark != ".":
-        orders += [("%m", "%d", year), *([("%y", "%m", "%d")] if year == "%y" else [])]
+        orders.append(("%m", "%d", year))
+        if year == "%y":
+            orders.append(("%y", "%m", "%d"))
     return [mark.join(order) for order in orders]
 
 
 def _format_clock(match: re.Match[str]) -> str:
     if not match["gap"]:
         return ""
-    clock = ("%I:%M" if match["half"] else "%H:%M") + (":%S" if match["seconds"] else "")
-    clock += f"{match['fraction'][0]}%f" if match["fraction"] else ""
-    clock += f"{match['half'][:-2]}%p" if match["half"] else ""
+    clock = "%I:%M" if match["half"] else "%H:%M"
+    if match["seconds"]:
+        clock += ":%S"
+    if match["fraction"]:
+        clock += f"{match['fraction'][0]}%f"
+    if match["half"]:
+        clock += f"{match['half'][:-2]}%p"
     return match["gap"] + clock + re.sub(r"Z|[+-].*", "%z", match["zone"] or "")
 
 
@@ -140,23 +162,31 @@ def choose_time(fields: Map[str, tuple[LeafPath, Sequence[Any]]], own: Sequence[
 
     The fields in `own` belong to the item itself, and come before those of the objects around it.
     """
-    ranked = []
+    candidates = []
     for field, (path, values) in fields.items():
         times = [value for value in values if is_time(path, value)]
-        if times and not is_other_moment(path):
-            time, times = _add_clock(field, times, fields)
-            if formats := _find_common_formats(times):
-                is_date = not re.search(r"\d:\d|\d{6}", str(times[0]))
-                rank = (is_date, field not in own, -len(times), not is_time_name(path), "source" not in _join(path))
-                ranked.append(((*rank, has_no_zone(times[0]), len(path)), time, formats, times[0]))
-    if not ranked:
+        if not times or is_other_moment(path):
+            continue
+        time, times = _add_clock(field, times, fields)
+        if formats := _find_common_formats(times):
+            rank = _TimeRank(
+                is_date_only=not re.search(r"\d:\d|\d{6}", str(times[0])),
+                is_outer=field not in own,
+                negated_count=-len(times),
+                has_other_name=not is_time_name(path),
+                is_not_source_time="source" not in _join(path),
+                has_no_zone=has_no_zone(times[0]),
+                depth=len(path),
+            )
+            candidates.append((rank, time, formats, times[0]))
+    if not candidates:
         return _join_date_parts(fields), []
-    (is_date, *_), time, formats, example = min(ranked, key=lambda entry: entry[0])
+    rank, time, formats, example = min(candidates, key=lambda candidate: candidate[0])
     findings = []
     if len(formats) > 1:
         text = f"the date in {example!r} can be read in several orders; is {formats[0]} right?"
         findings.append(Finding("question", text, tuple({"time_format": other} for other in formats[1:])))
-    if is_date:
+    if rank.is_date_only:
         text = f"{time} is a date without a time of day, so every row falls on midnight; is that right?"
         findings.append(Finding("question", text, ({"time": "", "time_format": ""},)))
     return {"time": time, "time_format": formats[0]}, findings

@@ -93,7 +93,8 @@ def ends_with_quantity(level: str) -> bool:
 
 
 def rate_level(levels: Sequence[str], number: int) -> Likeness:
-    level, before = levels[number], levels[number - 1] if number else ""
+    level = levels[number]
+    before = levels[number - 1] if number else ""
     if is_generic(level) or _is_quantity(level) or _COLLECTION.fullmatch(level):
         return Likeness.NONE
     if _MODEL.fullmatch(level):
@@ -122,27 +123,31 @@ def find_repeated_things(readings: Map[str, set[str]]) -> set[tuple[str, ...]]:
     }
 
 
+def _can_name_thing(level: str) -> bool:
+    return not (_PART.fullmatch(level) or _is_quantity(level) or _COLLECTION.fullmatch(level))
+
+
+def _is_unique_name(levels: Sequence[str], number: int) -> bool:
+    """Return True for a serial number, and for the level after a word such as `devices`."""
+    level = levels[number]
+    if _can_name_thing(level) and has_serial(level):
+        return True
+    follows_noun = number > 0 and _BEFORE_DEVICE.fullmatch(levels[number - 1]) is not None
+    return follows_noun and not _is_quantity(level)
+
+
 def guess_levels(levels: Sequence[str], *, needs_reading: bool, device_name: str = "") -> LevelRoles:
     """Return the roles of the levels. `device_name` is what the payload calls its device."""
     specific = [number for number, level in enumerate(levels) if not is_generic(level)]
-    names = [
-        number
-        for number in specific
-        if not (
-            _PART.fullmatch(levels[number]) or _is_quantity(levels[number]) or _COLLECTION.fullmatch(levels[number])
-        )
-    ]
-    certain = [number for number in specific if levels[number].lower() == device_name.lower()] or [
-        number
-        for number in specific
-        if (number in names and _SERIAL.search(levels[number]))
-        or (number and _BEFORE_DEVICE.fullmatch(levels[number - 1]) and not _is_quantity(levels[number]))
-    ]
+    names = [number for number in specific if _can_name_thing(levels[number])]
+    certain = [number for number in specific if levels[number].lower() == device_name.lower()]
+    if not certain:
+        certain = [number for number in specific if _is_unique_name(levels, number)]
     quantities = [number for number in specific if _is_quantity(levels[number])]
     if needs_reading and names and names[-1] == specific[-1] and names[-1] not in certain and len(specific) > 1:
         is_numbered_thing = names[-1] < len(levels) - 1 and re.search(r"\d", levels[names[-1]])
         if (len(names) > 1 or not quantities) and not is_numbered_thing:
-            names.pop()
+            names.pop()  # The payload does not say what is measured, so the last name does.
     device = _choose_device_levels(levels, specific, names, certain)
     last = device[-1] if device else -1
     reading = [number for number in specific if number > last and not _COLLECTION.fullmatch(levels[number])]
@@ -194,11 +199,14 @@ def build_filters(topics: Sequence[str], roles: LevelRoles, others: Sequence[str
     by_filter = defaultdict(list)
     for topic in topics:
         narrow = _build_filter([topic], roles.device)
-        by_filter[topic if any(topic_matches(narrow, other) for other in foreign) else narrow].append(topic)
+        matches_foreign = any(topic_matches(narrow, other) for other in foreign)
+        by_filter[topic if matches_foreign else narrow].append(topic)
     ignored: dict[str, None] = {}
     for other in foreign:
         wide = _build_filter([other], roles.device)
-        ignored[other if any(topic_matches(wide, topic) for topic in topics) else wide] = None
+        matches_own = any(topic_matches(wide, topic) for topic in topics)
+        ignored[other if matches_own else wide] = None
+    # Choose the shorter form: one mapping with exceptions, or one mapping for each narrow filter.
     if len(ignored) < len(by_filter):
         return [({"topic": common, "ignore_topics": [*ignored]}, [*topics])]
     return [({"topic": topic_filter}, matched) for topic_filter, matched in by_filter.items()]

@@ -58,12 +58,14 @@ def _list_rows(items: Sequence[DecodedItem]) -> list[Row]:
 def decode_samples(mapping: Mapping, samples: Sequence[Sample], now_us: int) -> tuple[list[list[Row]], dict[int, str]]:
     """Decode the samples in order, as the service would. Return the rows of each, and the errors by sample index."""
     decoder = MessageDecoder(mapping, PAYLOAD_BYTES_MAX)
-    rows, errors = [], {}
+    rows = []
+    errors = {}
     for number, sample in enumerate(samples):
         try:
             items = decoder.decode(sample.topic, sample.payload, now_us)
         except DecodeError as error:
-            items, errors[number] = [], f"a dead letter: {error}"
+            items = []
+            errors[number] = f"a dead letter: {error}"
         if items and items[0].left_out:
             errors[number] = f"incomplete: {items[0].left_out[0]}"
         for device, (first, second) in decoder.device_names.collisions.items():
@@ -86,7 +88,9 @@ def _change(value: Any) -> Any:
     if isinstance(value, str):
         # A number must stay one, because numbers and texts are rows in a different order.
         digit = next((character for character in value if character in "0123456789"), "")
-        return value.replace(digit, "2" if digit == "1" else "1", 1) if digit else f"x{value}"
+        if not digit:
+            return f"x{value}"
+        return value.replace(digit, "2" if digit == "1" else "1", 1)
     return value
 
 
@@ -98,13 +102,13 @@ def _replace(value: Any, path: LeafPath, leaf: Any) -> Any:
     return copy
 
 
-def _compare(rows: list[Row], changed: list[Row] | None) -> Use:
-    if changed is None:
-        return Use(is_name=True)
+def _compare(rows: list[Row], changed: list[Row]) -> Use:
+    """Return the use of a value, given the rows from before and after it was changed."""
     if changed == rows:
         return Use()
-    before, after = ({(row.device, row.name) for row in each} for each in (rows, changed))
-    if before != after or len(rows) != len(changed):
+    series_before = {(row.device, row.name) for row in rows}
+    series_after = {(row.device, row.name) for row in changed}
+    if series_before != series_after or len(rows) != len(changed):
         return Use(is_name=True)
     if Counter(row.time_us for row in rows) != Counter(row.time_us for row in changed):
         return Use(is_time=True)
@@ -128,7 +132,7 @@ class Tracer:
         """The number of samples that exceeded the limit."""
 
     def trace(self, sample: Sample) -> Trace | None:
-        """Return None if the sample is a dead letter or exceeds the limit."""
+        """Return the use of each value in a sample, or None if it is a dead letter or exceeds the limit."""
         rows = self._decode(sample.topic, sample.value)
         if rows is None:
             return None
@@ -139,11 +143,15 @@ class Tracer:
                 self.untraced += 1
                 return None
             self._work += len(leaves) ** 2
-            self._uses[shape] = [
-                _compare(rows, self._decode(sample.topic, _replace(sample.value, path, _change(value))))
-                for path, value in leaves
-            ]
+            self._uses[shape] = [self._find_use(sample, rows, path, value) for path, value in leaves]
         return Trace(sample, rows, [(*leaf, use) for leaf, use in zip(leaves, self._uses[shape], strict=True)])
+
+    def _find_use(self, sample: Sample, rows: list[Row], path: LeafPath, value: Any) -> Use:
+        changed_payload = _replace(sample.value, path, _change(value))
+        changed_rows = self._decode(sample.topic, changed_payload)
+        if changed_rows is None:
+            return Use(is_name=True)  # The change made a dead letter, so the value decides which rows there are.
+        return _compare(rows, changed_rows)
 
     def _decode(self, topic: str, value: Any) -> list[Row] | None:
         try:

@@ -211,8 +211,8 @@ SABOTAGES = (
             ),
             Edit(
                 f"{DEDUP}_move",
-                "= False, header.table_number, offset",
-                "= False, max(shard.table_number, header.table_number), offset",
+                "shard.table_number = header.table_number",
+                "shard.table_number = max(shard.table_number, header.table_number)",
             ),
         ),
         focus=_LATE,
@@ -248,8 +248,8 @@ SABOTAGES = (
             ),
             Edit(
                 f"{DEDUP}_move",
-                "= False, header.table_number, offset",
-                "= False, header.table_number, offset\n"
+                "shard.out_offset = offset",
+                "shard.out_offset = offset\n"
                 "        shard.devices = _restored("
                 "False, 0, -1, _shard_decoder.decode(batch_body(header, memoryview(body)))).devices",
             ),

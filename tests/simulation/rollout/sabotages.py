@@ -20,7 +20,9 @@ SABOTAGES = {
     ),
     "errors are ignored": Edit(f"{_RULES}_find_errors", "failed < 2", "True"),
     "silence is ignored": Edit(f"{_RULES}find_fault", "or self._find_silence()", ""),
-    "the link is ignored": Edit(f"{_TRIAL}_advance_window", "now_s, connected\n", "now_s, True\n"),
+    "the link is ignored": Edit(
+        f"{_TRIAL}_advance_window", "window.connected = connected\n", "window.connected = True\n"
+    ),
     "the first stage has a tenth of the fleet": Edit(f"{_ROLLOUT}_advance_stages", "sorted({1, ", "sorted({"),
     "a stage ends without verdicts": Edit(f"{_ROLLOUT}_has_stage_ended", "10 * len(pending) <= len(members)", "True"),
     "a failed canary is tolerated": Edit(

@@ -49,7 +49,8 @@ def check_missing_words(evidence: Evidence) -> None:
     marks: Counter[str] = Counter()
     empty: list[ClassifiedColumn] = []
     for column in evidence.columns:
-        plan, survey = plans.get(column.index), column.survey
+        plan = plans.get(column.index)
+        survey = column.survey
         if column.index in roles or (plan is None and column.filled):
             continue
         own: Counter[str] = Counter()

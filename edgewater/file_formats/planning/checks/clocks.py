@@ -37,7 +37,8 @@ def check_end_of_day(evidence: Evidence) -> None:
     """Ask if a row would continue the steps of its neighbours a day later, as when 00:00 ends the day of its date."""
     for rows in _series_oldest_first(evidence):
         for at in range(2, len(rows)):
-            row, step = rows[at], rows[at - 1].us - rows[at - 2].us
+            row = rows[at]
+            step = rows[at - 1].us - rows[at - 2].us
             if not 0 < step < DAY_US // 2 or row.us + DAY_US != rows[at - 1].us + step:
                 continue
             if all(after.us == row.us + DAY_US + step for after in rows[at + 1 : at + 2]):

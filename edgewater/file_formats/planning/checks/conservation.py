@@ -35,7 +35,9 @@ def check_content_outside_rows(evidence: Evidence) -> None:
     if evidence.plan.table.format == "json":
         _check_json_leaves(evidence)
         return
-    table, census, rows = evidence.plan.table, evidence.census, evidence.sample.count
+    table = evidence.plan.table
+    census = evidence.census
+    rows = evidence.sample.count
     data = [line for line in census.above if _looks_like_data(line, table.delimiter)]
     if _is_large(len(data), rows) and not evidence.options.header_line:
         subject = (
@@ -111,7 +113,8 @@ def _check_json_leaves(evidence: Evidence) -> None:
 
 def check_unreadable_rows(evidence: Evidence) -> None:
     """Report the rows that go to the dead letters. Ask if they are many, or if one is the header of another table."""
-    sample, plan = evidence.sample, evidence.plan
+    sample = evidence.sample
+    plan = evidence.plan
     last_line = sample.last.line if sample.last else 0
     untimed = evidence.pad(sample.untimed)
     for row in untimed:
@@ -168,7 +171,8 @@ def _is_other_header(evidence: Evidence, row: Row) -> bool:
 
 def check_columns_left_out(evidence: Evidence) -> None:
     """Report the columns that have no role. Ask if they hold measurements and the user did not choose the columns."""
-    plan, options = evidence.plan, evidence.options
+    plan = evidence.plan
+    options = evidence.options
     imported = {column.index for column in plan.columns}
     columns = [column for column in evidence.other_columns if column.index not in imported]
     if not columns:

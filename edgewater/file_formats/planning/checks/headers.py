@@ -25,7 +25,8 @@ _MONTHS = {name.lower() for name in calendar.month_abbr[1:]}
 
 def check_header(evidence: Evidence) -> None:
     """Ask if values have no name, or if their names look like data or like units."""
-    plan, header = evidence.plan, evidence.plan.header
+    plan = evidence.plan
+    header = evidence.plan.header
     if plan.name_index is not None or evidence.options.columns:
         return
     unnamed = [column for column in plan.columns if not header[column.index]]
@@ -65,7 +66,8 @@ def check_header(evidence: Evidence) -> None:
 
 def _find_implausible_name(evidence: Evidence, names: list[str]) -> str:
     """Return a name which suggests that the header is a title or a setting that happens to be as wide as the rows."""
-    plan, above = evidence.plan, evidence.census.above
+    plan = evidence.plan
+    above = evidence.census.above
     if plan.table.format not in {"csv", "excel"} or plan.table.export or plan.table.day_columns:
         return ""
     cells = [cell.strip() for cell in plan.header if cell.strip()]

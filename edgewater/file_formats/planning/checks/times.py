@@ -34,7 +34,8 @@ __all__ = [
 
 ZONE_PLACEHOLDER = Answer(option="--timezone ZONE", field="timezone", meaning="the zone, such as Europe/Paris")
 _YEAR_US = 365 * DAY_US + DAY_US // 4
-_PAST_US, _FUTURE_US = 30 * _YEAR_US, 5 * _YEAR_US
+_PAST_US = 30 * _YEAR_US
+_FUTURE_US = 5 * _YEAR_US
 _MEASURED_YEARS_US = (-320 * _YEAR_US, 340 * _YEAR_US)
 """From 1650 to 2310: the oldest weather records and the longest climate projections."""
 _CLOCK_NAME = re.compile(
@@ -132,7 +133,8 @@ def check_time_columns(evidence: Evidence) -> None:
     varying = [column for column in evidence.other_columns if len(column.survey.distinct - {""}) > 1]
     clocks = [column for column in varying if _CLOCK_NAME.fullmatch(name_words(column.name))]
     if clocks and are_at_midnight(evidence):
-        name, example = quote_value(clocks[0].name), quote_value(clocks[0].examples[0])
+        name = quote_value(clocks[0].name)
+        example = quote_value(clocks[0].examples[0])
         subject = f"all rows are at midnight, but column {name} has {example}"
         answers = finer_time_answers(evidence, clocks[:3])
         advice = "" if answers else ", which cannot be read as a time of day; write it as 18:30"
@@ -189,7 +191,8 @@ def check_times_side_by_side(evidence: Evidence) -> None:
 
 def check_years(evidence: Evidence) -> None:
     """Ask about times far from today, unless the file writes their years in full and they could be measurements."""
-    plan, now_us = evidence.plan, evidence.now_us
+    plan = evidence.plan
+    now_us = evidence.now_us
     span = f"its times run from {format_date_in_words(plan.first_us)} to {format_date_in_words(plan.last_us)}"
 
     def are_near(first_us: int, last_us: int) -> bool:
@@ -254,16 +257,21 @@ def check_stated_zone(evidence: Evidence) -> None:
     zones: list[str]
     if changing:
         # Each of the offsets would be wrong for some rows, so the user has to name the region.
-        reason, zones = f"column {quote_value(changing[0].name)} has several offsets from UTC", []
+        reason = f"column {quote_value(changing[0].name)} has several offsets from UTC"
+        zones = []
     elif stated:
         place = next(iter(stated))
-        reason, zones = f"{place} mentions one", [z for name in stated[place] for z in _zones_for(name, stated[place])]
+        reason = f"{place} mentions one"
+        zones = [z for name in stated[place] for z in _zones_for(name, stated[place])]
     elif offsets:
-        reason, zones = f"it says {' and '.join(map(quote_value, list(offsets.values())[:2]))}", list(offsets)
+        reason = f"it says {' and '.join(map(quote_value, list(offsets.values())[:2]))}"
+        zones = list(offsets)
     elif local:
-        reason, zones = f"column {quote_value(local[0].name)} says that they are local", []
+        reason = f"column {quote_value(local[0].name)} says that they are local"
+        zones = []
     elif mentions and not says_utc:
-        reason, zones = f"{mentions[0]} mentions one", []
+        reason = f"{mentions[0]} mentions one"
+        zones = []
     else:
         return
     answers = [option_answer("timezone", [zone], f"local time in {zone}") for zone in list(dict.fromkeys(zones))[:4]]
@@ -285,7 +293,8 @@ def _stated_offsets(evidence: Evidence) -> dict[str, str]:
         for cell in sorted(column.survey.distinct)[:4]
     ]
     for station in filter(None, map(_STATION.search, evidence.census.above[:2])):
-        hours, longitude = station[1] or station[4], station[2] or station[3]
+        hours = station[1] or station[4]
+        longitude = station[2] or station[3]
         if abs(float(longitude) / 15 - float(hours)) < 2:
             labelled.append((f"time zone at longitude {longitude}", hours))
     offsets: dict[str, str] = {}

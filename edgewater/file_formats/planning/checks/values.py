@@ -44,7 +44,9 @@ class TotalRowError(Exception):
 
 def check_total_row(evidence: Evidence) -> None:
     """Ask if the first or last row is the sum of the others. Raise TotalRowError if the answer is to skip it."""
-    choice, table, last = evidence.options.total_row, evidence.plan.table, evidence.sample.last
+    choice = evidence.options.total_row
+    table = evidence.plan.table
+    last = evidence.sample.last
     if choice not in {"", "skip", "keep"}:
         raise SettingsError(f"--total-row is {quote_value(choice)}; use skip or keep")
     if table.total_line:
@@ -70,7 +72,8 @@ def check_total_row(evidence: Evidence) -> None:
 def _columns_summed_in(evidence: Evidence, row: Row) -> list[ColumnPlan]:
     others = [other for other in evidence.rows if other != row]
     scale = (evidence.sample.count - 1) / max(1, len(others))
-    summed, terms_max = [], 0
+    summed = []
+    terms_max = 0
     for column in evidence.numeric_plans:
         total = evidence.number(column, row.cells[column.index])
         if not total or abs(total) <= max(map(abs, evidence.numbers(column, others[:20])), default=math.inf):
