@@ -9,22 +9,38 @@
 Use `every`, `on_topic`, `on_stream`, `readings`, `Message` and `config` to write functions that run on a device. Use
 `Job` to write stream jobs, `open` to query the tables, and `edgewater.testing` to test functions and jobs.
 
+`open` returns a `Lake`, whose methods return a `Snapshot`, `Table`, `Result` or `Transaction`. Every error that
+Edgewater raises on purpose is an `EdgewaterError`; `edgewater.errors` draws their tree.
+
 Each name is imported on first use, so a device needs none of the server's libraries. The types are in `__init__.pyi`.
 """
 
 from __future__ import annotations
 
 # `from edgewater import *` omits `Job`, which a device cannot import, and `open`, which would shadow the builtin.
-# It also omits `config`, which would shadow a user's module or variable of that name.
+# It also omits `config`, which would shadow a user's module or variable of that name, the errors and the lake's types.
 __all__ = ["Message", "every", "on_stream", "on_topic", "readings"]
 
-_MODULES = dict.fromkeys(__all__, "edge_agent.functions.api") | {
+_ERRORS = (
+    "DecodeError",
+    "EdgewaterError",
+    "FencedError",
+    "LimitError",
+    "RejectError",
+    "RetryError",
+    "SettingsError",
+    "StopError",
+)
+_LAKE_NAMES = ("ConflictError", "Lake", "Result", "Snapshot", "Table", "Transaction", "open")
+_MODULES = {
+    **dict.fromkeys(__all__, "edge_agent.functions.api"),
+    **dict.fromkeys(_ERRORS, "edgewater.errors"),
+    **dict.fromkeys(_LAKE_NAMES, "lake"),
     "Job": "stream_jobs.jobs.job",
     "config": "edge_agent.functions.function_config",
-    "open": "lake.api",
     "testing": "",
 }
-_EXTRAS = {"Job": "stream", "open": "lake"}
+_EXTRAS = {"Job": "stream", **dict.fromkeys(_LAKE_NAMES, "lake")}
 
 
 def __getattr__(name: str) -> object:

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 from edgewater.import_guard import missing_attribute_error
 
 if TYPE_CHECKING:
-    from lake.api import Lake, open  # noqa: A004 - read as `lake.open`, as in the standard library
+    from lake.api import open  # noqa: A004 - read as `lake.open`, as in the standard library
+    from lake.handle import Lake
     from lake.query.result import Result
     from lake.snapshot import Snapshot, Table
     from lake.user_transactions.commit import ConflictError
@@ -30,7 +31,7 @@ __all__ = [
 
 _MODULES = {
     "ConflictError": "user_transactions.commit",
-    "Lake": "api",
+    "Lake": "handle",
     "Result": "query.result",
     "Snapshot": "snapshot",
     "Table": "snapshot",

@@ -29,8 +29,10 @@ from edgewater.protocol.state_deltas import pack_chunks
 from edgewater.protocol.streams import READINGS
 from edgewater.system.clock import Clock, SystemClock
 from lake.identity import find_lake
+from lake.internal_snapshot import InternalSnapshot
 from lake.polled_rows import PolledRows
-from lake.snapshot import ChangeTracking, Snapshot, TableVersionCache
+from lake.query.snapshot_planner import SnapshotPlanner
+from lake.snapshot_files import ChangeTracking, TableVersionCache
 from lake.stores import paths
 from lake.stores.small_files import cache_small_files
 from lake.stores.storage import Storage
@@ -423,7 +425,9 @@ class Commits:
             self._uncommitted_store = UncommittedRowStore(self.storage, self._holder)
         return self._uncommitted_store
 
-    def snapshot(self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True) -> Snapshot:
+    def snapshot(
+        self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True
+    ) -> InternalSnapshot:
         """Return the snapshot that `at` selects. See `Lake.snapshot()` for its values and the errors.
 
         With `held`, the latest snapshot also includes the workers' uncommitted rows. If `merged` is True as well, it
@@ -435,11 +439,13 @@ class Commits:
         # has them instead.
         uncommitted = self._read_uncommitted() if held and at is None else []
 
-        def read_state(log_state: LogState) -> Snapshot:
+        def read_state(log_state: LogState) -> InternalSnapshot:
             transaction, tables = resolve_snapshot(log_state, target, now_us)
             visible = self._get_uncommitted_store().select_visible(uncommitted, log_state) if uncommitted else []
             tracking = ChangeTracking(log_state.journal.copy(), dict(log_state.chains), merged and held and at is None)
-            return Snapshot(self.storage, transaction, tables, self._newest_files, visible, tracking)
+            return InternalSnapshot(
+                self.storage, transaction, tables, self._newest_files, visible, tracking, planner=SnapshotPlanner()
+            )
 
         return (self.coordinator.poll_state if at is None else self.coordinator.read_state)(read_state)
 

@@ -88,7 +88,7 @@ class Lake:
             RejectError: The snapshot has expired or does not exist yet.
             RetryError: The transaction `at` is not published yet.
         """
-        return self._commits.snapshot(at).with_timezone(self.timezone)
+        return Snapshot(self._commits.snapshot(at).with_timezone(self.timezone))
 
     def transaction(self, *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
         """Return a transaction for a `with` block. Its changes become visible together when the block ends.

@@ -11,7 +11,8 @@ from datetime import datetime, timedelta
 from edgewater.errors import RejectError, RetryError, quote_value
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.text.durations import match_duration
-from lake.snapshot import TableVersion, parse_timestamp
+from lake.snapshot_files import TableVersion
+from lake.timestamps import parse_timestamp
 from lake.transaction_log.log_state import LogState, PublishedSnapshot
 
 __all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]

@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 from edgewater.system.clock import Clock
 from edgewater_server.status.device_stats import PresenceList
 from lake.devices.expectation import is_retired
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
-from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
 
 from .config import HOME_ASSISTANT
@@ -86,7 +86,7 @@ class HomeAssistantPublisher:
 
     def enqueue_updates(
         self,
-        snapshot: Snapshot,
+        snapshot: InternalSnapshot,
         device_details: DeviceDetails,
         messages: NotificationOutbox,
         now: datetime,
@@ -107,7 +107,7 @@ class HomeAssistantPublisher:
         for topic, document in updates:
             messages.add(Notification(topic, destination, now, {}, document, lambda *_: None, topic))
 
-    def _list_values(self, snapshot: Snapshot, device_details: DeviceDetails) -> Iterator[tuple[str, Any]]:
+    def _list_values(self, snapshot: InternalSnapshot, device_details: DeviceDetails) -> Iterator[tuple[str, Any]]:
         """Yield the topic and payload of each new value, preceded by the configuration if its sensor is new."""
         clauses = f"""AND r.received_at >= {self._start}::TIMESTAMPTZ AND isfinite(r.ts)
             AND isfinite(r.value) AND r.device IS NOT NULL GROUP BY ALL"""

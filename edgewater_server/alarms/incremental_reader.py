@@ -14,8 +14,8 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, stream_query
-from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from stream_jobs.jobs.row_dicts import datetime_from_us, iter_row_dicts
@@ -48,7 +48,7 @@ class IncrementalReader:
         """The last seq that has been read of each device and epoch."""
         return self._last_seqs
 
-    def select_new(self, snapshot: Snapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
+    def select_new(self, snapshot: InternalSnapshot, columns: str, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select `columns` from the new rows, whose alias is `r`. `suffix` is SQL that follows the WHERE condition.
 
         The caller must pass each batch to `mark_read()`.
@@ -62,12 +62,14 @@ class IncrementalReader:
         self._read_files = {*files}
         self._uncommitted_names = snapshot.uncommitted_file_names
 
-    def select_read(self, snapshot: Snapshot, suffix: str) -> Iterator[pa.RecordBatch]:
+    def select_read(self, snapshot: InternalSnapshot, suffix: str) -> Iterator[pa.RecordBatch]:
         """Select all columns of the rows that are already marked as read. `suffix` is as for `select_new()`."""
         if self.table in snapshot.tables:
             yield from self._select(snapshot, snapshot.files(self.table), "r.*", f"r.seq <= m.seq {suffix}")
 
-    def _select(self, snapshot: Snapshot, files: list[str], columns: str, where: str) -> Iterator[pa.RecordBatch]:
+    def _select(
+        self, snapshot: InternalSnapshot, files: list[str], columns: str, where: str
+    ) -> Iterator[pa.RecordBatch]:
         positions = pa.table(
             {
                 "device": pa.array([device for device, _ in self._last_seqs], pa.string()),

@@ -19,7 +19,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 
 from .config_types import DeviceDetails, Receiver
 from .destinations import Destination, DestinationBook
@@ -67,7 +67,7 @@ class NotificationOutbox:
     """The undelivered messages of one lake. `waiting` holds them by destination and then by id."""
 
     def __init__(
-        self, snapshot: Snapshot, book: DestinationBook, receivers: Mapping[str, Receiver], timeline: Timeline
+        self, snapshot: InternalSnapshot, book: DestinationBook, receivers: Mapping[str, Receiver], timeline: Timeline
     ) -> None:
         self.book = book
         self.timeline = timeline
@@ -241,7 +241,7 @@ class NotificationOutbox:
         return {MESSAGES: pa.Table.from_pylist(rows, _SCHEMA)}
 
 
-def _query_relevant_messages(snapshot: Snapshot) -> list[dict[str, Any]]:
+def _query_relevant_messages(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
     """Return the waiting messages, and all messages of the alarms that are open or have one waiting."""
     if MESSAGES not in snapshot.tables:
         return []

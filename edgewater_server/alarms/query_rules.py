@@ -20,9 +20,9 @@ from edgewater.errors import RejectError
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock
 from edgewater.system.pacing import compute_period_s
+from lake.internal_snapshot import InternalSnapshot
 from lake.names.references import is_missing_name_error
 from lake.query.future_rows import AHEAD_US, IS_AHEAD_SQL, SEEN_AT_SQL
-from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
@@ -86,7 +86,7 @@ def build_recent_rows_query(table: str, lasts_s: float) -> str:
 
 
 def run_rule_query(
-    snapshot: Snapshot, alarm: AlarmRule, device_details: DeviceDetails, now: datetime
+    snapshot: InternalSnapshot, alarm: AlarmRule, device_details: DeviceDetails, now: datetime
 ) -> list[Occurrence]:
     """Run the rule's query and return an occurrence for each row of a device that the rule watches.
 
@@ -169,7 +169,7 @@ class QueryEvaluator:
                     _checksum(occurrence.alarm), occurrence.since, steady - lasted, steady
                 )
 
-    def evaluate(self, snapshot: Snapshot) -> list[Occurrence]:
+    def evaluate(self, snapshot: InternalSnapshot) -> list[Occurrence]:
         """Run the queries that are due. Return all query alarms that are open, and those that have just ended."""
         ended = []
         for alarm in self._rules.values():

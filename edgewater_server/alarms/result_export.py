@@ -24,10 +24,10 @@ import pyarrow as pa
 from edgewater.errors import RejectError
 from edgewater.system.clock import Clock
 from edgewater.system.pacing import compute_period_s
+from lake.internal_snapshot import InternalSnapshot
 from lake.names.references import is_missing_name_error
 from lake.query.engine import run_query
 from lake.query.output_formats import write_json
-from lake.snapshot import Snapshot
 from lake.tables.aggregate import is_mergeable
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
@@ -65,7 +65,7 @@ class ResultExporter:
         """The outcomes, including rejections, that are not yet stored in the table SENT_ROWS."""
         self.problem = ""
 
-    def enqueue_rows(self, snapshot: Snapshot, messages: NotificationOutbox, now: datetime) -> None:
+    def enqueue_rows(self, snapshot: InternalSnapshot, messages: NotificationOutbox, now: datetime) -> None:
         """Queue the next unsent rows for each destination that has none waiting."""
         destinations = messages.book.list_current(self._result.receiver)
         self._exports = {
@@ -95,7 +95,7 @@ class _DestinationExport:
         self.destination_count = 1
         self.problem = ""
 
-    def enqueue_rows(self, snapshot: Snapshot, messages: NotificationOutbox, now: datetime) -> None:
+    def enqueue_rows(self, snapshot: InternalSnapshot, messages: NotificationOutbox, now: datetime) -> None:
         started_s = self._clock.monotonic_s()
         table = self._result.table
         state = snapshot.versions.get(snapshot.get_source(table), snapshot.transaction), snapshot.uncommitted_file_names
@@ -122,7 +122,7 @@ class _DestinationExport:
                 messages.add(Notification(row_id, self._destination, now, fields, document, self._record_outcome))
                 self._waiting += 1
 
-    def _query_unsent(self, snapshot: Snapshot) -> tuple[list[dict[str, Any]], bool]:
+    def _query_unsent(self, snapshot: InternalSnapshot) -> tuple[list[dict[str, Any]], bool]:
         """Return the oldest unsent rows, and whether they are all of the unsent rows."""
         table = self._result.table
         limit = ROWS_MAX + len(self._delivered)
@@ -150,7 +150,7 @@ class _DestinationExport:
             rows = snapshot.query(sql).arrow()
         return _to_json_values(rows), rows.num_rows < limit
 
-    def _build_finished_query(self, snapshot: Snapshot) -> str:
+    def _build_finished_query(self, snapshot: InternalSnapshot) -> str:
         """Return a query for the ids of the rows that this destination has had, or that all of their time have had."""
         sent = f"SELECT id FROM {SENT_ROWS} WHERE receiver = {quote_literal(self._result.receiver)}"  # noqa: S608
         if "destination" not in {column.name for column in snapshot.columns(SENT_ROWS)}:

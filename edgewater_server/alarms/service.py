@@ -34,7 +34,7 @@ from edgewater.text.plurals import count_of
 from edgewater_server.status.reader import open_stack_lake
 from lake.commits import Commits
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.stores.object_store_url import is_url
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.jobs.state_store import ALARMS_JOB, StateStore
@@ -139,7 +139,7 @@ class AlarmService:
         self._registry_version: object = None
         self._alarms_table_version: int | None = None
 
-    def _apply_registry(self, snapshot: Snapshot, now: datetime) -> None:
+    def _apply_registry(self, snapshot: InternalSnapshot, now: datetime) -> None:
         """Pass the current rules and device registry to the tracker and the evaluators."""
         entries = read_registry(snapshot)
         rules = self.rules
@@ -210,7 +210,9 @@ class AlarmService:
             self._registry_version = None  # Applying the rules again evaluates all that depend on the time.
         return self._timeline.now
 
-    def _evaluate_periodic_rules(self, document: IngestStatus, snapshot: Snapshot, now: datetime) -> datetime | None:
+    def _evaluate_periodic_rules(
+        self, document: IngestStatus, snapshot: InternalSnapshot, now: datetime
+    ) -> datetime | None:
         """Evaluate the no-data, built-in and query rules, and apply users' acknowledgements and mutes.
 
         Return the time up to which received rows are in the lake, or None if that is unknown.

@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError
 from lake.commits import Commits
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import MERGE_RULE_KEY
 from lake.user_transactions.commit import publish_all
 
@@ -67,7 +67,7 @@ SCHEMA = pa.schema(
 )
 
 
-def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
+def list_alarms(snapshot: InternalSnapshot, since: datetime) -> list[dict[str, Any]]:
     """Return the open alarms, then those that changed after `since`, up to LISTED_MAX in total.
 
     The `told` value of each lists its receivers, with the delivery state of those that have not been notified.
@@ -100,7 +100,7 @@ def list_alarms(snapshot: Snapshot, since: datetime) -> list[dict[str, Any]]:
     return [*alarms.values()]
 
 
-def list_open_alarms_by_device(snapshot: Snapshot) -> dict[str, tuple[int, str]]:
+def list_open_alarms_by_device(snapshot: InternalSnapshot) -> dict[str, tuple[int, str]]:
     """Return each device's number of open alarms, acknowledged or not, and the rule of its most urgent one."""
     if ALARMS not in snapshot.tables:
         return {}

@@ -24,7 +24,7 @@ import msgspec
 import pyarrow.compute as pc
 
 from edgewater.protocol.decoding_types import prepare_type
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 from stream_jobs.jobs.state_store import StateEntries
 
@@ -157,7 +157,7 @@ class ThresholdEvaluator:
             )
         return self._rules_by_series[key]
 
-    def evaluate(self, snapshot: Snapshot, committed_until: datetime | None) -> Iterator[SeriesEvaluation]:
+    def evaluate(self, snapshot: InternalSnapshot, committed_until: datetime | None) -> Iterator[SeriesEvaluation]:
         """Yield a result for each series whose alarms may have changed.
 
         `snapshot` contains every row received before `committed_until`, which is None if that time is unknown.
@@ -208,7 +208,7 @@ class ThresholdEvaluator:
             self._deadlines[key] = deadline
         return found
 
-    def _find_affected_series(self, snapshot: Snapshot) -> dict[SeriesKey, datetime]:
+    def _find_affected_series(self, snapshot: InternalSnapshot) -> dict[SeriesKey, datetime]:
         """Return the series whose new values may change an alarm, with the earliest new time of each."""
         first_times: dict[SeriesKey, datetime] = {}
         timeline = self._timeline
@@ -242,7 +242,7 @@ class ThresholdEvaluator:
         return first_times
 
     def _apply_edit(
-        self, snapshot: Snapshot, edit: Edit, first_times: dict[SeriesKey, datetime]
+        self, snapshot: InternalSnapshot, edit: Edit, first_times: dict[SeriesKey, datetime]
     ) -> Iterator[SeriesEvaluation]:
         """Replay the changed rules over the values from before the edit. Later ones are noted in `first_times`."""
         readings = {rule.reading for rule in edit.rules.values()}

@@ -11,8 +11,8 @@ from typing import NamedTuple
 import pyarrow as pa
 
 from edgewater.protocol.streams import IMPORTED
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation
-from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_literal
 from lake.transaction_log.records import Column
 
@@ -63,7 +63,7 @@ class ValueReader:
         self.condition = "NOT isnan(r.value)" + ("" if with_history else f" AND {IS_LIVE_SQL}")
 
     def read(
-        self, snapshot: Snapshot, starts: Mapping[SeriesKey, datetime]
+        self, snapshot: InternalSnapshot, starts: Mapping[SeriesKey, datetime]
     ) -> Iterator[tuple[SeriesKey, Iterable[_Value]]]:
         """Yield each series with its values from a wall time on.
 
@@ -103,7 +103,7 @@ class ValueReader:
                 yield row[1] + back_us, row[2], received_us + back_us, era
 
     def summarize(
-        self, snapshot: Snapshot, readings: Collection[str], devices: Collection[str] | None, period: timedelta
+        self, snapshot: InternalSnapshot, readings: Collection[str], devices: Collection[str] | None, period: timedelta
     ) -> dict[SeriesKey, SeriesSummary]:
         """Summarize the values of the last `period` for at least `devices`, or for all if that is None.
 
@@ -130,7 +130,7 @@ class ValueReader:
         }
 
 
-def _find_start_of_newest_rows(snapshot: Snapshot) -> datetime | None:
+def _find_start_of_newest_rows(snapshot: InternalSnapshot) -> datetime | None:
     """Return the time since which about _SUMMARY_ROWS_MAX readings have arrived, or None if there are fewer."""
     files = snapshot.file_list("readings")
     if "max.received_at" not in files.column_names:
@@ -141,7 +141,7 @@ def _find_start_of_newest_rows(snapshot: Snapshot) -> datetime | None:
     return None if index is None else files["max.received_at"][index].as_py()
 
 
-def _select_readings_since(snapshot: Snapshot, start: datetime) -> Relation:
+def _select_readings_since(snapshot: InternalSnapshot, start: datetime) -> Relation:
     """Return the readings, limited to the files that may have rows with an event time from `start` on."""
     received_since = snapshot.relation("readings", [("received_at", ">=", start)])
     # Of the files before that, only those with rows from a clock that is ahead are needed.

@@ -23,8 +23,8 @@ import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
 from lake.devices.expectation import is_retired
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 
 from .config import AlarmConfig
 from .config_types import DeviceDetails, sanitize_field
@@ -82,7 +82,7 @@ class AlarmTracker:
     `first_run_at` is when alarms were first evaluated on this lake. Nobody is notified of alarms that ended earlier.
     """
 
-    def __init__(self, snapshot: Snapshot, first_run_at: datetime, now: datetime) -> None:
+    def __init__(self, snapshot: InternalSnapshot, first_run_at: datetime, now: datetime) -> None:
         self.open: dict[AlarmKey, AlarmRecord] = {}
         self.closed: dict[AlarmKey, AlarmRecord] = {}
         """The alarms that users have closed, and whose condition still holds."""
@@ -282,7 +282,7 @@ class AlarmTracker:
         self._changed.add(entry)
         self.events.append((entry, state, text))
 
-    def load_user_actions(self, snapshot: Snapshot, now: datetime) -> None:
+    def load_user_actions(self, snapshot: InternalSnapshot, now: datetime) -> None:
         """Apply what users have written to the alarms table: acknowledgements, mutes, and requests to close."""
         is_closed = "closed_by IS NOT NULL" if _has_closed_by(snapshot) else "false"
         sql = f"FROM {ALARMS} WHERE muted_until > ? OR (state = 'raised' AND (confirmed IS NOT NULL OR {is_closed}))"
@@ -315,7 +315,7 @@ class AlarmTracker:
         return {ALARMS: pa.Table.from_pylist(rows, SCHEMA)} if rows else {}
 
 
-def _has_closed_by(snapshot: Snapshot) -> bool:
+def _has_closed_by(snapshot: InternalSnapshot) -> bool:
     """Return False for a table that only older versions have written."""
     return any(column.name == "closed_by" for column in snapshot.columns(ALARMS))
 
@@ -346,7 +346,7 @@ def _is_same_alarm(entry: AlarmRecord, occurrence: Occurrence) -> bool:
     return entry.condition_since <= until and since <= (entry.condition_until or since)
 
 
-def _load_legacy_alarms(snapshot: Snapshot) -> Iterator[AlarmRecord]:
+def _load_legacy_alarms(snapshot: InternalSnapshot) -> Iterator[AlarmRecord]:
     """Rebuild the open alarms of older versions (commit 2a3e8d6), which stored only the notifications."""
     sql = f"""SELECT alarm AS rule, device, site, reading, since::TIMESTAMPTZ AS since, min(severity) AS severity,
         min(text) AS text, min(text) AS subject, string_agg(receiver, chr(10)) AS told FROM (FROM {MESSAGES}

@@ -23,7 +23,7 @@ from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.status.reader import open_stack_lake
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["add_removal_commands"]
 
@@ -111,7 +111,7 @@ def _erase_from_imports(folder: Path, device: str) -> None:
         raise StopError(f"{device} is erased from the tables, but not yet from {folder}; erase it again: {reason}")
 
 
-def _list_remains(snapshot: Snapshot, device: str, directory: Path) -> list[str]:
+def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> list[str]:
     """Return a line for each place that may still have data of an erased device."""
     from stream_jobs.engine.erasure import find_unerasable_tables
 
@@ -140,7 +140,7 @@ def _format_time(time: datetime) -> str:
     return time.isoformat(" ").replace("+00:00", "Z")
 
 
-def _suggest_device(snapshot: Snapshot, device: str) -> str:
+def _suggest_device(snapshot: InternalSnapshot, device: str) -> str:
     closest = find_closest_name(device, snapshot.devices())
     return f" Did you mean {quote_value(closest)}?" if closest and closest != device else ""
 

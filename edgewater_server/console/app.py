@@ -72,7 +72,7 @@ from .status_poller import POLL_INTERVAL_S, StatusPoller
 
 if TYPE_CHECKING:
     from lake import Lake
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["ConsoleApp"]
 
@@ -140,9 +140,11 @@ class ConsoleApp:
         handlers: Any = {EdgewaterError: _build_error_response}
         self.app = SecurityMiddleware(Starlette(routes=routes, exception_handlers=handlers))
 
-    def get_snapshot(self) -> Snapshot:
+    def get_snapshot(self) -> InternalSnapshot:
         """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""
-        return self._get_lake().snapshot()
+        from lake.snapshot import unwrap_snapshot
+
+        return unwrap_snapshot(self._get_lake().snapshot())
 
     def _get_lake(self) -> Lake:
         from lake.api import Lake
@@ -161,7 +163,7 @@ class ConsoleApp:
                 self._lake = Lake(open_commits(location))
             return self._lake
 
-    def _get_local_snapshot(self) -> Snapshot:
+    def _get_local_snapshot(self) -> InternalSnapshot:
         """Return the latest snapshot, for SQL that people have written: its queries run in the configured zone."""
         return self.get_snapshot().with_timezone(self.timezone or "UTC")
 

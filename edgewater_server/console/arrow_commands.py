@@ -17,12 +17,13 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
 from lake.api import Lake
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import BatchStream, stream_query
 from lake.query.limits import QueryLimits
 from lake.query.name_resolution import prepare_query
 from lake.remote import messages
 from lake.remote.parameters import decode_parameters
-from lake.snapshot import Snapshot
+from lake.snapshot import unwrap_snapshot
 
 from . import query_api
 from .kept_snapshots import KeptSnapshots
@@ -44,11 +45,14 @@ def run_command(
         return _provide(pa.table({"lake_id": [lake.lake_id]}))
     if isinstance(command, messages.TakeSnapshot):
         snapshots.release(command.release)
-        snapshot = lake.snapshot(command.at)
+        snapshot = unwrap_snapshot(lake.snapshot(command.at))
         snapshot_id = snapshots.keep(snapshot, user, time.monotonic(), min(command.keep_s, messages.SNAPSHOT_KEPT_S))
         columns = [[snapshot_id], [snapshot.transaction], [[*snapshot.versions.items()]]]
         return _provide(pa.table(columns, schema=_SNAPSHOT_SCHEMA))
-    snapshot = lake.snapshot() if command.snapshot is None else snapshots.get(command.snapshot, time.monotonic())
+    if command.snapshot is None:
+        snapshot = unwrap_snapshot(lake.snapshot())
+    else:
+        snapshot = snapshots.get(command.snapshot, time.monotonic())
     if isinstance(command, messages.Query):
         return _start_query(snapshot, command, limits)
     table = snapshot.table(command.table)
@@ -59,7 +63,7 @@ def run_command(
 
 
 def _start_query(
-    snapshot: Snapshot, command: messages.Query, limits: QueryLimits
+    snapshot: InternalSnapshot, command: messages.Query, limits: QueryLimits
 ) -> AbstractContextManager[BatchStream]:
     if len(command.sql) > query_api.SQL_CHARACTERS_MAX:
         advice = "pass long lists as parameters"

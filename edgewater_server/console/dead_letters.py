@@ -8,14 +8,14 @@ from __future__ import annotations
 from typing import Any
 
 from lake.dead_letters.search import DeadLetterFilter, format_payload, get_dead_letter, list_dead_letters
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["LETTERS_MAX", "format_dead_letter", "group_dead_letters"]
 
 LETTERS_MAX = 1000
 
 
-def group_dead_letters(snapshot: Snapshot) -> dict[str, Any]:
+def group_dead_letters(snapshot: InternalSnapshot) -> dict[str, Any]:
     """Return the newest dead letters grouped by reason and job, and the total number of dead letters."""
     if "dead_letters" not in snapshot.tables:
         return {"groups": [], "shown": 0, "count": 0}
@@ -34,7 +34,7 @@ def group_dead_letters(snapshot: Snapshot) -> dict[str, Any]:
     return {"groups": summaries, "shown": len(letters), "count": count}
 
 
-def format_dead_letter(snapshot: Snapshot, identifier: str) -> str:
+def format_dead_letter(snapshot: InternalSnapshot, identifier: str) -> str:
     """Return a dead letter's full reason and its payload. Raise RejectError if the id does not exist."""
     letter = get_dead_letter(snapshot, identifier)
     return "\n".join([(letter["reason"] or "").strip(), "", *format_payload(letter["payload"])])

@@ -20,12 +20,12 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from lake.derived.hours import HOURS_INPUTS, select_hours
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, run_internal_query, run_query
 from lake.query.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.query.latest_view import WINNER_FIRST, build_candidates
 from lake.query.per_file_cache import query_per_file
 from lake.query.raw_rows import raw_rows_source
-from lake.snapshot import Snapshot
 from lake.tables.schema import HOURS, STORED_HOURS
 
 __all__ = [
@@ -75,7 +75,7 @@ def round_range(start_s: float, end_s: float) -> tuple[int, int]:
 
 
 def query_series(
-    snapshot: Snapshot, device: str, start_s: float, end_s: float, points: int, names: Sequence[str] = ()
+    snapshot: InternalSnapshot, device: str, start_s: float, end_s: float, points: int, names: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Return the readings `names` (default: all) of `device`, in buckets. The range is widened to whole minutes.
 
@@ -96,7 +96,7 @@ def query_series(
 
 
 def query_lines(
-    snapshot: Snapshot,
+    snapshot: InternalSnapshot,
     device_range: tuple[Sequence[str], int, int],
     step: int,
     names: Sequence[str],
@@ -133,7 +133,11 @@ def _split_into_lines(buckets: pa.Table) -> dict[tuple[str, str], dict[str, list
 
 
 def _query_buckets(
-    snapshot: Snapshot, table: str, device_range: tuple[Sequence[str], int, int], step: int, names: Sequence[str]
+    snapshot: InternalSnapshot,
+    table: str,
+    device_range: tuple[Sequence[str], int, int],
+    step: int,
+    names: Sequence[str],
 ) -> pa.Table:
     devices = device_range[0]
     start, end = (datetime.fromtimestamp(at, UTC) for at in device_range[1:])
@@ -163,7 +167,7 @@ def _build_bucket_columns(table: str, step: int) -> str:
 
 
 def _query_long_buckets(
-    snapshot: Snapshot, device_range: tuple[Sequence[str], int, int], step: int, names: Sequence[str]
+    snapshot: InternalSnapshot, device_range: tuple[Sequence[str], int, int], step: int, names: Sequence[str]
 ) -> pa.Table:
     """Return buckets of an hour or more. They are merged from full hours, and from minutes at the range's edges."""
     devices, start, end = device_range
@@ -180,7 +184,7 @@ def _query_long_buckets(
     return merged.rename_columns(rows.column_names).sort_by("at")
 
 
-def query_last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
+def query_last_values(snapshot: InternalSnapshot, device: str) -> list[dict[str, Any]]:
     """Return the latest value (number or text) of each reading of `device`, with its time in Unix seconds."""
     values: list[dict[str, Any]] = []
     for table, prefix, value in ((_MINUTES, "last_", "last"), ("readings_text", "", "value")):
@@ -202,7 +206,7 @@ def query_last_values(snapshot: Snapshot, device: str) -> list[dict[str, Any]]:
     return values
 
 
-def _query_readings_ahead(snapshot: Snapshot, table: str, device: str) -> dict[str, dict[str, Any]]:
+def _query_readings_ahead(snapshot: InternalSnapshot, table: str, device: str) -> dict[str, dict[str, Any]]:
     """Return the row of `latest` for each reading that has a row from the future. Minutes have no arrival times."""
     relation = snapshot.relation(table, [("device", "=", device)])
     files = relation.files or []

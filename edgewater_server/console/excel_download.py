@@ -14,8 +14,8 @@ from typing import IO
 import pyarrow as pa
 
 from edgewater.errors import RejectError, RetryError
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.excel_output import write_excel
-from lake.snapshot import Snapshot
 
 from .query_api import stream_query
 
@@ -28,7 +28,7 @@ CELLS_MAX = 5_000_000
 _excel_slot = threading.Lock()
 
 
-def query_to_excel(snapshot: Snapshot, sql: str) -> IO[bytes]:
+def query_to_excel(snapshot: InternalSnapshot, sql: str) -> IO[bytes]:
     """Return a temporary Excel workbook with all rows, which is deleted when it is closed.
 
     Raise RejectError if the result is too large, and RetryError if another workbook is being written.

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from edgewater_server.status.device_list import ListedDevice
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
     from .overview import Overview
 
@@ -48,12 +48,12 @@ _GAP_FACTOR = 3
 class RefreshSnapshots:
     """Caches one snapshot for each dashboard refresh id. It is thread-safe."""
 
-    def __init__(self, newest: Callable[[], Snapshot]) -> None:
+    def __init__(self, newest: Callable[[], InternalSnapshot]) -> None:
         self._newest = newest
-        self._snapshots: OrderedDict[str, tuple[float, Snapshot]] = OrderedDict()
+        self._snapshots: OrderedDict[str, tuple[float, InternalSnapshot]] = OrderedDict()
         self._lock = threading.Lock()
 
-    def get_snapshot(self, refresh: str) -> Snapshot:
+    def get_snapshot(self, refresh: str) -> InternalSnapshot:
         """Return the snapshot that was the latest when `refresh` was first seen. For an empty id, return the latest."""
         if not refresh:
             return self._newest()
@@ -69,7 +69,7 @@ class RefreshSnapshots:
 
 
 def build_chart_rows(
-    snapshot: Snapshot, devices: Sequence[str], start_s: float, end_s: float, points: int, names: Sequence[str]
+    snapshot: InternalSnapshot, devices: Sequence[str], start_s: float, end_s: float, points: int, names: Sequence[str]
 ) -> list[dict[str, Any]]:
     """Return the chart points of the devices in time order. A row without values marks the start of each gap."""
     from .device_history import query_series
@@ -101,7 +101,7 @@ def _iter_points(reading: Mapping[str, Any], step: int) -> Iterator[tuple[int, d
             yield start + step, {"mean": None, "min": None, "max": None, "count": 0}
 
 
-def query_as_json(snapshot: Snapshot, sql: str) -> str:
+def query_as_json(snapshot: InternalSnapshot, sql: str) -> str:
     """Run a SELECT and return its rows as JSON. Raise RejectError if it is not allowed or the result is too large."""
     import pyarrow as pa
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RejectError
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["KeptSnapshots"]
 
@@ -28,7 +28,7 @@ SNAPSHOTS_MAX = 64
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    snapshot: Snapshot
+    snapshot: InternalSnapshot
     user: str
     expires_s: float
 
@@ -40,7 +40,7 @@ class KeptSnapshots:
         self._entries: dict[str, _Entry] = {}
         self._lock = threading.Lock()
 
-    def keep(self, snapshot: Snapshot, user: str, now_s: float, keep_s: float) -> str:
+    def keep(self, snapshot: InternalSnapshot, user: str, now_s: float, keep_s: float) -> str:
         """Keep `snapshot` for `keep_s`, and return its id."""
         snapshot_id = secrets.token_hex(16)
         with self._lock:
@@ -51,7 +51,7 @@ class KeptSnapshots:
             entries[snapshot_id] = _Entry(snapshot, user, now_s + keep_s)
         return snapshot_id
 
-    def get(self, snapshot_id: str, now_s: float) -> Snapshot:
+    def get(self, snapshot_id: str, now_s: float) -> InternalSnapshot:
         """Return a snapshot. Raise RejectError if it is no longer kept."""
         with self._lock:
             entry = self._entries.get(snapshot_id)

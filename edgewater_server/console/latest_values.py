@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, run_query
 from lake.query.file_summaries import list_complete_summaries, read_time_ranges
 from lake.query.future_rows import AHEAD_US, IS_AHEAD_SQL
 from lake.query.latest_view import LATEST, build_latest_relations
-from lake.snapshot import Snapshot
 
 __all__ = ["query_latest_values"]
 
@@ -32,7 +32,7 @@ class _FileBounds(NamedTuple):
     rows: int
 
 
-def query_latest_values(snapshot: Snapshot, devices: Sequence[str]) -> dict[str, dict[str, float | str]]:
+def query_latest_values(snapshot: InternalSnapshot, devices: Sequence[str]) -> dict[str, dict[str, float | str]]:
     """Return the latest values, by device and then by reading name. A number wins over a text of the same time."""
     if not devices:
         return {}
@@ -57,7 +57,7 @@ def query_latest_values(snapshot: Snapshot, devices: Sequence[str]) -> dict[str,
     return values
 
 
-def _choose_unread_files(snapshot: Snapshot, table: str) -> dict[str, _FileBounds]:
+def _choose_unread_files(snapshot: InternalSnapshot, table: str) -> dict[str, _FileBounds]:
     """Return the files that exceed the limit."""
     summaries = list_complete_summaries(snapshot, table)
     files = [file for file in snapshot.files(table) if file not in summaries]

@@ -49,7 +49,7 @@ from .prometheus import DiskUsage, format_metrics
 from .status_poller import StatusPoller
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["build_monitoring_routes"]
 
@@ -58,7 +58,7 @@ POINTS = 800
 
 
 def build_monitoring_routes(
-    watch: StatusPoller, devices: DeviceListCache, newest: Callable[[], Snapshot]
+    watch: StatusPoller, devices: DeviceListCache, newest: Callable[[], InternalSnapshot]
 ) -> list[Route]:
     """Return the routes. Their handlers are not coroutines, so Starlette runs them in a thread pool."""
     refreshes = RefreshSnapshots(newest)

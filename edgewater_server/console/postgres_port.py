@@ -21,7 +21,7 @@ from .auth import Authenticator
 from .users import ConsoleUser, ConsoleUsers
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["check_postgres_port", "open_postgres_listener", "serve_postgres"]
 
@@ -48,7 +48,7 @@ async def serve_postgres(
     tls: ssl.SSLContext,
     directory: Path,
     access: Authenticator,
-    get_snapshot: Callable[[], Snapshot],
+    get_snapshot: Callable[[], InternalSnapshot],
 ) -> AsyncIterator[None]:
     """Serve `listener` in other threads while the context is open. `access` is used only in the running event loop."""
     loop = asyncio.get_running_loop()

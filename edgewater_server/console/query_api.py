@@ -17,8 +17,8 @@ from typing import IO, TYPE_CHECKING, Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, RetryError
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.output_formats import format_cells, is_number, write_csv
-from lake.snapshot import Snapshot
 
 from .query_chart import ROWS_MAX, QueryChart
 
@@ -42,7 +42,7 @@ _query_slots = threading.BoundedSemaphore(CONCURRENT_QUERIES_MAX)
 
 
 @contextmanager
-def stream_query(snapshot: Snapshot, sql: str) -> Iterator[ResultStream]:
+def stream_query(snapshot: InternalSnapshot, sql: str) -> Iterator[ResultStream]:
     """Run a query within the limits on time, memory and concurrency, and provide its result as batches."""
     if len(sql) > SQL_CHARACTERS_MAX:
         raise LimitError("the query's length", len(sql), SQL_CHARACTERS_MAX, "run it with `edgewater query`")
@@ -55,7 +55,7 @@ def stream_query(snapshot: Snapshot, sql: str) -> Iterator[ResultStream]:
         _query_slots.release()
 
 
-def preview_query(snapshot: Snapshot, sql: str) -> dict[str, Any]:
+def preview_query(snapshot: InternalSnapshot, sql: str) -> dict[str, Any]:
     """Run a query and return its first rows as strings, its row count, and its chart."""
     started_s = time.monotonic()
     with stream_query(snapshot, sql) as result:
@@ -85,7 +85,7 @@ def preview_result(result: ResultStream, chart_rows_max: int = ROWS_MAX) -> dict
     }
 
 
-def query_to_csv(snapshot: Snapshot, sql: str) -> IO[str]:
+def query_to_csv(snapshot: InternalSnapshot, sql: str) -> IO[str]:
     """Return a temporary CSV file with all rows, which is deleted when it is closed.
 
     Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import list_reserved_words
 from lake.query.limits import QueryLimits
 from lake.query.table_listing import list_tables
-from lake.snapshot import Snapshot
 
 from .query_api import MEMORY_BYTES, TIMEOUT_S
 
@@ -19,7 +19,7 @@ _BUILTIN_ORDER = (
 )  # fmt: skip
 
 
-def describe_tables_for_page(snapshot: Snapshot) -> dict[str, Any]:
+def describe_tables_for_page(snapshot: InternalSnapshot) -> dict[str, Any]:
     """Return the users' own tables and views by name, then the built-in ones, and then the internal ones."""
     ranks = {name: rank for rank, name in enumerate(_BUILTIN_ORDER)}
     tables = list_tables(snapshot, QueryLimits(TIMEOUT_S, MEMORY_BYTES))

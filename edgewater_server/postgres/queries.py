@@ -17,8 +17,8 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater_server.console.query_api import MEMORY_BYTES, TIMEOUT_S
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
-from lake.snapshot import Snapshot
 
 from .catalog import CatalogDatabase, is_catalog_query
 from .errors import PostgresError
@@ -99,7 +99,7 @@ class Query:
 
     sql: str
     parameters: Mapping[str, object]
-    snapshot: Snapshot
+    snapshot: InternalSnapshot
     settings: SessionSettings
     slots: threading.Semaphore
     cancel: threading.Event
@@ -123,7 +123,7 @@ class Query:
             result = resources.enter_context(stream)
             return Cursor(result.schema, result, resources.pop_all(), self._timeout_s)
 
-    def _choose_source(self) -> Snapshot | CatalogDatabase:
+    def _choose_source(self) -> InternalSnapshot | CatalogDatabase:
         if not is_catalog_query(self.sql):
             return self.snapshot
         values = self.settings.values

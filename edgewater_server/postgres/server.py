@@ -35,7 +35,7 @@ from .session_settings import SessionSettings
 from .startup import CancelRequest, SignInRequest, read_request
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
     from .connection import Connection
 
@@ -80,7 +80,7 @@ class PostgresServer:
         tls: ssl.SSLContext,
         users: ConsoleUsers,
         sign_in: Callable[[str, str, str], ConsoleUser],
-        get_snapshot: Callable[[], Snapshot],
+        get_snapshot: Callable[[], InternalSnapshot],
     ) -> None:
         self._listener = listener
         self._tls = tls

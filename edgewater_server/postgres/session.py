@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 import pyarrow as pa
 
 from edgewater.errors import LimitError, quote_value
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 
 from .copy_out import CopyRequest
 from .errors import PostgresError
@@ -78,7 +78,7 @@ class Session:
     """
 
     def __init__(
-        self, settings: SessionSettings, get_snapshot: Callable[[], Snapshot], slots: threading.Semaphore
+        self, settings: SessionSettings, get_snapshot: Callable[[], InternalSnapshot], slots: threading.Semaphore
     ) -> None:
         self.settings = settings
         self.status = _IDLE
@@ -86,7 +86,7 @@ class Session:
         self.warnings: list[PostgresError] = []
         self._get_snapshot = get_snapshot
         self._slots = slots
-        self._snapshot: Snapshot | None = None
+        self._snapshot: InternalSnapshot | None = None
         self._prepared: dict[str, PreparedStatement] = {}
         self._portals: dict[str, Portal] = {}
         self._savepoints: list[tuple[str | None, SettingChanges]] = []
@@ -171,7 +171,7 @@ class Session:
         self.status = _IDLE
         self._snapshot = None
 
-    def _take_snapshot(self) -> Snapshot:
+    def _take_snapshot(self) -> InternalSnapshot:
         if self.status == _IDLE or self.settings.get("transaction_isolation").lower().startswith("read "):
             return self._get_snapshot()
         if self._snapshot is None:

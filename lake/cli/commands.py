@@ -25,7 +25,6 @@ from lake.cli.shared_options import (
     add_command,
     add_json_option,
     open_selected_commits,
-    open_selected_lake,
     print_json,
     print_table,
 )
@@ -94,9 +93,10 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_tables(arguments: argparse.Namespace) -> None:
-    from lake.derived.catalog import KIND_NAMES, list_entries
+    from lake.derived.catalog import KIND_NAMES
+    from lake.derived.catalog_listing import list_entries
 
-    snapshot = open_selected_lake(arguments).snapshot()
+    snapshot = open_selected_commits(arguments).snapshot()
     rows = [
         {
             "table": name,
@@ -127,7 +127,7 @@ def _run_schema(arguments: argparse.Namespace) -> None:
     from lake.tables.aggregate import is_mergeable
     from lake.tables.column_docs import describe_column
 
-    snapshot = open_selected_lake(arguments).snapshot()
+    snapshot = open_selected_commits(arguments).snapshot()
     table = arguments.table.removesuffix(PARTIALS_SUFFIX)
     columns = snapshot.columns(table)
     mergeable = is_mergeable(columns)

@@ -18,7 +18,7 @@ from lake.cli.shared_options import (
     get_binary_stdout,
     get_ellipsis,
     get_terminal_width,
-    open_selected_lake,
+    open_selected_commits,
     print_json,
     print_table,
 )
@@ -101,7 +101,7 @@ def _run_list(arguments: argparse.Namespace) -> None:
     from lake.dead_letters.search import list_dead_letters
 
     letters, total = list_dead_letters(
-        open_selected_lake(arguments).snapshot(), parse_filter_options(arguments), arguments.limit
+        open_selected_commits(arguments).snapshot(), parse_filter_options(arguments), arguments.limit
     )
     if arguments.json:
         print_json(letters)
@@ -140,7 +140,7 @@ def _run_show(arguments: argparse.Namespace) -> None:
         raise RejectError(
             "--raw writes bytes that a terminal may interpret as commands; send them into a file or a pipe"
         )
-    letter = get_dead_letter(open_selected_lake(arguments).snapshot(), arguments.id)
+    letter = get_dead_letter(open_selected_commits(arguments).snapshot(), arguments.id)
     payload = letter["payload"]
     if arguments.raw:
         output = get_binary_stdout()

@@ -17,7 +17,7 @@ from lake.cli.shared_options import add_command, open_selected_lake
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["add_load_command"]
 
@@ -47,6 +47,7 @@ def add_load_command(commands: argparse._SubParsersAction[argparse.ArgumentParse
 def _run_load(arguments: argparse.Namespace) -> None:
     from edgewater.file_formats import FileOptions
     from lake.file_tables.arrow_table import read_arrow_table
+    from lake.snapshot import unwrap_snapshot
     from lake.tables.schema import BUILTIN_TABLES
 
     name: str = arguments.table
@@ -54,7 +55,7 @@ def _run_load(arguments: argparse.Namespace) -> None:
         sheet=arguments.sheet, encoding=arguments.encoding, delimiter=arguments.delimiter, decimal=arguments.decimal
     )
     with open_selected_lake(arguments) as lake:
-        snapshot = lake.snapshot()
+        snapshot = unwrap_snapshot(lake.snapshot())
         types = {column.name: column.type for column in snapshot.columns(name)} if name in snapshot.tables else {}
         if types and (name in BUILTIN_TABLES or {"epoch", "seq"} <= types.keys()):
             raise RejectError(f"table {name} holds device data and cannot be replaced; choose another name")
@@ -75,7 +76,7 @@ def _run_load(arguments: argparse.Namespace) -> None:
         print(note)
 
 
-def _describe_frozen_readers(snapshot: Snapshot, table: str) -> list[str]:
+def _describe_frozen_readers(snapshot: InternalSnapshot, table: str) -> list[str]:
     from lake.derived.readers import list_readers
     from lake.derived.status import describe_partial_change
     from lake.transaction_log.regions import BEFORE_ALL

@@ -32,8 +32,8 @@ from lake.cli.shared_options import (
 from lake.lazy_imports.fast_startup import fast_imports
 
 if TYPE_CHECKING:
+    from lake.internal_snapshot import InternalSnapshot
     from lake.query.engine import ResultStream
-    from lake.snapshot import Snapshot
 
 __all__ = ["add_query_command", "add_query_options"]
 
@@ -179,7 +179,7 @@ def _parse_memory_size(text: str) -> int:
 class _ResultWriter:
     """Writes a streamed query result in one of the output formats."""
 
-    def __init__(self, answer: ResultStream, snapshot: Snapshot, *, spreadsheet: bool) -> None:
+    def __init__(self, answer: ResultStream, snapshot: InternalSnapshot, *, spreadsheet: bool) -> None:
         self._result = answer
         self._snapshot = snapshot
         self._spreadsheet = spreadsheet

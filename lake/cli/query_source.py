@@ -11,10 +11,10 @@ import sys
 from typing import TYPE_CHECKING, cast
 
 from edgewater.errors import StopError
-from lake.cli.shared_options import open_selected_lake
+from lake.cli.shared_options import open_selected_commits
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["add_sign_in_options", "take_selected_snapshot"]
 
@@ -36,7 +36,7 @@ def add_sign_in_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def take_selected_snapshot(arguments: argparse.Namespace) -> Snapshot:
+def take_selected_snapshot(arguments: argparse.Namespace) -> InternalSnapshot:
     """Return the snapshot that `--dir` and `--at` select."""
     from lake.location import is_console_url
 
@@ -44,10 +44,10 @@ def take_selected_snapshot(arguments: argparse.Namespace) -> Snapshot:
         return _take_remote_snapshot(arguments)
     if arguments.user or arguments.ca:
         raise StopError("--user and --ca are only for a console; give its address with --dir https://HOST:PORT")
-    return open_selected_lake(arguments).snapshot(arguments.at)
+    return open_selected_commits(arguments).snapshot(arguments.at)
 
 
-def _take_remote_snapshot(arguments: argparse.Namespace) -> Snapshot:
+def _take_remote_snapshot(arguments: argparse.Namespace) -> InternalSnapshot:
     from lake.lazy_imports.deferred_pandas import defer_pandas_import
     from lake.remote.address import PASSWORD_VARIABLE, USER_VARIABLE, parse_address
     from lake.remote.api import RemoteLake
@@ -60,4 +60,4 @@ def _take_remote_snapshot(arguments: argparse.Namespace) -> Snapshot:
 
         password = getpass(f"password for {user}: ")
     lake = RemoteLake(parse_address(arguments.dir, user, password, arguments.ca, os.environ), "UTC")
-    return cast("Snapshot", lake.snapshot(arguments.at, keep_s=_SNAPSHOT_KEPT_S))
+    return cast("InternalSnapshot", lake.snapshot(arguments.at, keep_s=_SNAPSHOT_KEPT_S))

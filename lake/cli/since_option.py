@@ -19,7 +19,7 @@ def parse_since(text: str, now: datetime, option: str = "--since") -> datetime:
 
     Raise RejectError, with `option` in the message, if the value is invalid.
     """
-    from lake.snapshot import parse_timestamp
+    from lake.timestamps import parse_timestamp
 
     if text in _DAY_NAMES:
         return datetime.combine(now.astimezone(UTC) - timedelta(_DAY_NAMES.index(text)), time(), UTC)

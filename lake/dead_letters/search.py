@@ -15,7 +15,7 @@ from typing import Any
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.tables import escape_text
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "LOG_POSITION_SQL",
@@ -61,7 +61,7 @@ class DeadLetterFilter:
 
 
 def list_dead_letters(
-    snapshot: Snapshot, letter_filter: DeadLetterFilter, limit: int
+    snapshot: InternalSnapshot, letter_filter: DeadLetterFilter, limit: int
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the newest `limit` matches, newest first and without payloads, and the total number of matches."""
     conditions = ["true"]
@@ -84,7 +84,7 @@ def list_dead_letters(
     return rows.dicts(), total["n"]
 
 
-def get_dead_letter(snapshot: Snapshot, identifier: str) -> dict[str, Any]:
+def get_dead_letter(snapshot: InternalSnapshot, identifier: str) -> dict[str, Any]:
     """Return one dead letter with its payload. Raise RejectError if the id does not exist."""
     origin, _, nth = identifier.partition("#")
     if not nth:

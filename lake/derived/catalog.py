@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import msgspec
 import pyarrow as pa
@@ -11,9 +11,6 @@ import pyarrow as pa
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 from lake.tables.schema import JOB_CATALOG
 from lake.tables.sql_quoting import quote_identifier
-
-if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
 
 __all__ = [
     "CATALOG_POSITION",
@@ -24,7 +21,6 @@ __all__ = [
     "encode_catalog",
     "find_job_id",
     "find_owners",
-    "list_entries",
     "sort_by_dependency",
 ]
 
@@ -102,17 +98,6 @@ def decode_catalog(rows: pa.Table) -> tuple[CatalogEntry, ...]:
 def find_owners(catalog: Iterable[CatalogEntry]) -> dict[str, CatalogEntry]:
     """Return the entries of the tables that only the engine writes, by table."""
     return {entry.name: entry for entry in catalog if entry.kind in _OWNED_KINDS}
-
-
-def list_entries(snapshot: Snapshot) -> list[CatalogEntry]:
-    """Return the sorted catalog, together with the views that were saved by a release that had no catalog."""
-    names = {entry.name for entry in snapshot.catalog}
-    older = [
-        CatalogEntry(name=view.name, job=view.job, job_name=view.job, kind="view", query=view.query, reads=view.reads)
-        for view in snapshot.saved_queries.values()
-        if view.name not in names
-    ]
-    return sorted([*snapshot.catalog, *older], key=lambda entry: (entry.name, entry.job))
 
 
 def find_job_id(catalog: Iterable[CatalogEntry], job_name: str) -> str | None:

@@ -16,10 +16,11 @@ import pyarrow as pa
 from edgewater.errors import FencedError, RetryError
 from edgewater.protocol.decoding_types import prepare_type
 from lake.commits import Commits
-from lake.derived.catalog import CATALOG_POSITION, CatalogEntry, encode_catalog, list_entries
+from lake.derived.catalog import CATALOG_POSITION, CatalogEntry, encode_catalog
+from lake.derived.catalog_listing import list_entries
 from lake.derived.progress import REFRESH, Progress
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.saved_queries import SCHEMA
-from lake.snapshot import Snapshot
 from lake.tables.schema import JOB_CATALOG, JOB_TABLES
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows
@@ -39,7 +40,7 @@ class CatalogChange:
         warnings: Sentences for the user.
     """
 
-    snapshot: Snapshot
+    snapshot: InternalSnapshot
     entries: list[CatalogEntry]
     edits: dict[str, TableEdits] = field(default_factory=dict)
     states: dict[tuple[str, int], bytes] = field(default_factory=dict)

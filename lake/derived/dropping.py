@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from edgewater.errors import RejectError
 from lake.commits import Commits
-from lake.derived.catalog import KIND_NAMES, list_entries
+from lake.derived.catalog import KIND_NAMES
 from lake.derived.catalog_change import CatalogChange, change_catalog
+from lake.derived.catalog_listing import list_entries
 from lake.derived.release import drop_rows
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES
 from lake.user_transactions.commit import commit_pending_rows
 
@@ -20,7 +21,7 @@ _OWN_TABLES = (*BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES)
 _OWN_PREFIX = "edgewater_"
 
 
-def check_drop(snapshot: Snapshot, table: str) -> None:
+def check_drop(snapshot: InternalSnapshot, table: str) -> None:
     """Raise RejectError if `table` does not exist, is not the user's own, or is read by a job."""
     if table in _OWN_TABLES or table.startswith(_OWN_PREFIX):
         raise RejectError(f"table {table} is Edgewater's own, and cannot be dropped")

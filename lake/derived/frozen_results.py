@@ -16,13 +16,18 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL, EVERYTHING, Region, Span, clip_region
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["explain_hidden_columns", "find_excluded_before", "find_unapplied_changes", "has_results"]
 
 
 def has_results(
-    snapshot: Snapshot, table: str, region: Region, time: str | None, device: str | None = None, column: str = ""
+    snapshot: InternalSnapshot,
+    table: str,
+    region: Region,
+    time: str | None,
+    device: str | None = None,
+    column: str = "",
 ) -> bool:
     """Return True if `table` has a stored row in `region`, with a value in `column` if that is given."""
     if not region or time is None or table not in snapshot.tables:
@@ -39,7 +44,7 @@ def has_results(
 
 
 def explain_hidden_columns(
-    snapshot: Snapshot, table: str, time: str | None, progress: Progress, columns: Iterable[str]
+    snapshot: InternalSnapshot, table: str, time: str | None, progress: Progress, columns: Iterable[str]
 ) -> str:
     """Return why a definition with these `columns` would hide frozen values of `table`, or an empty string."""
     remaining = {name.lower() for name in columns}

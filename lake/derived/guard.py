@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from edgewater.system.clock import Clock
     from lake.commits import Commits
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
     from lake.user_transactions.predicates import RowPredicate
 
 __all__ = ["AppendGuard", "check_user_append", "check_user_deletion"]
@@ -52,7 +52,7 @@ class AppendGuard:
         return self._lake.check(table, rows)
 
 
-def check_user_append(snapshot: Snapshot, table: str) -> None:
+def check_user_append(snapshot: InternalSnapshot, table: str) -> None:
     """Raise RejectError if users may not add rows to `table`."""
     if table == STORED_HOURS:
         raise RejectError(f"table {table} is Edgewater's own; change readings instead, and {HOURS} follows")
@@ -60,7 +60,7 @@ def check_user_append(snapshot: Snapshot, table: str) -> None:
         raise RejectError(f"{_describe(owner)}, which alone writes it; change the rows that it reads instead")
 
 
-def check_user_deletion(snapshot: Snapshot, predicate: RowPredicate) -> None:
+def check_user_deletion(snapshot: InternalSnapshot, predicate: RowPredicate) -> None:
     """Raise RejectError if `predicate` matches a row that the engine would compute again."""
     table = predicate.table
     owner = _find_owner(snapshot, table)
@@ -84,7 +84,7 @@ def check_user_deletion(snapshot: Snapshot, predicate: RowPredicate) -> None:
         )
 
 
-def _find_owner(snapshot: Snapshot, table: str) -> CatalogEntry | None:
+def _find_owner(snapshot: InternalSnapshot, table: str) -> CatalogEntry | None:
     if table == JOB_CATALOG:
         raise RejectError(f"table {JOB_CATALOG} is Edgewater's own; change it with the `edgewater jobs` commands")
     return find_owners(snapshot.catalog).get(table)
@@ -94,7 +94,7 @@ def _describe(owner: CatalogEntry) -> str:
     return f"table {owner.name} is {KIND_NAMES[owner.kind]} of job {owner.job_name}"
 
 
-def _find_horizon(snapshot: Snapshot, owner: CatalogEntry) -> tuple[str | None, int]:
+def _find_horizon(snapshot: InternalSnapshot, owner: CatalogEntry) -> tuple[str | None, int]:
     """Return the table's time column, and the time before which all its results are frozen."""
     name = owner.options.get("step", owner.name)
     slots = [progress for slot in range(SLOTS) if (progress := snapshot.progress.read_progress(name, slot))]

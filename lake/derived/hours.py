@@ -26,7 +26,7 @@ from lake.tables.schema import STORED_HOURS
 from lake.transaction_log.regions import EVERYTHING, clip_region
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["HOURS_INPUTS", "plan_hours", "select_hours"]
 
@@ -34,11 +34,11 @@ HOURS_INPUTS = (STORED_HOURS, MINUTES)
 """The tables that the SQL from `select_hours()` reads."""
 
 
-def plan_hours(snapshot: Snapshot) -> Plan:
+def plan_hours(snapshot: InternalSnapshot) -> Plan:
     return plan_in_snapshot(snapshot, STORED_HOURS, HOURS_SQL)
 
 
-def select_hours(snapshot: Snapshot) -> str:
+def select_hours(snapshot: InternalSnapshot) -> str:
     """Return the SELECT of the view: the stored hours, and those that have changed since they were stored."""
     if STORED_HOURS not in snapshot.tables:
         return select_with_mean(HOURS_SQL)

@@ -11,7 +11,7 @@ from lake.tables.schema import HOURS, STORED_HOURS
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, clip_region, merge_spans
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "HOURS_SQL",
@@ -35,19 +35,19 @@ def select_with_mean(select: str) -> str:
     return f"SELECT *, sum / count AS mean FROM ({select})"  # noqa: S608 - Edgewater's own SQL
 
 
-def is_hours_name_taken(snapshot: Snapshot) -> bool:
+def is_hours_name_taken(snapshot: InternalSnapshot) -> bool:
     """Return True if a user's table, or a table or view of a job, hides the view `readings_1h`."""
     return HOURS in {*snapshot.tables, *snapshot.saved_queries, *(entry.name for entry in snapshot.catalog)}
 
 
-def hours_outlive_minutes(snapshot: Snapshot) -> bool:
+def hours_outlive_minutes(snapshot: InternalSnapshot) -> bool:
     """Return True if the ages that maintenance has recorded keep hours longer than the rows that they sum up."""
     tables = STORED_HOURS, snapshot.get_source(MINUTES)
     hours_s, minutes_s = (snapshot.progress.read_retention(table).age_s for table in tables)
     return hours_s is not None and minutes_s is not None and hours_s > minutes_s
 
 
-def find_pending_hours(snapshot: Snapshot) -> Region:
+def find_pending_hours(snapshot: InternalSnapshot) -> Region:
     """Return the times whose stored hours may be out of date."""
     progress = snapshot.progress.read_progress(STORED_HOURS)
     if progress is None:
@@ -57,7 +57,7 @@ def find_pending_hours(snapshot: Snapshot) -> Region:
     return clip_region(merge_spans((*progress.invalid, *progress.failed, *changes)), progress.horizon)
 
 
-def find_expired_hours_end(snapshot: Snapshot) -> int:
+def find_expired_hours_end(snapshot: InternalSnapshot) -> int:
     """Return the time before which an hour may have lost minutes to retention, so that it does not follow them."""
     store = snapshot.progress
     cutoffs = [store.read_retention(table).cutoff for table in (MINUTES, snapshot.get_source(MINUTES))]

@@ -12,72 +12,32 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError
 from lake.derived.catalog import CatalogEntry
 from lake.derived.frozen_results import explain_hidden_columns
 from lake.derived.horizons import find_lost_horizon, find_refusal, read_retentions
+from lake.derived.merged_table import MergedTable, name_stored_rows
 from lake.derived.plan import Plan
 from lake.derived.planner import plan_in_snapshot
 from lake.derived.progress import Progress
 from lake.derived.result_types import cast_results
 from lake.derived.slicing import Slicer, find_uncommitted_region
-from lake.query.engine import Relation
 from lake.tables.row_regions import region_condition
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_device_column, find_time_axis
-from lake.transaction_log.records import Column
 from lake.transaction_log.regions import EVERYTHING, Region, clip_region, merge_spans
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["MergedTable", "Merger", "plan_stored_table"]
+__all__ = ["Merger", "plan_stored_table"]
 
 _log = logging.getLogger("edgewater.lake")
 
 
-@dataclass(frozen=True, slots=True)
-class MergedTable:
-    """The view that readers get for a stored table.
-
-    Attributes:
-        select: The view's SELECT. It reads the stored rows under `stored_name`.
-        recomputed: The beginning of `select` that evaluates the job's definition, if any. It has `columns`.
-        carried: In-memory relations that the SELECT reads.
-        reads: The tables that the SELECT reads.
-        changed: The results that may differ from the stored rows.
-    """
-
-    entry: CatalogEntry
-    select: str
-    carried: tuple[Relation, ...] = ()
-    reads: tuple[str, ...] = ()
-    changed: Region = ()
-    recomputed: str = ""
-    columns: tuple[Column, ...] = ()
-
-    def build_relations(self, stored: Relation | None, *, materialize: bool = False) -> list[Relation]:
-        """Return the view, after the relations that it reads.
-
-        With `materialize`, the recomputed rows are a table, so that they do not depend on the reader's time zone.
-        """
-        name = self.entry.name
-        job = self.entry.job_name
-        select = self.select
-        inputs = [*self.carried, *([] if stored is None else [replace(stored, name=_name_stored_rows(name))])]
-        if materialize and self.recomputed:
-            rows = Relation(
-                f"{name} recomputed", self.columns, None, select=self.recomputed, job=job, is_materialized=True
-            )
-            inputs.append(rows)
-            select = f"FROM {quote_identifier(rows.name)}{select.removeprefix(self.recomputed)}"
-        return [*inputs, Relation(name, () if stored is None else stored.columns, None, select=select, job=job)]
-
-
-def plan_stored_table(snapshot: Snapshot, entry: CatalogEntry, progress: Progress | None) -> Plan:
+def plan_stored_table(snapshot: InternalSnapshot, entry: CatalogEntry, progress: Progress | None) -> Plan:
     """Return the plan by which a stored table is refreshed. Raise RejectError if it has none."""
     plan = plan_in_snapshot(snapshot, entry.name, entry.query)
     if progress is not None and progress.distrusted == plan.fingerprint:
@@ -85,14 +45,10 @@ def plan_stored_table(snapshot: Snapshot, entry: CatalogEntry, progress: Progres
     return plan
 
 
-def _name_stored_rows(table: str) -> str:
-    return f"{table} as stored"
-
-
 class Merger:
     """Builds the merged views of one snapshot, each at most once."""
 
-    def __init__(self, snapshot: Snapshot) -> None:
+    def __init__(self, snapshot: InternalSnapshot) -> None:
         self._snapshot = snapshot
         self._entries = {entry.name: entry for entry in snapshot.catalog if entry.kind == "stored"}
         self._merged: dict[str, MergedTable | None] = {}
@@ -133,7 +89,7 @@ class Merger:
         if not names or names == stored:
             return None
         columns = ", ".join(map(quote_identifier, names))
-        return MergedTable(entry, f"SELECT {columns} FROM {quote_identifier(_name_stored_rows(entry.name))}")  # noqa: S608
+        return MergedTable(entry, f"SELECT {columns} FROM {quote_identifier(name_stored_rows(entry.name))}")  # noqa: S608
 
     def _merge(self, entry: CatalogEntry, progress: Progress | None) -> MergedTable | None:
         snapshot = self._snapshot
@@ -164,7 +120,7 @@ class Merger:
             device = plan.device if plan.device in stored else None
             is_date = plan.time in stored and stored[plan.time].type == "date"
             is_changed = region_condition(changed, plan.time, device, is_date=is_date)
-            select += f" UNION ALL BY NAME SELECT {names} FROM {quote_identifier(_name_stored_rows(entry.name))}"  # noqa: S608
+            select += f" UNION ALL BY NAME SELECT {names} FROM {quote_identifier(name_stored_rows(entry.name))}"  # noqa: S608
             select += f" WHERE ({is_changed}) IS NOT TRUE"
         return MergedTable(
             entry, select, tuple(slicer.carried.values()), tuple(plan.reads), changed, recomputed, tuple(columns)

@@ -21,12 +21,12 @@ from lake.query.wide_selection import select_wide_columns
 from lake.query.wide_view import WideColumn, apply_pins, is_named
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["get_pins", "has_star", "inherit_pins", "list_reader_columns", "read_pins", "set_pins"]
 
 
-def read_pins(snapshot: Snapshot, reader: str) -> list[WideColumn]:
+def read_pins(snapshot: InternalSnapshot, reader: str) -> list[WideColumn]:
     """Return the pinned columns of the table, step or view `reader`."""
     store = snapshot.progress
     columns: list[WideColumn] = []
@@ -53,7 +53,7 @@ def set_pins(entry: CatalogEntry, pins: Iterable[WideColumn]) -> CatalogEntry:
     return replace(entry, options=options)
 
 
-def inherit_pins(snapshot: Snapshot, entry: CatalogEntry, previous: CatalogEntry | None) -> CatalogEntry:
+def inherit_pins(snapshot: InternalSnapshot, entry: CatalogEntry, previous: CatalogEntry | None) -> CatalogEntry:
     """Return a job's new `entry` with the pins of its earlier definition, also if `stored=` was switched."""
     if previous is None or not entry.query:
         return entry
@@ -65,7 +65,7 @@ def has_star(reader: str, query: str) -> bool:
     return any(node.get("class") == "STAR" for node in walk_syntax_tree(parse_query(reader, query)))
 
 
-def list_reader_columns(snapshot: Snapshot, reader: str, query: str) -> list[WideColumn]:
+def list_reader_columns(snapshot: InternalSnapshot, reader: str, query: str) -> list[WideColumn]:
     """Return the columns of `wide` for the table or step `reader`, whose plan has one `wide` for all its views.
 
     Raise RejectError if that would need two meanings of one column.
@@ -92,5 +92,5 @@ def list_reader_columns(snapshot: Snapshot, reader: str, query: str) -> list[Wid
     return select_wide_columns(snapshot, columns, text)
 
 
-def _list_views(snapshot: Snapshot, tables: Iterable[str]) -> list[SavedQuery]:
+def _list_views(snapshot: InternalSnapshot, tables: Iterable[str]) -> list[SavedQuery]:
     return find_required_queries(" ".join(tables), snapshot.saved_queries)

@@ -27,7 +27,7 @@ from lake.query.syntax_tree import Node, find_macro_argument, format_query, pars
 from lake.tables.schema import HOURS
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["list_views", "plan_in_snapshot", "plan_query"]
 
@@ -36,7 +36,7 @@ _CACHED_PLANS_MAX = 512
 _Views = tuple[tuple[str, str], ...]
 
 
-def list_views(snapshot: Snapshot) -> dict[str, str]:
+def list_views(snapshot: InternalSnapshot) -> dict[str, str]:
     """Return the SELECT of each view that plans expand."""
     views = {name: view.query for name, view in snapshot.saved_queries.items()}
     if has_latest_view(snapshot):
@@ -46,7 +46,7 @@ def list_views(snapshot: Snapshot) -> dict[str, str]:
     return views if DEVICE_READINGS in snapshot.tables else {DEVICE_READINGS: DEVICE_READINGS_SQL, **views}
 
 
-def plan_in_snapshot(snapshot: Snapshot, table: str, query: str) -> Plan:
+def plan_in_snapshot(snapshot: InternalSnapshot, table: str, query: str) -> Plan:
     """Return the plan of the query that defines `table`, over the tables and views of `snapshot`."""
     return plan_query(table, query, list_views(snapshot), lambda name: describe_source(snapshot, name, table, query))
 

@@ -12,7 +12,7 @@ from lake.derived.progress import SLOTS, Progress
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, clip_region
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["Reader", "is_input_backfilling", "list_readers", "measure_backlog_s"]
 
@@ -25,7 +25,7 @@ class Reader:
     slots: tuple[Progress, ...]
 
     @classmethod
-    def read(cls, snapshot: Snapshot, entry: CatalogEntry) -> Reader:
+    def read(cls, snapshot: InternalSnapshot, entry: CatalogEntry) -> Reader:
         slots = range(SLOTS if entry.kind == "keyed" else 1)
         store = snapshot.progress
         return cls(entry, tuple(store.read_progress(entry.progress_name, slot) or Progress() for slot in slots))
@@ -34,7 +34,7 @@ class Reader:
         """Return the time from which the rows of an input are needed. One that was never read is needed whole."""
         return min(progress.keep_from.get(table, BEFORE_ALL) for progress in self.slots)
 
-    def needs_table(self, snapshot: Snapshot, table: str) -> bool:
+    def needs_table(self, snapshot: InternalSnapshot, table: str) -> bool:
         """Return True if `table` is an input of the definition that ran last, or of one that has yet to run."""
         if any(table in progress.keep_from for progress in self.slots):
             return True
@@ -48,7 +48,7 @@ class Reader:
         scans = [scan for scan in plan.scans if scan.reach is not None or self.entry.kind != "final"]
         return any(table in scan.source.tables for scan in scans)
 
-    def has_stored_results(self, snapshot: Snapshot, table: str, cutoff: int) -> bool:
+    def has_stored_results(self, snapshot: InternalSnapshot, table: str, cutoff: int) -> bool:
         """Return True if deleting the rows of `table` before `cutoff` loses no result, frozen or not."""
         progress = self.slots[0]
         if self.entry.kind != "stored" or not progress.columns or progress.error:
@@ -71,12 +71,12 @@ class Reader:
         return not clip_region(changed, progress.horizon, find_horizon(plan, {table: cutoff}))
 
 
-def list_readers(snapshot: Snapshot) -> list[Reader]:
+def list_readers(snapshot: InternalSnapshot) -> list[Reader]:
     owners = find_owners(snapshot.catalog).values()
     return [Reader.read(snapshot, entry) for entry in owners if entry.name == entry.progress_name]
 
 
-def measure_backlog_s(snapshot: Snapshot, reader: Reader, table: str) -> int:
+def measure_backlog_s(snapshot: InternalSnapshot, reader: Reader, table: str) -> int:
     """Return a number that falls whenever `reader`, or a derived table that feeds it, advances through `table`."""
     backlog_us = sum(AFTER_ALL - progress.keep_from.get(table, BEFORE_ALL) for progress in reader.slots)
     for progress in _list_chain_progress(snapshot, [reader.entry.name]):
@@ -84,7 +84,7 @@ def measure_backlog_s(snapshot: Snapshot, reader: Reader, table: str) -> int:
     return backlog_us // 1_000_000
 
 
-def is_input_backfilling(snapshot: Snapshot, tables: Iterable[str], before: int) -> bool:
+def is_input_backfilling(snapshot: InternalSnapshot, tables: Iterable[str], before: int) -> bool:
     """Return True if a derived table among `tables`, or one that feeds them, still has to write earlier results."""
     working = [progress for progress in _list_chain_progress(snapshot, tables) if not progress.error]
     return any(span.start < before for progress in working for span in _get_unfinished(progress))
@@ -94,7 +94,7 @@ def _get_unfinished(progress: Progress) -> Region:
     return progress.invalid if progress.definition else EVERYTHING
 
 
-def _list_chain_progress(snapshot: Snapshot, tables: Iterable[str]) -> list[Progress]:
+def _list_chain_progress(snapshot: InternalSnapshot, tables: Iterable[str]) -> list[Progress]:
     """Return the progress of the derived tables among `tables`, and of all those that feed them."""
     unvisited = find_owners(snapshot.catalog)
     pending = [*tables]

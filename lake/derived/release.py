@@ -12,7 +12,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from lake.derived.catalog import CatalogEntry, find_owners
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.progress import CARRY, REFRESH, REFUSED, RELEASED, SLOTS, WAITS, Progress
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import DROPPED, JOB_MEMORY
 from lake.user_transactions.commit import TableEdits
 from lake.user_transactions.predicates import parse_predicate
@@ -36,12 +36,12 @@ class Release(msgspec.Struct, frozen=True):
     progress: dict[int, bytes]
 
 
-def read_release(snapshot: Snapshot, table: str) -> Release | None:
+def read_release(snapshot: InternalSnapshot, table: str) -> Release | None:
     state = snapshot.progress.read_state(table + RELEASED)
     return msgspec.msgpack.decode(state, type=prepare_type(Release)) if state else None
 
 
-def read_released_progress(snapshot: Snapshot, table: str) -> list[Progress]:
+def read_released_progress(snapshot: InternalSnapshot, table: str) -> list[Progress]:
     """Return the progress that the slots of `table` had when it was released."""
     release = read_release(snapshot, table)
     states = () if release is None else release.progress.values()

@@ -9,8 +9,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from lake.commits import Commits
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Relation
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import find_row_region, region_condition, span_condition
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
@@ -37,7 +37,7 @@ class Replacement:
 
 
 def plan_replacement(
-    snapshot: Snapshot,
+    snapshot: InternalSnapshot,
     table: str,
     rows: pa.Table,
     region: Region,
@@ -84,7 +84,7 @@ def _select_differences(table: str, region: Region, time: str | None, device: st
     return f"FROM ({counted}) WHERE {surplus} <> 0" + ("" if time is None else f" ORDER BY {quote_identifier(time)}")
 
 
-def _plan_removal(snapshot: Snapshot, table: str, conditions: Sequence[str] | None) -> Removal | None:
+def _plan_removal(snapshot: InternalSnapshot, table: str, conditions: Sequence[str] | None) -> Removal | None:
     columns = snapshot.stored_columns(table)
     predicates = None if conditions is None else [parse_predicate(table, sql, (), columns) for sql in conditions]
     deletion = plan_deletion(snapshot, table, predicates)

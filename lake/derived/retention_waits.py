@@ -20,7 +20,7 @@ from lake.tables.row_regions import format_time
 from lake.tables.staging import PositionUpdate
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["CutoffLimit", "describe_waits", "limit_cutoff"]
 
@@ -41,7 +41,7 @@ class CutoffLimit:
     updates: list[PositionUpdate] = field(default_factory=list)
 
 
-def limit_cutoff(snapshot: Snapshot, table: str, age_s: int, now_us: int) -> CutoffLimit:
+def limit_cutoff(snapshot: InternalSnapshot, table: str, age_s: int, now_us: int) -> CutoffLimit:
     """Return how far the jobs of the catalog allow retention to delete the rows of `table` now."""
     store = snapshot.progress
     cutoff = now_us - age_s * 1_000_000
@@ -81,7 +81,7 @@ def _continue_wait(stored: Wait | None, fresh: Wait, now_us: int) -> Wait:
     return replace(stored, deadline_us=deadline_us, backlog_s=fresh.backlog_s, is_over=now_us >= deadline_us)
 
 
-def describe_waits(snapshot: Snapshot, entry: CatalogEntry, now_us: int) -> list[Notice]:
+def describe_waits(snapshot: InternalSnapshot, entry: CatalogEntry, now_us: int) -> list[Notice]:
     """Return a notice for each input of `entry` whose retention waits for it, or has stopped waiting."""
     store = snapshot.progress
     notices = []

@@ -30,7 +30,7 @@ from lake.transaction_log.regions import (
 )
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["Slicer", "find_uncommitted_region"]
 
@@ -40,7 +40,7 @@ _SEARCHED_SPANS_MAX = 4
 """Each span costs several queries if its neighbors have to be found."""
 
 
-def find_uncommitted_region(snapshot: Snapshot, table: str) -> Region:
+def find_uncommitted_region(snapshot: InternalSnapshot, table: str) -> Region:
     """Return the region of a table's uncommitted rows."""
     rows = snapshot.uncommitted_rows(table) if table in snapshot.tables else None
     return () if rows is None else find_changed_region(rows, snapshot.columns(table))
@@ -56,7 +56,7 @@ class Slicer:
 
     def __init__(
         self,
-        snapshot: Snapshot,
+        snapshot: InternalSnapshot,
         table: str,
         plan: Plan,
         progress: Progress,

@@ -21,7 +21,7 @@ from lake.transaction_log.invalidations import find_device_column, find_time_axi
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["Source", "describe_missing", "describe_source", "describe_table", "describe_wide", "get_input_name"]
 
@@ -71,7 +71,7 @@ def get_input_name(source: str) -> str:
     return f"{source} input"
 
 
-def describe_source(snapshot: Snapshot, name: str, reader: str | None = None, query: str = "") -> Source:
+def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = None, query: str = "") -> Source:
     """Return the source `name` as it is in `snapshot`, for the derived table or step `reader` with its `query`."""
     table = name.removesuffix(PARTIALS_SUFFIX)
     if table in snapshot.tables or table in BUILTIN_TABLES:
@@ -99,7 +99,7 @@ def describe_source(snapshot: Snapshot, name: str, reader: str | None = None, qu
     return describe_missing(name)
 
 
-def _replaces_dropped_stream(snapshot: Snapshot, table: str) -> bool:
+def _replaces_dropped_stream(snapshot: InternalSnapshot, table: str) -> bool:
     """Return True if `table` has the columns of a stream only because it took the name of a dropped one."""
     if not snapshot.progress.read_state(table + DROPPED) or not snapshot.files(table):
         return False

@@ -18,7 +18,7 @@ from lake.tables.row_regions import format_time
 from lake.transaction_log.regions import BEFORE_ALL, Region
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "TableStatus",
@@ -107,7 +107,7 @@ def _format_times(region: Region) -> str:
     return f"from {format_time(region[0].start)} to {format_time(region[-1].end)}"
 
 
-def read_stored_status(snapshot: Snapshot, entry: CatalogEntry) -> TableStatus:
+def read_stored_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus:
     """Return the state of a table that a query with `stored=True` defines."""
     stored = snapshot.progress.read_progress(entry.name)
     progress = stored or Progress()

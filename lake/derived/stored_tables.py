@@ -39,8 +39,8 @@ from lake.derived.plan import Plan
 from lake.derived.progress import Progress, Retention
 from lake.derived.readers import is_input_backfilling
 from lake.derived.slicing import Slicer, find_uncommitted_region
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import format_time
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, clip_region, merge_spans
 
@@ -82,7 +82,7 @@ class StoredTable:
         self._cuts: list[int] = []
         self._last_look: object = None
 
-    def run(self, snapshot: Snapshot) -> bool:
+    def run(self, snapshot: InternalSnapshot) -> bool:
         """Refresh a part of the table if that is due. Return True if a transaction was committed."""
         clock = self._context.clock
         started_s = clock.monotonic_s()
@@ -104,7 +104,7 @@ class StoredTable:
 
 def refresh_without_holding(
     context: EngineContext,
-    snapshot: Snapshot,
+    snapshot: InternalSnapshot,
     entry: CatalogEntry,
     plan: Plan,
     retentions: Mapping[str, Retention],
@@ -124,7 +124,7 @@ def refresh_without_holding(
 class _Refresh:
     """One refresh of one table, in one snapshot. `progress` is updated step by step, and committed at the end."""
 
-    def __init__(self, context: EngineContext, snapshot: Snapshot, entry: CatalogEntry) -> None:
+    def __init__(self, context: EngineContext, snapshot: InternalSnapshot, entry: CatalogEntry) -> None:
         self._context = context
         self._snapshot = snapshot
         self._entry = entry

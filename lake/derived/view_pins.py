@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from edgewater.errors import RejectError
 from lake.commits import Commits
-from lake.derived.catalog import CatalogEntry, list_entries
+from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_change import CatalogChange, change_catalog
+from lake.derived.catalog_listing import list_entries
 from lake.derived.pinned_columns import get_pins, has_star, set_pins
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.wide_selection import select_wide_columns
 from lake.query.wide_view import WIDE, WideColumn, apply_pins, is_named
-from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier
 
 __all__ = ["record_view_pins"]
 
 
-def record_view_pins(lake: Commits, snapshot: Snapshot) -> None:
+def record_view_pins(lake: Commits, snapshot: InternalSnapshot) -> None:
     """Pin the columns that each view uses in `snapshot`, if it works there. Commit only if that changes anything.
 
     Raise RetryError if the lake is unavailable, and RejectError if a file of readings is damaged.
@@ -38,7 +39,7 @@ def record_view_pins(lake: Commits, snapshot: Snapshot) -> None:
         change_catalog(lake, plan)
 
 
-def _list_used_columns(snapshot: Snapshot, view: CatalogEntry, columns: list[WideColumn]) -> list[WideColumn]:
+def _list_used_columns(snapshot: InternalSnapshot, view: CatalogEntry, columns: list[WideColumn]) -> list[WideColumn]:
     text = view.query.lower()
     columns = apply_pins(columns, get_pins(view), text)
     if has_star(view.name, view.query):
@@ -46,7 +47,7 @@ def _list_used_columns(snapshot: Snapshot, view: CatalogEntry, columns: list[Wid
     return [column for column in columns if is_named(column, text)]
 
 
-def _is_readable(snapshot: Snapshot, view: str) -> bool:
+def _is_readable(snapshot: InternalSnapshot, view: str) -> bool:
     try:
         snapshot.describe(f"FROM {quote_identifier(view)}")
     except RejectError:

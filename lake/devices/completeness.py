@@ -25,9 +25,9 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.names import epoch_created_s
 from lake.commits import Commits
 from lake.devices.last_seen import find_start_of_future, query_seen_times
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import run_query
 from lake.query.future_rows import SEEN_AT_SQL
-from lake.snapshot import Snapshot
 from lake.tables.schema import BUILTIN_TABLES
 
 __all__ = ["DEFAULT_JOB", "FILES_READ_MAX", "GAPS_MAX", "DeviceStatus", "EpochStatus", "LakeStatus", "read_lake_status"]
@@ -134,7 +134,7 @@ def _build_newest_time_sql(column: str) -> str:
     return f"max({column}) FILTER (epoch_us({column}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX}) AS newest"
 
 
-def _query_rows(snapshot: Snapshot, sql: str) -> list[dict[str, Any]]:
+def _query_rows(snapshot: InternalSnapshot, sql: str) -> list[dict[str, Any]]:
     # Replace null device names with empty strings, so that they can be sorted.
     return [
         {key: value if key != "device" else value or "" for key, value in row.items()}
@@ -151,7 +151,7 @@ def _add_epochs(state: bytes, devices: _DeviceStatuses) -> None:
         devices[name].batches += session.acknowledged
 
 
-def _add_receive_times(snapshot: Snapshot, devices: _DeviceStatuses) -> None:
+def _add_receive_times(snapshot: InternalSnapshot, devices: _DeviceStatuses) -> None:
     """Set when each device's newest rows were received, from the most recently received files."""
     relation, before = snapshot.relation_of_newest_files("readings", "received_at", FILES_READ_MAX)
     sql = "SELECT device, max(received_at) AS received FROM readings GROUP BY device"
@@ -163,7 +163,7 @@ def _add_receive_times(snapshot: Snapshot, devices: _DeviceStatuses) -> None:
             device.received_before = before
 
 
-def _add_times_from_other_streams(snapshot: Snapshot, devices: _DeviceStatuses) -> None:
+def _add_times_from_other_streams(snapshot: InternalSnapshot, devices: _DeviceStatuses) -> None:
     """Set both times for devices that send no readings, from the newest files of their other streams' tables."""
     others = {name: device for name, device in devices.items() if device.complete_until is None and device.batches}
     for table in [name for name in snapshot.tables if name not in BUILTIN_TABLES or name == "readings_text"][

@@ -44,7 +44,7 @@ from lake.user_transactions.row_deletion import get_filterable_columns
 
 if TYPE_CHECKING:
     from lake.derived.catalog import CatalogEntry
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["LakeImportedRows", "open_imported_rows"]
 
@@ -131,7 +131,7 @@ class LakeImportedRows(LakeLiveReadings):
         return not missing
 
     @staticmethod
-    def _list_steps(snapshot: Snapshot) -> list[CatalogEntry]:
+    def _list_steps(snapshot: InternalSnapshot) -> list[CatalogEntry]:
         """Return the tables that stateless steps of users' jobs compute from readings."""
         return [
             entry
@@ -187,7 +187,7 @@ def _build_retention_error(expired: Sequence[RowRange]) -> StopError:
     )
 
 
-def _has_origin(snapshot: Snapshot, table: str) -> bool:
+def _has_origin(snapshot: InternalSnapshot, table: str) -> bool:
     types = {column.name: column.type for column in get_filterable_columns(snapshot.stored_columns(table))}
     return types.items() >= _ORIGIN_COLUMNS and types.get("row") in ("short", "integer", "long")
 
@@ -212,7 +212,7 @@ def _build_bounds(ranges: Sequence[RowRange]) -> tuple[str, list[object]]:
     return f"{where} AND {times} AND function = '{IMPORTED}'", parameters
 
 
-def _read_rows(snapshot: Snapshot, table: str, ranges: Sequence[RowRange]) -> pa.Table:
+def _read_rows(snapshot: InternalSnapshot, table: str, ranges: Sequence[RowRange]) -> pa.Table:
     """Return the rows in `ranges` with their tags and origins, in the order in which they were sent."""
     if table == DEAD_LETTERS:
         pattern = re.escape(format_import_mark("TAG")).replace("TAG", "([0-9a-f]{16})") + "$"
@@ -251,7 +251,9 @@ def _drop_kept_rows(rows: pa.Table, ranges: Mapping[RowRange, Counter[RowKey]]) 
     return rows.filter(pa.array(is_deleted))
 
 
-def _find_failed_batches(snapshot: Snapshot, table: str, devices: tuple[str, list[object]], deleted: pa.Table) -> str:
+def _find_failed_batches(
+    snapshot: InternalSnapshot, table: str, devices: tuple[str, list[object]], deleted: pa.Table
+) -> str:
     """Return row 0 of each batch at which a step has failed and that loses all its rows, as runs, or else ""."""
     where, parameters = devices
     letters = f"FROM {DEAD_LETTERS} WHERE {where} AND job IS NOT NULL"
@@ -277,7 +279,9 @@ def _encode_runs(rows: pa.Table) -> str:
     return json.dumps(grouped.select([*keys[:3], "n_min", "n_max"]).rename_columns([*"desab"]).to_pylist())
 
 
-def _match_runs(snapshot: Snapshot, table: str, bounds: tuple[str, list[object]], row: str, runs: str) -> RowPredicate:
+def _match_runs(
+    snapshot: InternalSnapshot, table: str, bounds: tuple[str, list[object]], row: str, runs: str
+) -> RowPredicate:
     """Return a condition for the rows within `bounds` that `runs` lists. Its syntax tree has only the bounds."""
     where, parameters = bounds
     predicate = parse_predicate(table, where, parameters, get_filterable_columns(snapshot.stored_columns(table)))

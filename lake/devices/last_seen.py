@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.streams import READINGS
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, run_query
 from lake.query.errors import QueryTooLargeError
 from lake.query.file_summaries import measure_time_range
@@ -26,7 +27,7 @@ from lake.query.future_rows import AHEAD_US, SEEN_AT_SQL
 from lake.query.latest_view import build_candidates
 from lake.query.per_file_cache import query_per_file
 from lake.query.raw_rows import raw_rows_source
-from lake.snapshot import Snapshot, sort_newest_first
+from lake.snapshot_files import sort_newest_first
 from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.sql_quoting import quote_literal
 
@@ -49,7 +50,7 @@ class SeenDevice:
     readings: list[str] = field(default_factory=list)
 
 
-def list_seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], datetime | None]:
+def list_seen_devices(snapshot: InternalSnapshot) -> tuple[dict[str, SeenDevice], datetime | None]:
     """Return the devices by name, and the time from which rows were read. That time is None if all rows were read."""
     devices: dict[str, SeenDevice] = {}
     since: datetime | None = None
@@ -95,7 +96,7 @@ def list_seen_devices(snapshot: Snapshot) -> tuple[dict[str, SeenDevice], dateti
     return devices, since
 
 
-def find_start_of_future(snapshot: Snapshot, table: str) -> datetime | None:
+def find_start_of_future(snapshot: InternalSnapshot, table: str) -> datetime | None:
     """Return the time after which a timestamp is ahead of all arrivals in `table`, or None if it has none."""
     files = snapshot.file_list(table)
     arrivals = [files["max.received_at"]] if "max.received_at" in files.column_names else []
@@ -109,7 +110,7 @@ def find_start_of_future(snapshot: Snapshot, table: str) -> datetime | None:
     return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=last_us + AHEAD_US)
 
 
-def query_seen_times(snapshot: Snapshot, devices: Collection[str]) -> dict[str, datetime]:
+def query_seen_times(snapshot: InternalSnapshot, devices: Collection[str]) -> dict[str, datetime]:
     """Return the time of the newest raw reading of each of `devices`. A row that is ahead counts at its arrival."""
     if not devices:
         return {}
@@ -128,7 +129,7 @@ def _split_files(files: pa.Table, column: str, future: datetime | None) -> tuple
     return files.filter(pc.invert(is_ahead)), files.filter(is_ahead)
 
 
-def _is_raw_stream_table(snapshot: Snapshot, table: str) -> bool:
+def _is_raw_stream_table(snapshot: InternalSnapshot, table: str) -> bool:
     """Return True if the table stores a stream as devices sent it."""
     return {"ts", "device", "received_at", "unset_clock"} <= {column.name for column in snapshot.columns(table)}
 

@@ -28,7 +28,7 @@ from lake.user_transactions.transaction import Transaction, transact
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["DevicePeriod", "count_period_rows", "delete_period"]
 
@@ -52,7 +52,7 @@ class DevicePeriod:
         return [self.device, self.start, self.end]
 
 
-def count_period_rows(snapshot: Snapshot, period: DevicePeriod) -> dict[str, int]:
+def count_period_rows(snapshot: InternalSnapshot, period: DevicePeriod) -> dict[str, int]:
     """Return the number of rows that `delete_period()` would remove, for each table that has any.
 
     For `readings_1m`, minutes that would be rebuilt are included.
@@ -96,7 +96,7 @@ def _match_period(time_column: str) -> str:
     return f"device = ? AND {quote_identifier(time_column)} >= ? AND {quote_identifier(time_column)} < ?"
 
 
-def _match_streams(snapshot: Snapshot) -> dict[str, str]:
+def _match_streams(snapshot: InternalSnapshot) -> dict[str, str]:
     """Return the condition for a period, for each table that stores a stream."""
     # Derived tables follow their inputs by themselves, and a clock correction applies to rows of other times.
     excluded = {*find_owners(snapshot.catalog), CLOCK_CORRECTIONS}
@@ -109,7 +109,7 @@ def _match_streams(snapshot: Snapshot) -> dict[str, str]:
     return matches
 
 
-def _find_expired_hours(snapshot: Snapshot, period: DevicePeriod) -> DevicePeriod | None:
+def _find_expired_hours(snapshot: InternalSnapshot, period: DevicePeriod) -> DevicePeriod | None:
     """Return the starts of the stored hours within `period` whose minutes have expired, or None."""
     end_us = min(to_microseconds(period.end) // HOUR_US * HOUR_US, find_expired_hours_end(snapshot))
     if STORED_HOURS not in snapshot.tables or end_us <= to_microseconds(period.start):
@@ -117,7 +117,7 @@ def _find_expired_hours(snapshot: Snapshot, period: DevicePeriod) -> DevicePerio
     return DevicePeriod(period.device, period.start, to_datetime(end_us))
 
 
-def _find_minutes(snapshot: Snapshot, period: DevicePeriod) -> DevicePeriod:
+def _find_minutes(snapshot: InternalSnapshot, period: DevicePeriod) -> DevicePeriod:
     """Return the whole minutes that `period` touches, without those at its ends that cannot be rebuilt."""
     cutoff_us = read_readings_cutoff(snapshot)
 

@@ -39,7 +39,7 @@ from lake.devices.registry_tables import (
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "ALL_DEVICES",
@@ -69,7 +69,7 @@ class RegistryEntry:
     values: dict[str, str] = field(default_factory=dict)
 
 
-def read_registry(snapshot: Snapshot, devices: str | list[str] | None = None) -> dict[str, RegistryEntry]:
+def read_registry(snapshot: InternalSnapshot, devices: str | list[str] | None = None) -> dict[str, RegistryEntry]:
     """Return the registry's entries by device. If `devices` is given, return only theirs and that of `ALL_DEVICES`."""
     if devices is None:
         names = []
@@ -99,18 +99,18 @@ def read_registry(snapshot: Snapshot, devices: str | list[str] | None = None) ->
     return dict(sorted(by_device.items()))
 
 
-def read_registered_names(snapshot: Snapshot) -> set[str]:
+def read_registered_names(snapshot: InternalSnapshot) -> set[str]:
     """Return the names of all entries in the registry."""
     tables = [f"SELECT device FROM {table}_partials" for table in (DEVICES, LIMITS) if table in snapshot.tables]  # noqa: S608
     return {*snapshot.query(" UNION ALL ".join(tables)).arrow()["device"].to_pylist()} if tables else set()
 
 
-def get_registry_version(snapshot: Snapshot) -> tuple[int | None, ...]:
+def get_registry_version(snapshot: InternalSnapshot) -> tuple[int | None, ...]:
     """Return a value that changes whenever the registry changes."""
     return tuple(map(snapshot.versions.get, (DEVICES, LIMITS)))
 
 
-def add_units(snapshot: Snapshot, rows: pa.Table) -> pa.Table:
+def add_units(snapshot: InternalSnapshot, rows: pa.Table) -> pa.Table:
     """Add units to a query result for display.
 
     Rows of readings get a column `unit`. A column that is named after a reading gets the unit in its name.
@@ -183,7 +183,7 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
         lake.write(appends)
 
 
-def _get_existing_labels(snapshot: Snapshot) -> set[str]:
+def _get_existing_labels(snapshot: InternalSnapshot) -> set[str]:
     return get_labels(snapshot.stored_columns(DEVICES))
 
 

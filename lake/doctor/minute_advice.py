@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from edgewater.protocol.streams import READINGS
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_size
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.minute_view import MINUTES, convert_file_list
 from lake.user_transactions.minute_switch import find_kept_from, find_obstacle
 
@@ -24,7 +24,7 @@ READINGS_PER_ROW_MAX = 2
 _COMMAND = "`edgewater lake minutes view`"
 
 
-def advise_on_minutes(snapshot: Snapshot, now_us: int) -> str:
+def advise_on_minutes(snapshot: InternalSnapshot, now_us: int) -> str:
     """Return a recommendation, or an empty string. The view is recommended if it is safe and pays."""
     stored = snapshot.as_stored()
     files = len(stored.files(MINUTES))
@@ -48,13 +48,13 @@ def advise_on_minutes(snapshot: Snapshot, now_us: int) -> str:
     )
 
 
-def count_bytes(snapshot: Snapshot, table: str) -> int:
+def count_bytes(snapshot: InternalSnapshot, table: str) -> int:
     """Return the size of the files that `table` itself stores."""
     files = snapshot.as_stored().file_list(table)
     return int(pc.sum(files["size_bytes"]).as_py()) if files.num_rows else 0
 
 
-def _may_have_lone_minutes(snapshot: Snapshot, now_us: int) -> bool:
+def _may_have_lone_minutes(snapshot: InternalSnapshot, now_us: int) -> bool:
     """Return True unless the readings are known to reach as far back as the minutes that retention keeps."""
     minutes = _find_first_minute(snapshot.file_list(MINUTES))
     readings = _find_first_minute(convert_file_list(snapshot.file_list(READINGS)))

@@ -14,9 +14,11 @@ from typing import Any
 from edgewater.errors import RejectError
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import run_query
 from lake.query.raw_rows import raw_rows_source
-from lake.snapshot import Snapshot, TableVersion
+from lake.query.snapshot_planner import SnapshotPlanner
+from lake.snapshot_files import TableVersion
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.time_travel import resolve_snapshot
@@ -65,7 +67,7 @@ def get_expected_tables(log_state: LogState) -> ExpectedTables:
 
 def check_tables(storage: Storage, expected: ExpectedTables, *, deep: bool) -> Iterator[Finding]:
     """Yield the problems of all tables that the transaction log knows."""
-    snapshot = Snapshot(storage, expected.transaction, expected.tables)
+    snapshot = InternalSnapshot(storage, expected.transaction, expected.tables, planner=SnapshotPlanner())
     for name in sorted({*expected.live, *expected.tables}):
         yield from _check_file_sizes(storage, name, expected.waiting.get(name, {}))
         table = expected.tables.get(name)
@@ -167,7 +169,7 @@ def _check_file_sizes(storage: Storage, name: str, sizes: dict[str, int]) -> Ite
         yield _build_file_problem(name, "size", wrong_size, "with the wrong size")
 
 
-def _check_file_contents(storage: Storage, snapshot: Snapshot, name: str) -> Iterator[Finding]:
+def _check_file_contents(storage: Storage, snapshot: InternalSnapshot, name: str) -> Iterator[Finding]:
     """Check that every value in the files can be read, and that the row counts match their statistics."""
     files = snapshot.file_list(name)
     damaged = []

@@ -25,7 +25,7 @@ from lake.transaction_log.regions import BEFORE_ALL
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["CHECK_INTERVAL_S", "REFRESH_INTERVAL_S", "SOURCE_ROWS_MIN", "HourlyRollup"]
 
@@ -126,7 +126,7 @@ class HourlyRollup:
         """Return the table whose files hours are computed from."""
         return READINGS if self._context.coordinator.poll_state(lambda state: is_view(state.chains)) else MINUTES
 
-    def _is_due(self, snapshot: Snapshot, now_s: float) -> bool:
+    def _is_due(self, snapshot: InternalSnapshot, now_s: float) -> bool:
         source = snapshot.get_source(MINUTES)
         if STORED_HOURS not in snapshot.tables:
             return snapshot.rows(source) >= (1 if self._outlives(source) else SOURCE_ROWS_MIN)
@@ -136,7 +136,7 @@ class HourlyRollup:
         pending_us = sum(span.end - span.start for span in find_pending_hours(snapshot))
         return pending_us > (0 if now_s >= self._refreshed_s + REFRESH_INTERVAL_S else _PENDING_US_MAX)
 
-    def _refresh(self, snapshot: Snapshot) -> Progress:
+    def _refresh(self, snapshot: InternalSnapshot) -> Progress:
         # These load DuckDB, which a small lake does not need.
         from lake.derived.catalog import CatalogEntry
         from lake.derived.hours import plan_hours

@@ -14,9 +14,9 @@ from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.unmatched_names import DOES_NOT_EXIST, WARNINGS_MAX, UnmatchedName, find_nearest, list_examples
 from edgewater.text.tables import truncate_to_width
 from lake.derived.pinned_columns import read_pins
+from lake.internal_snapshot import InternalSnapshot
 from lake.maintenance.retention_policy import find_time_column
 from lake.query.wide_view import wide_columns
-from lake.snapshot import Snapshot
 from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 
 from .readings import ReadingNames
@@ -29,7 +29,7 @@ READING_KINDS = (Kind.READING, Kind.TEXT_READING, Kind.WIDE_COLUMN)
 _STREAM_KINDS = (Kind.STREAM, Kind.STREAM_TABLE)
 
 
-def check_names(snapshot: Snapshot, references: Sequence[Reference]) -> list[UnmatchedName]:
+def check_names(snapshot: InternalSnapshot, references: Sequence[Reference]) -> list[UnmatchedName]:
     """Return the references that match nothing in `snapshot`. For commands that check once."""
     checker = NameChecker()
     while (warnings := checker.check(snapshot, references)) is None:
@@ -37,7 +37,7 @@ def check_names(snapshot: Snapshot, references: Sequence[Reference]) -> list[Unm
     return warnings
 
 
-def _list_stream_tables(snapshot: Snapshot) -> set[str]:
+def _list_stream_tables(snapshot: InternalSnapshot) -> set[str]:
     """Return the tables that hold rows as devices sent them."""
     provenance = {"device", "epoch", "seq"}
     return {table for table in snapshot.tables if provenance <= {column.name for column in snapshot.columns(table)}}
@@ -52,7 +52,7 @@ class NameChecker:
         self._request_readings([])
 
     def check(
-        self, snapshot: Snapshot, references: Sequence[Reference], streams: frozenset[str] = frozenset()
+        self, snapshot: InternalSnapshot, references: Sequence[Reference], streams: frozenset[str] = frozenset()
     ) -> list[UnmatchedName] | None:
         """Return the first WARNINGS_MAX references that match nothing, or None if it takes more calls to know.
 
@@ -90,7 +90,9 @@ class NameChecker:
 class _Catalog:
     """The names that exist at one moment, by kind. Each kind is listed only when a reference needs it."""
 
-    def __init__(self, snapshot: Snapshot, streams: frozenset[str], numbers: ReadingNames, texts: ReadingNames) -> None:
+    def __init__(
+        self, snapshot: InternalSnapshot, streams: frozenset[str], numbers: ReadingNames, texts: ReadingNames
+    ) -> None:
         self._snapshot = snapshot
         self._streams = streams
         self._numbers = numbers

@@ -12,8 +12,8 @@ from collections.abc import Collection
 import pyarrow as pa
 
 from edgewater.errors import EdgewaterError
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.distinct_values import distinct_values
-from lake.snapshot import Snapshot
 
 __all__ = ["ReadingNames"]
 
@@ -39,7 +39,7 @@ class ReadingNames:
         self.error = ""
         """Why the last search failed. While it is set, it is unknown whether a name exists."""
 
-    def search(self, snapshot: Snapshot) -> None:
+    def search(self, snapshot: InternalSnapshot) -> None:
         """Add the names in the uncommitted rows and in the next files that have not been read."""
         files = snapshot.files(self._table)
         newest = files[:FILES_MAX]

@@ -8,11 +8,12 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.latest_view import LATEST
 from lake.query.macros import WINDOW_MACROS
 from lake.query.saved_queries import find_referenced_tables, find_required_queries, parse_query
 from lake.query.syntax_tree import find_macro_argument, walk_syntax_tree
-from lake.snapshot import WIDE, Snapshot
+from lake.query.wide_view import WIDE
 from lake.tables.schema import BUILTIN_TABLES, HOURS
 
 __all__ = [
@@ -67,7 +68,7 @@ def list_retention_references(setting: str, tables: Iterable[str]) -> list[Refer
     return [Reference(setting, Kind.EXPIRING_TABLE, table) for table in tables]
 
 
-def list_queryable_tables(snapshot: Snapshot) -> set[str]:
+def list_queryable_tables(snapshot: InternalSnapshot) -> set[str]:
     """Return the names of all tables and views that a query can read."""
     stored = {*snapshot.tables, *BUILTIN_TABLES}
     mergeable = [table for table in stored if any(column.fold for column in snapshot.columns(table))]
@@ -95,7 +96,7 @@ def list_query_references(setting: str, sql: str, job: str = "") -> list[Referen
     return [Reference(setting, kind, name, job) for kind, name in dict.fromkeys(names)]
 
 
-def is_missing_name_error(snapshot: Snapshot, sql: str, error: Exception) -> bool:
+def is_missing_name_error(snapshot: InternalSnapshot, sql: str, error: Exception) -> bool:
     """Return True if `sql` failed only for a table or reading that does not exist, which is reported as a warning."""
     try:
         texts = [sql, *(view.query for view in find_required_queries(sql, snapshot.saved_queries))]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from edgewater.errors import EdgewaterError
 from edgewater.settings.unmatched_names import UnmatchedName
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 
 from .checker import READING_KINDS, NameChecker
 from .references import Reference
@@ -36,7 +36,7 @@ class NameWatch:
     def __init__(
         self,
         lake: Commits,
-        list_references: Callable[[Snapshot], Sequence[Reference]],
+        list_references: Callable[[InternalSnapshot], Sequence[Reference]],
         get_streams: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
         self._lake = lake

@@ -32,7 +32,7 @@ from lake.stores.paths import SUMMARY_PREFIX
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "SUMMARIZED_TABLES",
@@ -70,7 +70,7 @@ _old_summaries: dict[str, dict[str, bool]] = {}
 """By table, whether each summary of version 0.2 that the last query met has a row that is ahead."""
 
 
-def list_complete_summaries(snapshot: Snapshot, table: str) -> dict[str, str]:
+def list_complete_summaries(snapshot: InternalSnapshot, table: str) -> dict[str, str]:
     """Return those of `Snapshot.summaries()` that lack no candidate. Raise RejectError if an old one is damaged."""
     stored = snapshot.summaries(table)
     summaries = {file: stored[file] for file in snapshot.files(table) if file in stored}

@@ -30,7 +30,7 @@ from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "LATEST",
@@ -66,13 +66,13 @@ _LATEST_FIRST = (
 """The last keys only make the choice among duplicates independent of the files that they are in."""
 
 
-def has_latest_view(snapshot: Snapshot) -> bool:
+def has_latest_view(snapshot: InternalSnapshot) -> bool:
     """Return False if a table or a job has taken the view's name."""
     is_taken = LATEST in snapshot.tables or LATEST in snapshot.saved_queries
     return not is_taken and all(entry.name != LATEST for entry in snapshot.catalog)
 
 
-def build_latest_relations(snapshot: Snapshot, skipped: Collection[str] = ()) -> list[Relation]:
+def build_latest_relations(snapshot: InternalSnapshot, skipped: Collection[str] = ()) -> list[Relation]:
     """Return the view, after the relations that it reads. It leaves out the data files `skipped`."""
     relations: list[Relation] = []
     selects = []
@@ -86,7 +86,7 @@ def build_latest_relations(snapshot: Snapshot, skipped: Collection[str] = ()) ->
 
 
 def build_candidates(
-    snapshot: Snapshot, table: str, files: Sequence[str], devices: Collection[str] = ()
+    snapshot: InternalSnapshot, table: str, files: Sequence[str], devices: Collection[str] = ()
 ) -> tuple[list[Relation], str]:
     """Return relations, and a SELECT on them of the candidates in `files` and in the uncommitted rows of `table`.
 

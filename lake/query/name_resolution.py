@@ -21,7 +21,7 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["prepare_query", "resolve_names"]
 
@@ -30,7 +30,7 @@ _REGISTRY_VIEW_NAME = re.compile(r"\b(devices|device_readings)\b")
 
 
 def prepare_query(
-    snapshot: Snapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
+    snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
 ) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
     """Return the arguments with which the engine runs a user's query."""
     relations = resolve_names(snapshot, sql, limits.timezone)
@@ -44,7 +44,7 @@ def prepare_query(
     return relations, sql, parameters, limits
 
 
-def resolve_names(snapshot: Snapshot, sql: str, timezone: str = "UTC") -> list[Relation]:
+def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str = "UTC") -> list[Relation]:
     """Return the tables and views that `sql` may read in `timezone`, each after those that it reads."""
     saved = find_required_queries(sql, snapshot.saved_queries)
     text = "\n".join([sql, *(query.query for query in saved)]).lower().replace("mean_of", "mean_of readings_1m")
@@ -87,14 +87,16 @@ def resolve_names(snapshot: Snapshot, sql: str, timezone: str = "UTC") -> list[R
     return keep_views_in_utc([*relations.values(), *views], [query.name for query in saved], sql, timezone)
 
 
-def _build_hours_relations(snapshot: Snapshot) -> list[Relation]:
+def _build_hours_relations(snapshot: InternalSnapshot) -> list[Relation]:
     from lake.derived.hours import select_hours
     from lake.derived.hours_definition import is_hours_name_taken
 
     return [] if is_hours_name_taken(snapshot) else [Relation(HOURS, (), None, select=select_hours(snapshot))]
 
 
-def _build_saved_relations(snapshot: Snapshot, query: SavedQuery, usual: list[WideColumn], sql: str) -> list[Relation]:
+def _build_saved_relations(
+    snapshot: InternalSnapshot, query: SavedQuery, usual: list[WideColumn], sql: str
+) -> list[Relation]:
     """Return a job's view, after a `wide` of its own if it has pinned columns that are not among the `usual` ones."""
     view = Relation(query.name, (), None, select=name_macro_inputs(query.query), job=query.job)
     if WIDE not in query.reads or WIDE in snapshot.tables:
@@ -122,7 +124,7 @@ def _redirect_wide(query: SavedQuery, name: str) -> str:
     return f"WITH {WIDE} AS NOT MATERIALIZED (FROM {quote_identifier(name)}) FROM ({format_query(root)})"
 
 
-def _build_wide_relation(snapshot: Snapshot, available: list[WideColumn], sql: str) -> Relation:
+def _build_wide_relation(snapshot: InternalSnapshot, available: list[WideColumn], sql: str) -> Relation:
     reading_columns = select_wide_columns(snapshot, available, sql)
     columns = [Column("device", "string"), Column("ts", "timestamp")]
     columns += [Column(column.name, "string" if column.is_text else "double") for column in reading_columns]

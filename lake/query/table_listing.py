@@ -20,7 +20,7 @@ from lake.tables.schema import BUILTIN_TABLES, HOURS, JOB_CATALOG, JOB_MEMORY, J
 from lake.tables.sql_quoting import quote_identifier
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["ListedTable", "list_tables"]
 
@@ -59,7 +59,7 @@ class _SchemaCache:
 _cache = _SchemaCache()
 
 
-def list_tables(snapshot: Snapshot, limits: QueryLimits = _NO_LIMITS) -> list[ListedTable]:
+def list_tables(snapshot: InternalSnapshot, limits: QueryLimits = _NO_LIMITS) -> list[ListedTable]:
     """Return the snapshot's tables and views, sorted by name. `limits` apply to the binding of views."""
     stored = {name: snapshot.columns(name) for name in {*snapshot.tables, *BUILTIN_TABLES}}
     schemas = _cache.get_schemas((stored, snapshot.saved_queries, snapshot.catalog, snapshot.wide_columns()))
@@ -82,7 +82,7 @@ def list_tables(snapshot: Snapshot, limits: QueryLimits = _NO_LIMITS) -> list[Li
     return tables
 
 
-def _describe(snapshot: Snapshot, name: str, limits: QueryLimits) -> pa.Schema:
+def _describe(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -> pa.Schema:
     if (remaining_s := limits.remaining_s) == 0:
         raise QueryTimeoutError(f"listing the views took longer than {limits.timeout_s:g} s; try again")
     return snapshot.describe(

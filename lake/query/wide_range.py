@@ -32,7 +32,7 @@ from lake.query.wide_limit import LimitedQuery, find_limited_query
 from lake.query.wide_view import WIDE
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["LAKE_ROWS_MIN", "LIMIT_MAX", "PERIOD_READINGS_MAX", "restrict_wide"]
 
@@ -51,7 +51,11 @@ _TIME_US_MAX = 1 << 61
 
 
 def restrict_wide(
-    snapshot: Snapshot, relations: list[Relation], sql: str, parameters: QueryParameters | None, limits: QueryLimits
+    snapshot: InternalSnapshot,
+    relations: list[Relation],
+    sql: str,
+    parameters: QueryParameters | None,
+    limits: QueryLimits,
 ) -> tuple[list[Relation], str]:
     """Return the relations and the statement to run. Both are unchanged if the statement needs the whole view."""
     by_name = {relation.name: relation for relation in relations}
@@ -102,7 +106,7 @@ class _Table:
     ranges: dict[str, TimeRange]
 
     @classmethod
-    def load(cls, snapshot: Snapshot, relation: Relation) -> _Table:
+    def load(cls, snapshot: InternalSnapshot, relation: Relation) -> _Table:
         files = relation.files or []
         summaries = snapshot.summaries(relation.name)
         ranges = read_time_ranges([summaries.get(file, file) for file in files], relation.filesystem)

@@ -18,12 +18,12 @@ from lake.query.wide_view import NAMES_MAX, WideColumn, count_column, is_named
 from lake.transaction_log.records import Column
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["select_wide_columns"]
 
 
-def select_wide_columns(snapshot: Snapshot, columns: Sequence[WideColumn], sql: str) -> list[WideColumn]:
+def select_wide_columns(snapshot: InternalSnapshot, columns: Sequence[WideColumn], sql: str) -> list[WideColumn]:
     """Return those of `columns` that the view has for the query `sql`, followed by the count if any is left out."""
     if len(columns) <= NAMES_MAX:
         return [*columns]
@@ -40,7 +40,7 @@ def select_wide_columns(snapshot: Snapshot, columns: Sequence[WideColumn], sql: 
     return [*(column for column in columns if column.reading in shown), count_column(columns)]
 
 
-def _list_names_by_device(snapshot: Snapshot) -> dict[str, set[str]]:
+def _list_names_by_device(snapshot: InternalSnapshot) -> dict[str, set[str]]:
     """Return the names of each device's readings. Large files are not read, since their summaries have all pairs."""
     names: dict[str, set[str]] = defaultdict(set)
     for table in (READINGS, READINGS_TEXT):

@@ -21,7 +21,7 @@ from lake.handle import Lake
 from lake.query.engine import QueryParameters, read_all
 from lake.query.limits import QueryLimits
 from lake.query.result import Result
-from lake.snapshot import parse_timestamp
+from lake.timestamps import parse_timestamp
 
 from .address import ConsoleAddress
 from .messages import SNAPSHOT_KEPT_S, Command, DescribeTable, Open, Query, Scan, TakeSnapshot

@@ -35,7 +35,7 @@ from lake.user_transactions.row_deletion import RowDeletion, plan_deletion
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "ATTEMPTS_MAX",
@@ -126,7 +126,7 @@ def back_off(tries: int) -> None:
 
 def commit(
     lake: Commits,
-    snapshot: Snapshot,
+    snapshot: InternalSnapshot,
     work: Mapping[str, TableEdits],
     timeout_s: float,
     *,
@@ -199,7 +199,7 @@ def check_view_edits(work: Mapping[str, TableEdits]) -> None:
 
 
 def _plan_changes(
-    snapshot: Snapshot, work: Mapping[str, TableEdits]
+    snapshot: InternalSnapshot, work: Mapping[str, TableEdits]
 ) -> tuple[dict[str, pa.Table], dict[str, RowDeletion]]:
     """Return the rows to append and the deletions by table, including those that keep `readings_1m` right."""
     expected_readings = None

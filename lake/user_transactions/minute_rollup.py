@@ -22,8 +22,8 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import READINGS, UNSET_CLOCK
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, run_query, stream_query
-from lake.snapshot import Snapshot
 from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTE_US, MINUTES
 from lake.transaction_log.regions import BEFORE_ALL
@@ -52,7 +52,7 @@ class RollupChange:
 
 
 def plan_rollup_change(
-    snapshot: Snapshot,
+    snapshot: InternalSnapshot,
     conditions: Sequence[RowPredicate] | None,
     appended: Sequence[pa.Table],
 ) -> RollupChange:
@@ -76,7 +76,7 @@ def plan_rollup_change(
     return RollupChange(stale, [rows for rows in partials if rows.num_rows], deleted)
 
 
-def read_readings_cutoff(snapshot: Snapshot) -> int | None:
+def read_readings_cutoff(snapshot: InternalSnapshot) -> int | None:
     """Return the time before which retention may have deleted readings, or None if it has deleted none."""
     cutoff_us = snapshot.progress.read_retention(READINGS).cutoff
     return None if cutoff_us == BEFORE_ALL else cutoff_us
@@ -93,7 +93,7 @@ def _minute_number_sql(column: str) -> str:
     return f"(epoch_us({column}) // {MINUTE_US} - (epoch_us({column}) % {MINUTE_US} < 0)::BIGINT)"
 
 
-def _select_readings(snapshot: Snapshot, conditions: Sequence[RowPredicate]) -> Relation:
+def _select_readings(snapshot: InternalSnapshot, conditions: Sequence[RowPredicate]) -> Relation:
     """Return `readings`, limited to the files that may have a row matching one of `conditions`."""
     files = snapshot.file_list(READINGS)
     columns = snapshot.stored_columns(READINGS)
@@ -110,7 +110,7 @@ def _match_any(conditions: Sequence[RowPredicate]) -> tuple[str, list[object]]:
     return f"({sql})", [value for condition in conditions for value in condition.parameters]
 
 
-def _find_affected_minutes(snapshot: Snapshot, conditions: Sequence[RowPredicate]) -> pa.Table:
+def _find_affected_minutes(snapshot: InternalSnapshot, conditions: Sequence[RowPredicate]) -> pa.Table:
     """Return the device `d`, name `n` and minute number `m` of the matching readings, and their count `deleted`."""
     where, parameters = _match_any(conditions)
     sql = f"SELECT device, name, {_minute_number_sql('ts')}, count(*) FROM {READINGS} WHERE {where} GROUP BY ALL"  # noqa: S608 - checked conditions
@@ -121,7 +121,7 @@ def _find_affected_minutes(snapshot: Snapshot, conditions: Sequence[RowPredicate
     return keys.rename_columns(["d", "n", "m", "deleted"])
 
 
-def _match_minutes(snapshot: Snapshot, table: str, time_column: str, keys: pa.Table) -> RowPredicate:
+def _match_minutes(snapshot: InternalSnapshot, table: str, time_column: str, keys: pa.Table) -> RowPredicate:
     """Return a condition for the rows of `table` in the minutes of `keys`. Its syntax tree has only their bounds."""
     where = _build_time_bounds(time_column, keys["m"])
     parameters = []
@@ -154,7 +154,7 @@ def _build_time_bounds(column: str, minutes: pa.ChunkedArray) -> str:
 
 
 def _aggregate_remaining(
-    snapshot: Snapshot, in_minutes: RowPredicate, conditions: Sequence[RowPredicate]
+    snapshot: InternalSnapshot, in_minutes: RowPredicate, conditions: Sequence[RowPredicate]
 ) -> Iterator[pa.Table]:
     """Yield partial rows for the readings that match `in_minutes` and none of `conditions`."""
     relation = _select_readings(snapshot, [in_minutes])

@@ -24,9 +24,9 @@ from edgewater.text.units import format_duration
 from lake.derived.hours_definition import find_pending_hours, hours_outlive_minutes
 from lake.derived.plan import DAY_US, HOUR_US
 from lake.derived.progress import RETENTION, ProgressStore, Retention
+from lake.internal_snapshot import InternalSnapshot
 from lake.maintenance.retention_policy import minutes_outlive_readings
 from lake.query.engine import QueryLimits, run_query
-from lake.snapshot import Snapshot
 from lake.stores import paths
 from lake.tables.minute_view import MINUTE_US, MINUTES, VIEW_POSITION, Positions, encode_switch, get_last_switch
 from lake.tables.row_regions import format_time
@@ -83,7 +83,7 @@ class MinuteSwitch:
             back_off(attempt)
         raise RetryError(f"other writers kept changing {MINUTES}, so it is unchanged; run the command again")
 
-    def _prepare_view(self, snapshot: Snapshot) -> PreparedTransaction:
+    def _prepare_view(self, snapshot: InternalSnapshot) -> PreparedTransaction:
         staging, tables = self._coordinator.read_state(
             lambda state: (paths.new_staging(state.number), get_live_tables(state, state.tables.keys() & {MINUTES}))
         )
@@ -135,7 +135,7 @@ class MinuteSwitch:
             ) from None
 
 
-def _build_switch_update(snapshot: Snapshot) -> PositionUpdate:
+def _build_switch_update(snapshot: InternalSnapshot) -> PositionUpdate:
     """Return the update that reverses the snapshot's choice. It is rejected if there has been another switch."""
     update = snapshot.progress.update_state(*VIEW_POSITION, encode_switch(snapshot.positions))
     return replace(update, origin_transaction=min(update.origin_transaction, snapshot.transaction))
@@ -153,7 +153,7 @@ def _get_retention_numbers(positions: Positions) -> list[int]:
     return [positions[key].transaction if key in positions else 0 for key in keys]
 
 
-def find_obstacle(snapshot: Snapshot, now_us: int) -> str:
+def find_obstacle(snapshot: InternalSnapshot, now_us: int) -> str:
     """Return why the table's retention, hours or columns rule out the view, with the remedy, or an empty string."""
     ages_s: Mapping[str, int | None] = {
         table: snapshot.progress.read_retention(table).age_s for table in (READINGS, MINUTES)
@@ -174,14 +174,14 @@ def find_obstacle(snapshot: Snapshot, now_us: int) -> str:
     return ""
 
 
-def find_kept_from(snapshot: Snapshot, now_us: int) -> int:
+def find_kept_from(snapshot: InternalSnapshot, now_us: int) -> int:
     """Return the first minute that the retention of `readings_1m` keeps."""
     retention = snapshot.progress.read_retention(MINUTES)
     cutoff_us = max(retention.cutoff, BEFORE_ALL if retention.age_s is None else now_us - retention.age_s * 1_000_000)
     return -(-cutoff_us // MINUTE_US) * MINUTE_US
 
 
-def _find_lone_minutes(snapshot: Snapshot, now_us: int) -> str:
+def _find_lone_minutes(snapshot: InternalSnapshot, now_us: int) -> str:
     """Describe the stored minutes that lack readings, with the remedy. Counts are compared by series and day."""
     kept_from = find_kept_from(snapshot, now_us)
 

@@ -19,9 +19,9 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, RetryError
 from edgewater.limits import MIB
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, run_query, stream_query
 from lake.query.raw_rows import raw_rows_source, rechunk_batches
-from lake.snapshot import Snapshot
 from lake.tables.aggregate import is_mergeable
 from lake.tables.row_regions import find_row_region
 from lake.tables.schema import conform_rows
@@ -59,7 +59,9 @@ def get_filterable_columns(columns: tuple[Column, ...]) -> tuple[Column, ...]:
     return tuple(Column(column.name, column.type) for column in columns if column.fold == "key")
 
 
-def plan_deletion(snapshot: Snapshot, table: str, conditions: Sequence[RowPredicate] | None) -> RowDeletion | None:
+def plan_deletion(
+    snapshot: InternalSnapshot, table: str, conditions: Sequence[RowPredicate] | None
+) -> RowDeletion | None:
     """Plan the deletion of the rows that match any of `conditions` (None means all rows). Return None if no row
     matches.
 
@@ -88,7 +90,9 @@ def plan_deletion(snapshot: Snapshot, table: str, conditions: Sequence[RowPredic
     return RowDeletion(Removal(_to_removed_files(files), remaining, deleted), total)
 
 
-def _find_deleted_region(snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate]) -> Region:
+def _find_deleted_region(
+    snapshot: InternalSnapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate]
+) -> Region:
     """Return a region that contains the matching rows, which are read in batches."""
     relation = snapshot.stored_relation(table, files)
     time = find_time_axis(relation.columns)
@@ -108,7 +112,7 @@ def _to_removed_files(files: pa.Table) -> tuple[RemovedFile, ...]:
 
 
 def _count_matches(
-    snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate]
+    snapshot: InternalSnapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate]
 ) -> dict[str, int]:
     """Return the number of matching rows by file path, for the files that have any."""
     if not files.num_rows:
@@ -132,7 +136,7 @@ def _count_matches(
 
 
 def _count_matches_per_file(
-    snapshot: Snapshot, table: str, files: pa.Table, where: str, conditions: Sequence[RowPredicate]
+    snapshot: InternalSnapshot, table: str, files: pa.Table, where: str, conditions: Sequence[RowPredicate]
 ) -> dict[str, int]:
     """Count matches with one query per file. For an object store, DuckDB cannot report which file a row came from."""
     counts = {}
@@ -156,7 +160,7 @@ def _collect_parameters(conditions: Sequence[RowPredicate]) -> list[object]:
 
 
 def _read_remaining_rows(
-    snapshot: Snapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate], rows: int
+    snapshot: InternalSnapshot, table: str, files: pa.Table, conditions: Sequence[RowPredicate], rows: int
 ) -> Iterator[pa.Table]:
     """Yield the rows of `files` that match no condition, in order, in one chunk per new file."""
     relation = snapshot.stored_relation(table, files)

@@ -14,9 +14,9 @@ import pyarrow.compute as pc
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import MIB
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import run_query
 from lake.query.raw_rows import raw_rows_source
-from lake.snapshot import Snapshot
 from lake.tables.sql_quoting import quote_identifier
 
 __all__ = ["WIDENED_BYTES_MAX", "check_widening"]
@@ -26,7 +26,7 @@ _EXACT_MAX = 1 << 53
 
 
 def check_widening(
-    snapshot: Snapshot, table: str, wider: Mapping[str, str], removed_paths: Collection[str] = ()
+    snapshot: InternalSnapshot, table: str, wider: Mapping[str, str], removed_paths: Collection[str] = ()
 ) -> None:
     """Raise RejectError if `table` cannot be rewritten with the types in `wider` (column name -> type).
 

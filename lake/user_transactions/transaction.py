@@ -33,8 +33,8 @@ from lake.user_transactions.row_deletion import get_filterable_columns
 
 if TYPE_CHECKING:
     from lake.commits import Commits
+    from lake.internal_snapshot import InternalSnapshot, Table
     from lake.query.result import Result
-    from lake.snapshot import Snapshot, Table
 
 __all__ = ["APPENDED_BYTES_MAX", "Transaction", "transact"]
 
@@ -65,7 +65,7 @@ class Transaction:
         """The number of rows removed from each table that the block named, available after the block."""
         self._lake = lake
         self._timeout_s = timeout_s
-        self._snapshot: Snapshot | None = None
+        self._snapshot: InternalSnapshot | None = None
         self._is_over = False
         self._edits: dict[str, TableEdits] = {}
         self._appended_bytes = 0
@@ -170,7 +170,7 @@ class Transaction:
         self._has_read = True
         return self._require_snapshot().table(name)
 
-    def _require_snapshot(self) -> Snapshot:
+    def _require_snapshot(self) -> InternalSnapshot:
         if self._snapshot is None or self._is_over:
             raise RejectError("use a transaction only inside `with here.transaction() as t:`; begin another")
         return self._snapshot

@@ -86,7 +86,7 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     settings = load_settings(MappingSettings, "mapping", file=arguments.config)
     commits = open_selected_commits(arguments)
     lake = Lake(commits)
-    snapshot = lake.snapshot()
+    snapshot = commits.snapshot()
     if arguments.ids:
         letters = [_strip_payload(get_dead_letter(snapshot, letter_id)) for letter_id in dict.fromkeys(arguments.ids)]
     else:

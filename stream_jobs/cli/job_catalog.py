@@ -17,7 +17,7 @@ from lake.cli.shared_options import DIRECTORY, add_command, add_json_option, ope
 from stream_jobs.log_address import add_credential_options, resolve_log_connection
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
     from stream_jobs.engine.management import JobDeletion
 
 __all__ = ["add_catalog_commands"]
@@ -120,7 +120,7 @@ def _run_delete(arguments: argparse.Namespace) -> None:
     print("remove its file from `edgewater up` or wherever else it is started: the next start would create it again")
 
 
-def _list_effects(snapshot: Snapshot, deletion: JobDeletion, is_dropping: bool) -> list[tuple[str, str]]:
+def _list_effects(snapshot: InternalSnapshot, deletion: JobDeletion, is_dropping: bool) -> list[tuple[str, str]]:
     effects = [(table, "stays, because another job also writes it") for table in deletion.shared]
     for entry in deletion.entries:
         rows = count_of(snapshot.rows(entry.name) if entry.name in snapshot.tables else 0, "row")

@@ -25,7 +25,7 @@ from stream_jobs.shared_status.settings import StatusSettings
 from stream_jobs.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
     from stream_jobs.jobs.job import Job
 
 __all__ = ["add_jobs_commands"]
@@ -131,11 +131,11 @@ def _run_check(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _check_against_lake(job: Job, directory: str) -> tuple[Snapshot, list[str]]:
+def _check_against_lake(job: Job, directory: str) -> tuple[InternalSnapshot, list[str]]:
     """Plan the job's registration without committing it. Raise StopError if it would be refused."""
     from lake.commits import open_commits
-    from lake.derived.catalog import list_entries
     from lake.derived.catalog_change import CatalogChange
+    from lake.derived.catalog_listing import list_entries
     from lake.location import locate_lake
     from stream_jobs.engine.registration import plan_registration
 
@@ -145,7 +145,7 @@ def _check_against_lake(job: Job, directory: str) -> tuple[Snapshot, list[str]]:
     return snapshot, change.warnings
 
 
-def _describe_job(job: Job, snapshot: Snapshot | None = None) -> list[str]:
+def _describe_job(job: Job, snapshot: InternalSnapshot | None = None) -> list[str]:
     rows = [("step", "stream", "tables", "line")]
     for step in job.steps:
         code = getattr(step.function, "__code__", None)
@@ -167,7 +167,7 @@ def _describe_job(job: Job, snapshot: Snapshot | None = None) -> list[str]:
     return lines
 
 
-def _describe_plans(job: Job, snapshot: Snapshot | None) -> list[str]:
+def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
     from lake.derived.status import describe_freshness, describe_refresh
     from lake.query.saved_queries import lint_query
     from stream_jobs.engine.final_definitions import describe_final

@@ -21,6 +21,7 @@ from edgewater.protocol.wire import Header
 from lake.api import Lake
 from lake.dead_letters.search import LOG_POSITION_SQL
 from lake.query.result import Result
+from lake.snapshot import unwrap_snapshot
 from lake.tables.minute_view import MINUTES
 from lake.tables.schema import READINGS_1M
 from lake.user_transactions.transaction import Transaction
@@ -111,7 +112,7 @@ def _commit_chunk(
         nonlocal outcome
         outcome, converter, keys = _convert_chunk(lake, transaction, letters, create_converter)
         for table, parts in converter.appends.tables.items():
-            if table != MINUTES or not lake.snapshot().minutes_are_view:
+            if table != MINUTES or not unwrap_snapshot(lake.snapshot()).minutes_are_view:
                 transaction.append(table, concat_chunks(parts))
         if READINGS in converter.appends.tables:
             # A step of its own computes the minutes, and it may have counted these readings before. Writing the table

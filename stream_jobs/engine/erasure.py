@@ -46,7 +46,7 @@ from .steps.erasure import plan_device_erasure
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["count_device_rows", "erase_device", "find_unerasable_tables"]
 
@@ -61,7 +61,7 @@ _OLD_WORKER_WINDOW_S = 600
 T = TypeVar("T")
 
 
-def count_device_rows(snapshot: Snapshot, device: str) -> dict[str, int]:
+def count_device_rows(snapshot: InternalSnapshot, device: str) -> dict[str, int]:
     """Return the number of rows that erasing `device` would remove, for each table that has any."""
     counts = {}
     for table, match in _match_device(snapshot, device, snapshot.tables).items():
@@ -70,7 +70,7 @@ def count_device_rows(snapshot: Snapshot, device: str) -> dict[str, int]:
     return {table: count for table, count in counts.items() if count}
 
 
-def find_unerasable_tables(snapshot: Snapshot) -> list[str]:
+def find_unerasable_tables(snapshot: InternalSnapshot) -> list[str]:
     """Return the tables with rows that cannot be selected by device, so that erasing leaves them unchanged."""
     tables = [table for table in snapshot.tables if table not in (JOB_CATALOG, JOB_TABLES)]
     return [table for table in tables if not _find_device_column(snapshot, table) and snapshot.rows(table)]
@@ -158,7 +158,7 @@ class _Erasure:
         result = commit(lake, snapshot, work, self.timeout_s, again=False, links=links)
         return snapshot.transaction if result is None else result.number
 
-    def _fence_engines(self, snapshot: Snapshot) -> list[PositionUpdate]:
+    def _fence_engines(self, snapshot: InternalSnapshot) -> list[PositionUpdate]:
         """Return updates for all positions of derived tables, without the device's carried rows."""
         positions = {key: item for key, item in self.lake.list_positions().items() if key[0].endswith((REFRESH, CARRY))}
         if any(position.transaction > snapshot.transaction for position in positions.values()):
@@ -169,7 +169,7 @@ class _Erasure:
         return [*links.values()]
 
 
-def _remove_carried_rows(snapshot: Snapshot, table: str, device: str) -> list[PositionUpdate]:
+def _remove_carried_rows(snapshot: InternalSnapshot, table: str, device: str) -> list[PositionUpdate]:
     store = snapshot.progress
     carry = store.read_carry(table)
     progress = store.read_progress(table)
@@ -207,12 +207,12 @@ def _repeat_position(key: tuple[str, int], position: PositionState) -> PositionU
     )
 
 
-def _find_device_column(snapshot: Snapshot, table: str) -> str | None:
+def _find_device_column(snapshot: InternalSnapshot, table: str) -> str | None:
     columns = get_filterable_columns(snapshot.stored_columns(table))
     return next((column.name for column in columns if column.name.lower() == "device"), None)
 
 
-def _match_device(snapshot: Snapshot, device: str, tables: Iterable[str]) -> dict[str, RowPredicate]:
+def _match_device(snapshot: InternalSnapshot, device: str, tables: Iterable[str]) -> dict[str, RowPredicate]:
     """Return the condition for the rows of `device`, for each of `tables` that has a `device` column."""
     matches = {}
     for table in tables:

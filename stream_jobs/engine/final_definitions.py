@@ -21,8 +21,8 @@ from lake.derived.planner import list_views
 from lake.derived.progress import Progress, Retention
 from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.saved_queries import find_referenced_tables
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import time_literal, to_microseconds
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL
@@ -43,7 +43,7 @@ __all__ = [
 _QUERIES_SEE = "closed windows"
 
 
-def plan_final_table(snapshot: Snapshot, entry: CatalogEntry) -> FinalPlan:
+def plan_final_table(snapshot: InternalSnapshot, entry: CatalogEntry) -> FinalPlan:
     """Return the plan of a final table over the tables and views of `snapshot`. Raise RejectError if it has none."""
     table = entry.name
     return plan_final_query(
@@ -128,7 +128,7 @@ def describe_final(final: FinalPlan, final_s: float) -> str:
     return "; ".join(dict.fromkeys(parts))
 
 
-def read_final_status(snapshot: Snapshot, entry: CatalogEntry) -> TableStatus:
+def read_final_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus:
     """Return the state of a table that a query with `final=` defines."""
     stored = snapshot.progress.read_progress(entry.name)
     progress = stored or Progress()

@@ -15,9 +15,9 @@ from lake.derived.progress import Progress, Retention
 from lake.derived.result_types import cast_results, find_storable_columns
 from lake.derived.slicing import Slicer
 from lake.derived.sources import Source
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from lake.query.wide_view import wide_sql
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import span_condition, time_literal
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
@@ -41,7 +41,7 @@ class FinalSlicer:
 
     def __init__(
         self,
-        snapshot: Snapshot,
+        snapshot: InternalSnapshot,
         table: str,
         final: FinalPlan,
         final_s: float,

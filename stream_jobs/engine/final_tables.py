@@ -25,8 +25,8 @@ from lake.derived.plan import sum_shifts
 from lake.derived.progress import REFRESH, Progress, Retention
 from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX, PAUSE_S_MAX, EngineContext
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import open_in_memory_session
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import time_literal, to_microseconds
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, merge_spans
 
@@ -50,7 +50,7 @@ class FinalTable:
     """
 
     def __init__(
-        self, context: EngineContext, entry: CatalogEntry, watermark: Callable[[Snapshot], datetime | None]
+        self, context: EngineContext, entry: CatalogEntry, watermark: Callable[[InternalSnapshot], datetime | None]
     ) -> None:
         self._context = context
         self._entry = entry
@@ -61,7 +61,7 @@ class FinalTable:
         self._empty_until = (-1, BEFORE_ALL)
         """A transaction of the table's progress, and the window up to which there were no results after it."""
 
-    def run(self, snapshot: Snapshot) -> bool:
+    def run(self, snapshot: InternalSnapshot) -> bool:
         """Write a part of the closed windows. Return True if a transaction was committed."""
         clock = self._context.clock
         started_s = clock.monotonic_s()
@@ -75,7 +75,7 @@ class FinalTable:
             self._due_s = started_s + max(RETRY_INTERVAL_S, period_s)
             return self._report(snapshot, stored, str(error))
 
-    def _advance(self, snapshot: Snapshot, stored: Progress) -> bool:
+    def _advance(self, snapshot: InternalSnapshot, stored: Progress) -> bool:
         final = plan_final_table(snapshot, self._entry)
         retentions = read_retentions(snapshot.progress, final.plan.tables, self._context.retention_s)
         if refusal := find_final_refusal(final, self._final_s, stored, retentions):
@@ -119,7 +119,7 @@ class FinalTable:
         return False
 
     def _resume(
-        self, snapshot: Snapshot, stored: Progress, final: FinalPlan, retentions: Mapping[str, Retention]
+        self, snapshot: InternalSnapshot, stored: Progress, final: FinalPlan, retentions: Mapping[str, Retention]
     ) -> Progress:
         """Return the progress to go on from: after the windows that are known to be empty, and with losses marked."""
         lost = find_horizon(final.plan, {table: retention.cutoff for table, retention in retentions.items()})
@@ -158,7 +158,7 @@ class FinalTable:
 
     def _commit(
         self,
-        snapshot: Snapshot,
+        snapshot: InternalSnapshot,
         slicer: FinalSlicer,
         rows: pa.Table,
         progress: Progress,
@@ -175,7 +175,7 @@ class FinalTable:
         change = Replacement(rows if rows.num_rows or not has_columns else None)
         commit_replacements(self._context.lake, {table: change}, links)
 
-    def _report(self, snapshot: Snapshot, stored: Progress, error: str) -> bool:
+    def _report(self, snapshot: InternalSnapshot, stored: Progress, error: str) -> bool:
         """Commit a changed error, and return True if there was one."""
         progress = replace(stored, error=error[:ERROR_CHARACTERS_MAX])
         if progress != stored:

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import check_stream
 from lake.commits import Commits
-from lake.derived.catalog import CatalogEntry, find_job_id, list_entries
+from lake.derived.catalog import CatalogEntry, find_job_id
 from lake.derived.catalog_change import CatalogChange, change_catalog
+from lake.derived.catalog_listing import list_entries
 from lake.derived.progress import CARRY
 from lake.derived.release import drop_rows, forget_table, release_table
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.user_transactions.commit import commit_pending_rows
 from stream_jobs.jobs.job import DEFAULT_JOB
 
@@ -37,11 +38,11 @@ class JobDeletion:
     reads_log: bool
 
 
-def _reads_log(snapshot: Snapshot, job_id: str) -> bool:
+def _reads_log(snapshot: InternalSnapshot, job_id: str) -> bool:
     return job_id in snapshot.progress.list_log_consumers()
 
 
-def _find_job(snapshot: Snapshot, name: str) -> str:
+def _find_job(snapshot: InternalSnapshot, name: str) -> str:
     """Return the id of the job `name`. It may be one that has not run since an earlier release."""
     if name == DEFAULT_JOB:
         raise RejectError(f"job {DEFAULT_JOB} is Edgewater's own")
@@ -71,7 +72,7 @@ def rename_job(lake: Commits, old: str, new: str) -> None:
     change_catalog(lake, plan)
 
 
-def plan_job_deletion(snapshot: Snapshot, name: str) -> JobDeletion:
+def plan_job_deletion(snapshot: InternalSnapshot, name: str) -> JobDeletion:
     """Raise RejectError if there is no job `name`, or if another job reads one of its tables."""
     job_id = _find_job(snapshot, name)
     catalog = list_entries(snapshot)

@@ -25,8 +25,8 @@ from lake.derived.plan import Plan, sum_shifts
 from lake.derived.planner import plan_in_snapshot
 from lake.derived.progress import Progress
 from lake.derived.slicing import Slicer
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import span_condition, to_microseconds
 from lake.tables.schema import JOB_MEMORY
 from lake.tables.sql_quoting import quote_identifier
@@ -60,7 +60,7 @@ class _OldStoredQuery(msgspec.Struct):
     due: list[tuple[datetime, datetime]] = []
 
 
-def has_old_state(snapshot: Snapshot, job_id: str) -> bool:
+def has_old_state(snapshot: InternalSnapshot, job_id: str) -> bool:
     position = job_id + _POSITION_SUFFIX
     store = snapshot.progress
     return job_id != ALARMS_JOB and bool(store.get_transaction(position)) and not store.read_state(position)
@@ -89,7 +89,7 @@ def _list_entries_read_at_start(old: _OldState) -> Iterator[tuple[str, str]]:
             yield step, "seq [null,0]"
 
 
-def _read_state(snapshot: Snapshot, job_id: str) -> _OldState:
+def _read_state(snapshot: InternalSnapshot, job_id: str) -> _OldState:
     state = defaultdict[tuple[str, str], dict[str, bytes]](dict)
     if JOB_MEMORY in snapshot.tables:
         for row in snapshot.query(f"FROM {JOB_MEMORY} WHERE job = ? AND value <> ''", [job_id]).arrow().to_pylist():
@@ -138,7 +138,11 @@ def adopt_tables(
 
 
 def _adopt_stored(
-    snapshot: Snapshot, entry: CatalogEntry, written: _OldStoredQuery, retention_s: Mapping[str, int], now_us: int
+    snapshot: InternalSnapshot,
+    entry: CatalogEntry,
+    written: _OldStoredQuery,
+    retention_s: Mapping[str, int],
+    now_us: int,
 ) -> Progress | None:
     """Return a progress by which the engine recomputes the table, except for results that have lost their input."""
     if entry.name not in snapshot.tables:
@@ -164,7 +168,7 @@ def _adopt_stored(
     )
 
 
-def _find_orphans_end(snapshot: Snapshot, entry: CatalogEntry, plan: Plan, first_open: int) -> int:
+def _find_orphans_end(snapshot: InternalSnapshot, entry: CatalogEntry, plan: Plan, first_open: int) -> int:
     """Return the time just after the last closed window that has results, but lies before all remaining input.
 
     Without such a window nothing is frozen, so that history which is imported later still counts.

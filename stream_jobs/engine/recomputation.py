@@ -16,7 +16,7 @@ from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.sources import describe_source
 from lake.derived.stored_tables import INTERVAL_S
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.row_regions import to_microseconds
 from lake.tables.sql_quoting import quote_identifier
 from stream_jobs.jobs.job import Job, parse_failed_step
@@ -100,7 +100,7 @@ def _run_until_idle(clock: ManualClock, steps: Sequence[Callable[[], bool]]) -> 
                 is_busy = True
 
 
-def _read_failures(snapshot: Snapshot, job: Job) -> Iterator[tuple[str, str, pa.Table]]:
+def _read_failures(snapshot: InternalSnapshot, job: Job) -> Iterator[tuple[str, str, pa.Table]]:
     if not job.stateful_steps or "dead_letters" not in snapshot.tables:
         return
     steps = {table: step.name for step in job.stateful_steps for table in step.tables}
@@ -121,13 +121,13 @@ def _decode_row(payload: bytes) -> pa.Table:
     return pa.table({"payload": [payload]})
 
 
-def _is_readable(snapshot: Snapshot, name: str) -> bool:
+def _is_readable(snapshot: InternalSnapshot, name: str) -> bool:
     if (view := snapshot.saved_queries.get(name)) is not None:
         return all(_is_readable(snapshot, source) for source in view.reads)
     return not describe_source(snapshot, name).is_missing
 
 
-def _read_table(snapshot: Snapshot, name: str) -> pa.Table:
+def _read_table(snapshot: InternalSnapshot, name: str) -> pa.Table:
     try:
         return snapshot.query(f"FROM {quote_identifier(name)}").arrow()
     except RejectError as error:

@@ -17,8 +17,9 @@ from edgewater.errors import RejectError, StopError
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.clock import Clock, SystemClock
 from lake.commits import Commits
-from lake.derived.catalog import KIND_NAMES, CatalogEntry, find_job_id, list_entries
+from lake.derived.catalog import KIND_NAMES, CatalogEntry, find_job_id
 from lake.derived.catalog_change import CatalogChange, change_catalog
+from lake.derived.catalog_listing import list_entries
 from lake.derived.determinism import check_determinism
 from lake.derived.horizons import find_refusal, read_retentions
 from lake.derived.inlining import inline_query
@@ -37,7 +38,7 @@ from lake.derived.release import (
 from lake.derived.view_pins import record_view_pins
 from lake.query.saved_queries import find_referenced_tables
 from lake.query.syntax_tree import format_query
-from lake.snapshot import WIDE
+from lake.query.wide_view import WIDE
 from lake.tables.schema import DROPPED, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL

@@ -30,9 +30,9 @@ from lake.derived.replacement import commit_replacements
 from lake.derived.result_types import cast_results
 from lake.derived.slicing import Slicer, find_uncommitted_region
 from lake.derived.stored_tables import EngineContext
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.saved_queries import parse_query
 from lake.query.syntax_tree import walk_syntax_tree
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import format_time, region_condition
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_time_axis
@@ -66,7 +66,7 @@ class SelfCheck:
         self._due_s = context.clock.monotonic_s() + INTERVAL_S
         self._turns = 0
 
-    def run(self, snapshot: Snapshot, entries: Sequence[CatalogEntry]) -> bool:
+    def run(self, snapshot: InternalSnapshot, entries: Sequence[CatalogEntry]) -> bool:
         """Check one of the stored tables `entries` if that is due. Return True if a finding was committed."""
         clock = self._context.clock
         started_s = clock.monotonic_s()
@@ -86,7 +86,7 @@ class SelfCheck:
             commit_replacements(self._context.lake, {}, [snapshot.progress.update_progress(entry.name, finding)])
         return finding is not None
 
-    def _check(self, snapshot: Snapshot, entry: CatalogEntry, position: float) -> Progress | None:
+    def _check(self, snapshot: InternalSnapshot, entry: CatalogEntry, position: float) -> Progress | None:
         """Return the progress with a finding, or None. `position` is from 0 for the oldest results to 1."""
         progress = snapshot.progress.read_progress(entry.name)
         is_ahead = snapshot.progress.get_transaction(entry.name + REFRESH) > snapshot.transaction
@@ -105,7 +105,9 @@ class SelfCheck:
 class _Comparison:
     """Compares the stored rows of one table with a recomputation, in one snapshot."""
 
-    def __init__(self, context: EngineContext, snapshot: Snapshot, table: str, plan: Plan, progress: Progress) -> None:
+    def __init__(
+        self, context: EngineContext, snapshot: InternalSnapshot, table: str, plan: Plan, progress: Progress
+    ) -> None:
         self._context = context
         self._snapshot = snapshot
         self._table = table

@@ -19,8 +19,8 @@ from lake.commits import Commits
 from lake.derived.catalog import CatalogEntry, sort_by_dependency
 from lake.derived.progress import REFRESH, SLOTS, find_slot
 from lake.derived.stored_tables import EngineContext, StoredTable
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 
 from .final_tables import FinalTable
 from .self_check import SelfCheck
@@ -50,7 +50,7 @@ DEFAULT_LIMITS = build_refresh_limits()
 
 
 class _Table(Protocol):
-    def run(self, snapshot: Snapshot) -> bool:
+    def run(self, snapshot: InternalSnapshot) -> bool:
         """Do the work that is due, and return True if a transaction was committed."""
 
 
@@ -67,7 +67,7 @@ class SqlEngine:
         self,
         lake: Commits,
         clock: Clock,
-        watermark: Callable[[Snapshot], datetime | None] = lambda _: None,
+        watermark: Callable[[InternalSnapshot], datetime | None] = lambda _: None,
         retention_s: Mapping[str, int] | None = None,
         limits: QueryLimits = DEFAULT_LIMITS,
         *,
@@ -121,7 +121,7 @@ class SqlEngine:
             snapshot = lake.snapshot(merged=False)
         return self._run_self_check(snapshot) or has_committed
 
-    def _run_self_check(self, snapshot: Snapshot) -> bool:
+    def _run_self_check(self, snapshot: InternalSnapshot) -> bool:
         stored = [entry for entry, _ in self._tables.values() if entry.kind == "stored"]
         try:
             return self._self_check is not None and self._self_check.run(snapshot, stored)
@@ -129,7 +129,7 @@ class SqlEngine:
             _log.debug("a finding of the self-check is out of date: %s", error)
             return False
 
-    def _update_tables(self, snapshot: Snapshot) -> list[str]:
+    def _update_tables(self, snapshot: InternalSnapshot) -> list[str]:
         """Follow the catalog and the slots, and return the names of this engine's tables."""
         entries = {entry.name: entry for entry in snapshot.catalog if entry.kind in ("stored", "final")}
         reads = {name: view.reads for name, view in snapshot.saved_queries.items()}
@@ -150,7 +150,7 @@ class SqlEngine:
             return FinalTable(self._context, entry, self._get_watermark)
         return StoredTable(self._context, entry)
 
-    def _get_watermark(self, snapshot: Snapshot) -> datetime | None:
+    def _get_watermark(self, snapshot: InternalSnapshot) -> datetime | None:
         """Ask once per step, since each answer costs a request to the log. It also holds for later snapshots."""
         if not self._step_watermark:
             try:

@@ -7,13 +7,15 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from edgewater.system.notices import Notice
-from lake.derived.catalog import CatalogEntry, list_entries
+from lake.derived.catalog import CatalogEntry
+from lake.derived.catalog_listing import list_entries
 from lake.derived.planner import list_views
 from lake.derived.progress import REFUSED, Progress
 from lake.derived.retention_waits import describe_waits
 from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus, list_notes, list_warnings, read_stored_status
-from lake.snapshot import WIDE, Snapshot
+from lake.internal_snapshot import InternalSnapshot
+from lake.query.wide_view import WIDE
 from lake.transaction_log.regions import BEFORE_ALL
 
 from .final_definitions import read_final_status
@@ -67,7 +69,7 @@ class TableDescription:
         }
 
 
-def describe_tables(snapshot: Snapshot) -> list[TableDescription]:
+def describe_tables(snapshot: InternalSnapshot) -> list[TableDescription]:
     """Return every table of every job, sorted by job and table. No rows are read, and plans are cached."""
     entries = sorted(list_entries(snapshot), key=lambda entry: (entry.job_name, entry.name))
     now_us = time.time_ns() // 1000
@@ -82,7 +84,7 @@ def describe_tables(snapshot: Snapshot) -> list[TableDescription]:
     ]
 
 
-def _read_status(snapshot: Snapshot, entry: CatalogEntry) -> TableStatus:
+def _read_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus:
     if entry.kind == "batch":
         return BATCH_STATUS
     if entry.kind == "view":

@@ -16,7 +16,7 @@ from edgewater.errors import RetryError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from lake.commits import Commits
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.jobs.row_dicts import datetime_from_us
 
@@ -38,7 +38,7 @@ class WatermarkTracker:
         self._log: LogClient | None = None
         self._candidate: tuple[datetime, list[int]] | None = None
 
-    def get_watermark(self, snapshot: Snapshot) -> datetime | None:
+    def get_watermark(self, snapshot: InternalSnapshot) -> datetime | None:
         """Return a time such that `snapshot` has every row received before it, or None if none is known yet.
 
         Raise RetryError if the message log or the lake is unavailable.

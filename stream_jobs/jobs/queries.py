@@ -19,10 +19,12 @@ from lake.derived.plan import Plan
 from lake.derived.planner import list_views, plan_query
 from lake.derived.result_types import find_storable_columns
 from lake.derived.sources import Source, describe_missing, describe_source, describe_table
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, open_in_memory_session
 from lake.query.saved_queries import check_query, find_referenced_tables
+from lake.query.snapshot_planner import SnapshotPlanner
 from lake.query.syntax_tree import name_macro_inputs
-from lake.snapshot import WIDE, Snapshot
+from lake.query.wide_view import WIDE
 from lake.stores.storage import DirectoryStorage
 from lake.tables.schema import BUILTIN_TABLES, HOURS, MERGE_RULE_KEY, READINGS, arrow_schema, columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
@@ -67,13 +69,15 @@ class CheckedQuery:
     final: FinalPlan | None = None
 
 
-def check_queries(job: Job, snapshot: Snapshot | None = None) -> dict[str, CheckedQuery]:
+def check_queries(job: Job, snapshot: InternalSnapshot | None = None) -> dict[str, CheckedQuery]:
     """Check and plan the job's queries, over the built-in tables, its declared streams and the tables of `snapshot`.
 
     Raise JobQueryError if a query is not a SELECT, is not deterministic, reads a column that cannot exist, or is
     stored and has a result that the lake cannot store.
     """
-    checker = QueryChecker(job, snapshot or Snapshot(DirectoryStorage(os.devnull), 0, {}))
+    checker = QueryChecker(
+        job, snapshot or InternalSnapshot(DirectoryStorage(os.devnull), 0, {}, planner=SnapshotPlanner())
+    )
     checker.check_all()
     return checker.checked
 
@@ -81,7 +85,7 @@ def check_queries(job: Job, snapshot: Snapshot | None = None) -> dict[str, Check
 class QueryChecker:
     """Checks the queries of one job in order, on empty tables that have the columns of their inputs."""
 
-    def __init__(self, job: Job, snapshot: Snapshot) -> None:
+    def __init__(self, job: Job, snapshot: InternalSnapshot) -> None:
         self._job = job
         self._snapshot = snapshot
         self._declared = {name: rows.schema for name, rows in _build_empty_stream_tables(job).items()}

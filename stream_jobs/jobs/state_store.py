@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from edgewater.errors import FencedError, RetryError
 from lake.commits import Commits
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY, MERGE_RULE_KEY
 from lake.tables.staging import PositionUpdate, Removal
 
@@ -72,7 +72,7 @@ class StateStore:
             state[group["step"], group["kind"]] = entries
         return state
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> InternalSnapshot:
         """Return a snapshot that includes the job's last transaction. Raise RetryError if that is not yet visible."""
         while (snapshot := self._lake.snapshot(held=False)).transaction < self.transaction:
             if self._lake.publish() < self.transaction:
@@ -83,7 +83,7 @@ class StateStore:
         self,
         appends: Mapping[str, pa.Table],
         changed: Mapping[str, StateEntries],
-        removals: Callable[[Snapshot], Mapping[str, Removal]] | None = None,
+        removals: Callable[[InternalSnapshot], Mapping[str, Removal]] | None = None,
     ) -> None:
         """Commit result rows and each step's changed entries in one transaction.
 

@@ -9,13 +9,13 @@ from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.system.notices import Notice
 from lake.derived.pinned_columns import read_pins
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.wide_view import WIDE, WideColumn, apply_pins
-from lake.snapshot import Snapshot
 
 __all__ = ["list_column_conflicts"]
 
 
-def list_column_conflicts(snapshot: Snapshot) -> list[Notice]:
+def list_column_conflicts(snapshot: InternalSnapshot) -> list[Notice]:
     """Return a warning for each of the first WARNINGS_MAX contested names."""
     if WIDE in snapshot.tables:
         return []

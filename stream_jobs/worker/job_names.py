@@ -7,10 +7,10 @@ from typing import Any
 
 from edgewater.settings.unmatched_names import RETENTION_SETTING, find_nearest
 from lake.commits import Commits
-from lake.derived.catalog import list_entries
+from lake.derived.catalog_listing import list_entries
+from lake.internal_snapshot import InternalSnapshot
 from lake.names.references import Kind, Reference, list_query_references, list_retention_references
 from lake.names.watch import NameWatch
-from lake.snapshot import Snapshot
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job
 
 __all__ = ["JobNameWatch", "list_declared_tables", "list_job_query_references", "list_step_inputs"]
@@ -65,7 +65,7 @@ class JobNameWatch(NameWatch):
         """
         return {**super().fields(), "declared_tables": self._tables, "catalog": self._catalog}
 
-    def _list_job_references(self, snapshot: Snapshot) -> list[Reference]:
+    def _list_job_references(self, snapshot: InternalSnapshot) -> list[Reference]:
         jobs = sorted({entry.job for entry in list_entries(snapshot)})
         self._catalog = {"transaction": snapshot.transaction, "jobs": jobs}
         if not self._job.is_default:
@@ -82,7 +82,7 @@ class JobNameWatch(NameWatch):
         named = [reference for references in self._views.values() for reference in references]
         return self._fixed + [one for one in named if one.kind != Kind.TABLE or one.name not in declared]
 
-    def _list_step_references(self, snapshot: Snapshot) -> list[Reference]:
+    def _list_step_references(self, snapshot: InternalSnapshot) -> list[Reference]:
         streams = self._get_streams()
         steps = [step for step in self._job.steps if step.stream not in KNOWN_STREAMS and step.stream not in streams]
         if steps and not any(job == DEFAULT_JOB for job, _ in self._lake.list_positions()):

@@ -92,7 +92,7 @@ def run_worker(
 def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) -> None:
     """Register a job that has no batch steps and run it. Its tables are derived from the lake, not from the log."""
     from lake.commits import open_commits
-    from lake.derived.catalog import list_entries
+    from lake.derived.catalog_listing import list_entries
     from lake.names.checker import check_names
 
     from .job_names import list_declared_tables, list_job_query_references, list_step_inputs

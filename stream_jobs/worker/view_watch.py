@@ -17,10 +17,12 @@ from typing import Any
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater.system.notices import NOTICES_MAX, Notice
 from lake.commits import Commits
-from lake.derived.catalog import CatalogEntry, list_entries, sort_by_dependency
+from lake.derived.catalog import CatalogEntry, sort_by_dependency
+from lake.derived.catalog_listing import list_entries
 from lake.derived.view_pins import record_view_pins
+from lake.internal_snapshot import InternalSnapshot
 from lake.names.references import list_queryable_tables
-from lake.snapshot import WIDE, Snapshot
+from lake.query.wide_view import WIDE
 from lake.tables.sql_quoting import quote_identifier
 
 from .column_conflicts import list_column_conflicts
@@ -112,7 +114,7 @@ class ViewWatch:
             self.check()
 
 
-def _find_broken_views(snapshot: Snapshot, views: Mapping[str, CatalogEntry]) -> list[Notice]:
+def _find_broken_views(snapshot: InternalSnapshot, views: Mapping[str, CatalogEntry]) -> list[Notice]:
     """Leave out the views that wait for the first rows of an input, and those that only read a broken view."""
     readable = {*list_queryable_tables(snapshot)} - views.keys()
     notices: list[Notice] = []

@@ -1,11 +1,14 @@
-"""Import rules beyond the layers in pyproject.toml, for shared code, device code and third-party libraries."""
+"""Import rules beyond the layers in pyproject.toml, for cycles, shared code, device code and third-party libraries."""
 
 from __future__ import annotations
 
+import graphlib
+import itertools
 import subprocess
 import sys
 from collections import defaultdict
 
+import grimp
 import pytest
 
 from tests.repository.sources import PACKAGES, ROOT, list_imports, python_files, relative
@@ -101,6 +104,57 @@ def test_product_does_not_import_the_tests() -> None:
     for path in python_files(*PACKAGES):
         for name, line in list_imports(path):
             assert name.split(".")[0] != "tests", f"{relative(path)}:{line} imports {name}"
+
+
+def find_import_cycle(*packages):
+    """Return the imports of one cycle between modules, each with its line, or an empty list if there is none.
+
+    import-linter's `acyclic_siblings` would also forbid two folders to use each other's modules.
+    """
+    graph = grimp.build_graph(*packages, cache_dir=None, exclude_type_checking_imports=False)
+    importers = {module: graph.find_modules_that_directly_import(module) for module in sorted(graph.modules)}
+    try:
+        graphlib.TopologicalSorter(importers).prepare()
+    except graphlib.CycleError as error:
+        return [
+            f"{importer}:{details['line_number']} imports {imported}"
+            for importer, imported in itertools.pairwise(error.args[1])
+            for details in graph.get_import_details(importer=importer, imported=imported)
+        ]
+    return []
+
+
+def test_modules_have_no_import_cycle() -> None:
+    cycle = find_import_cycle(*PACKAGES)
+    assert not cycle, "move the shared code into a module of its own, or pass it as an argument:\n" + "\n".join(cycle)
+
+
+@pytest.mark.parametrize(
+    "closing_import",
+    [
+        "import os\nimport ring.first",
+        "def load():\n    from ring import first",
+        "if TYPE_CHECKING:\n    from ..first import Name",
+    ],
+    ids=["top level", "in a function", "for types"],
+)
+def test_cycle_check_names_each_import_of_a_cycle(closing_import, tmp_path, monkeypatch) -> None:
+    package = tmp_path / "ring"
+    (package / "inner").mkdir(parents=True)
+    for name in ("__init__.py", "inner/__init__.py", "inner/third.py"):
+        (package / name).touch()
+    (package / "first.py").write_text("import ring.second")
+    (package / "second.py").write_text("import ring.inner.third")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert find_import_cycle("ring") == []
+
+    (package / "inner/third.py").write_text(closing_import)
+
+    assert sorted(find_import_cycle("ring")) == [
+        "ring.first:1 imports ring.second",
+        "ring.inner.third:2 imports ring.first",
+        "ring.second:1 imports ring.inner.third",
+    ]
 
 
 def loaded_by(statement: str) -> set[str]:

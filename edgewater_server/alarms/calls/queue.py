@@ -34,7 +34,7 @@ from edgewater_server.alarms.table import CALLS
 from edgewater_server.alarms.threshold_values import EVENT_TIME_SQL, IS_LIVE_SQL
 from edgewater_server.alarms.tracker import AlarmRecord
 from edgewater_server.gateway.call_rules import CallRule
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 
 from .attempt import TIME_LEFT_S_MIN, CallAttempt, CallResult, send_call
 from .receiver import ARGUMENT_FIELDS, CallReceiver
@@ -100,7 +100,9 @@ class CallQueue:
 
         threading.Thread(target=run, name="call", daemon=True).start()
 
-    def load(self, snapshot: Snapshot, rules: AlarmConfig, open_alarms: Iterable[AlarmRecord], now: datetime) -> None:
+    def load(
+        self, snapshot: InternalSnapshot, rules: AlarmConfig, open_alarms: Iterable[AlarmRecord], now: datetime
+    ) -> None:
         """Restore the state from the lake. The attempts of this process continue if the lake has them."""
         records, starts = load_relevant_calls(snapshot, now - FAILURE_PERIOD)
         # An older version may have ended an alarm. Its start must not keep later alarms from calling their end.
@@ -138,7 +140,11 @@ class CallQueue:
         return _PendingCall(record, now_s + left_s)
 
     def update(
-        self, rules: AlarmConfig, events: Iterable[tuple[AlarmRecord, str, str]], snapshot: Snapshot, now: datetime
+        self,
+        rules: AlarmConfig,
+        events: Iterable[tuple[AlarmRecord, str, str]],
+        snapshot: InternalSnapshot,
+        now: datetime,
     ) -> None:
         """Queue the calls for the tracker's `events`, which it found in `snapshot`, and prepare the due attempts."""
         self.collect_results(now)
@@ -245,7 +251,7 @@ class CallQueue:
         )
         return next(((outcome, reason) for applies, outcome, reason in reasons if applies), None)
 
-    def _refresh_measured_at(self, records: list[CallRecord], snapshot: Snapshot, now: datetime) -> None:
+    def _refresh_measured_at(self, records: list[CallRecord], snapshot: InternalSnapshot, now: datetime) -> None:
         """Look for newer values. A backlog shows what was true earlier, and its next rows may end the alarm."""
         if not records:
             return

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.alarms.table import CALLS, TIME, merged_column
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
 
@@ -73,7 +73,9 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
         return self.outcome in ("done", "failed", "unknown")
 
 
-def load_relevant_calls(snapshot: Snapshot, finished_after: datetime) -> tuple[list[CallRecord], list[CallRecord]]:
+def load_relevant_calls(
+    snapshot: InternalSnapshot, finished_after: datetime
+) -> tuple[list[CallRecord], list[CallRecord]]:
     """Return the calls that affect later decisions, in order, and the start calls that have no end call yet.
 
     The former are the unfinished and the recent ones, the last one, and each target's last one that changed its state.

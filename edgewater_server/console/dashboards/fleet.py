@@ -13,7 +13,7 @@ from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.devices.expectation import is_retired
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import STORED_HOURS
 
 __all__ = ["Fleet", "FleetReader"]
@@ -74,7 +74,7 @@ class FleetReader:
     def __init__(self) -> None:
         self._cached: tuple[object, Mapping[str, RegistryEntry]] = None, {}
 
-    def read(self, snapshot: Snapshot) -> Fleet:
+    def read(self, snapshot: InternalSnapshot) -> Fleet:
         version, registry = self._cached
         if version != get_registry_version(snapshot):
             registry = read_registry(snapshot)

@@ -20,12 +20,12 @@ from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.alarms.table import ALARMS
 from edgewater_server.console.device_history import choose_step, finite_or_none, query_lines, round_range
 from edgewater_server.console.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, make_fixed_interval, run_query
 from lake.query.errors import QueryTimeoutError
 from lake.query.future_rows import SEEN_AT_SQL
 from lake.query.latest_view import LATEST, build_latest_relations
 from lake.query.syntax_tree import list_parameters
-from lake.snapshot import Snapshot
 
 from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, ValuePanel
 from .fleet import Fleet
@@ -48,7 +48,9 @@ _Reading = tuple[str, str]
 """A device and the name of one of its readings."""
 
 
-def query_dashboard(snapshot: Snapshot, fleet: Fleet, dashboard: Dashboard, view: View, now_s: float) -> dict[str, Any]:
+def query_dashboard(
+    snapshot: InternalSnapshot, fleet: Fleet, dashboard: Dashboard, view: View, now_s: float
+) -> dict[str, Any]:
     """Return the range, the selection and the data of each panel. Raise RejectError if the range is invalid."""
     end_s = now_s if view.end_s is None else view.end_s
     start, end = round_range(end_s - view.length_s, end_s)
@@ -72,7 +74,7 @@ def query_dashboard(snapshot: Snapshot, fleet: Fleet, dashboard: Dashboard, view
 class _PanelReader:
     """Computes the panels of one refresh. Call `prefetch()` with all panels first."""
 
-    def __init__(self, snapshot: Snapshot, fleet: Fleet, view: View, start: int, end: int) -> None:
+    def __init__(self, snapshot: InternalSnapshot, fleet: Fleet, view: View, start: int, end: int) -> None:
         self.step = choose_step(end - start, POINTS_MAX)
         self._snapshot = snapshot
         self._fleet = fleet

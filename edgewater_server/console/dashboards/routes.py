@@ -37,7 +37,7 @@ from .pacing import RefreshPacer
 from .view import parse_view
 
 if TYPE_CHECKING:
-    from lake.snapshot import Snapshot
+    from lake.internal_snapshot import InternalSnapshot
 
     from .fleet import FleetReader
     from .store import DashboardCache, StoredDashboard
@@ -75,7 +75,9 @@ class _Change(msgspec.Struct, forbid_unknown_fields=True):
     revision: int = 0
 
 
-def list_dashboard_routes(directory: Path, newest: Callable[[], Snapshot]) -> list[tuple[str, str, DashboardHandler]]:
+def list_dashboard_routes(
+    directory: Path, newest: Callable[[], InternalSnapshot]
+) -> list[tuple[str, str, DashboardHandler]]:
     """Return the method, path and handler of each route. SQL panels use the time zone of the `newest` snapshot."""
     api = _DashboardApi(directory, newest)
     routes: list[tuple[str, str, DashboardHandler]] = [
@@ -91,7 +93,7 @@ def list_dashboard_routes(directory: Path, newest: Callable[[], Snapshot]) -> li
 
 
 class _DashboardApi:
-    def __init__(self, directory: Path, newest: Callable[[], Snapshot]) -> None:
+    def __init__(self, directory: Path, newest: Callable[[], InternalSnapshot]) -> None:
         self._directory = directory
         self._newest = newest
         self._pacer = RefreshPacer()

@@ -18,8 +18,8 @@ import pyarrow as pa
 
 from edgewater.errors import LimitError, quote_value
 from lake.commits import Commits
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import read_small_table
-from lake.snapshot import Snapshot
 from lake.user_transactions.transaction import Transaction, transact
 
 from .document import Dashboard, decode_dashboard
@@ -70,7 +70,7 @@ class DashboardCache:
     def __init__(self) -> None:
         self._cached: tuple[list[str], Mapping[str, StoredDashboard]] = [], {}
 
-    def read(self, snapshot: Snapshot) -> Mapping[str, StoredDashboard]:
+    def read(self, snapshot: InternalSnapshot) -> Mapping[str, StoredDashboard]:
         """Return the snapshot's dashboards by id."""
         files = snapshot.files(DASHBOARDS) if DASHBOARDS in snapshot.tables else []
         cached_files, dashboards = self._cached

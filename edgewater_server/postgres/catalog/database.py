@@ -16,11 +16,11 @@ import pyarrow as pa
 
 from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import BATCH_ROWS, QueryParameters, ResultStream, stream_query
 from lake.query.limits import QueryLimits
 from lake.query.relations import Relation
 from lake.query.table_listing import list_tables
-from lake.snapshot import Snapshot
 
 from .contents import build_base_relations
 from .functions import MACROS
@@ -42,7 +42,7 @@ class CatalogDatabase:
     Its methods take the same arguments as those of `Snapshot`.
     """
 
-    snapshot: Snapshot
+    snapshot: InternalSnapshot
     user: str
     settings: Mapping[str, str]
 

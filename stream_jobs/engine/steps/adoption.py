@@ -16,8 +16,8 @@ import pyarrow as pa
 from lake.derived.horizons import find_keep_from, find_lost_horizon, read_retentions
 from lake.derived.progress import SLOTS, Progress, Retention
 from lake.derived.slicing import find_uncommitted_region
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import to_microseconds
 from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import PositionUpdate
@@ -35,7 +35,7 @@ __all__ = ["adopt_steps"]
 
 
 def adopt_steps(
-    snapshot: Snapshot,
+    snapshot: InternalSnapshot,
     job_id: str,
     job: Job,
     old: Mapping[tuple[str, str], StateEntries],

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY
 from lake.tables.sql_quoting import quote_identifier
 from lake.user_transactions.commit import TableEdits
@@ -15,7 +15,7 @@ from stream_jobs.jobs.state_store import ALARMS_JOB
 __all__ = ["plan_device_erasure"]
 
 
-def plan_device_erasure(snapshot: Snapshot, device: str) -> dict[str, TableEdits]:
+def plan_device_erasure(snapshot: InternalSnapshot, device: str) -> dict[str, TableEdits]:
     """Return the edits that remove all versions of the device's state, and the results whose `row_key` names it.
 
     The same transaction must advance the progress of all slots, so that engines load their state again.

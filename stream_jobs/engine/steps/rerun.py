@@ -32,8 +32,8 @@ from lake.derived.horizons import find_keep_from, find_lost_horizon, read_retent
 from lake.derived.progress import REFRESH, SLOTS, Progress
 from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.slicing import find_uncommitted_region
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import to_datetime, to_microseconds
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span, clip_region, merge_spans
@@ -143,7 +143,7 @@ class Rerun:
                 time.sleep(backoff.next_s())
         raise RetryError(f"the tables of job {self._job.name} keep being changed by other writers")
 
-    def _take_snapshot(self) -> Snapshot:
+    def _take_snapshot(self) -> InternalSnapshot:
         """Return a snapshot whose tables match the progress of the steps."""
         backoff = Backoff(0.05, 1.0)
         for _ in range(_ATTEMPTS_MAX):
@@ -155,11 +155,11 @@ class Rerun:
             time.sleep(backoff.next_s())
         raise RetryError(f"the last transaction of job {self._job.name} is not visible yet")
 
-    def _list_sources(self, snapshot: Snapshot) -> list[StepInput]:
+    def _list_sources(self, snapshot: InternalSnapshot) -> list[StepInput]:
         sources = [StepInput(snapshot, step, QueryLimits()) for step in self._job.steps]
         return [source for source in sources if not source.plan.missing]
 
-    def _describe_origin(self, snapshot: Snapshot) -> list[object]:
+    def _describe_origin(self, snapshot: InternalSnapshot) -> list[object]:
         """Return what the journal depends on. Once a horizon has moved, its remaining rows may be gone."""
         return [
             (
@@ -265,7 +265,7 @@ class Rerun:
         rows = pa.concat_tables(self._results[table], promote_options="permissive")
         return self._lake.check(table, rows.filter(pc.field(ROW_TS_COLUMN) >= to_datetime(self._since)))
 
-    def _commit_once(self, snapshot: Snapshot) -> int:
+    def _commit_once(self, snapshot: InternalSnapshot) -> int:
         changes: dict[str, Replacement] = {}
         store = snapshot.progress
         state_rows = []
@@ -283,7 +283,7 @@ class Rerun:
             changes[JOB_MEMORY] = Replacement(pa.concat_tables(state_rows))
         return commit_replacements(self._lake, changes, links)
 
-    def _build_state_rows(self, snapshot: Snapshot, step: StepDescription) -> pa.Table:
+    def _build_state_rows(self, snapshot: InternalSnapshot, step: StepDescription) -> pa.Table:
         states = StateTable(self._job_id, step.id)
         entries = dict.fromkeys(states.list_entries(snapshot), TOMBSTONE)
         for share in self._shares[step.id].values():

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from lake.commits import Commits
 from lake.derived.replacement import Replacement
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.row_regions import span_condition
 from lake.tables.schema import DEAD_LETTERS
 from lake.tables.sql_quoting import quote_identifier
@@ -101,7 +101,7 @@ def plan_results(source: StepInput, table: str, rows: pa.Table | None, ranges: S
     return Replacement(appended, _plan_removal(source, table, obsolete))
 
 
-def _list_result_columns(snapshot: Snapshot, table: str) -> list[str]:
+def _list_result_columns(snapshot: InternalSnapshot, table: str) -> list[str]:
     """Return the columns of `table`, or none if it has no results."""
     names = [column.name for column in snapshot.stored_columns(table)]
     return names if ROW_TS_COLUMN in names and snapshot.files(table) else []
@@ -145,7 +145,9 @@ def _split(ranges: Sequence[Range]) -> Iterator[Sequence[Range]]:
     return (ranges[start : start + _PREDICATE_KEYS_MAX] for start in range(0, len(ranges), _PREDICATE_KEYS_MAX))
 
 
-def build_dead_letters(snapshot: Snapshot, job: str, failures: Sequence[Failure], *, is_replay: bool) -> pa.Table:
+def build_dead_letters(
+    snapshot: InternalSnapshot, job: str, failures: Sequence[Failure], *, is_replay: bool
+) -> pa.Table:
     """Return a dead letter for each failure. In a replay, those that the lake has already are left out."""
     written = Counter[tuple[bytes, str]]()
     if is_replay and "dead_letters" in snapshot.tables:

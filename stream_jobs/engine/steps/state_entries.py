@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from edgewater.errors import RejectError
 from lake.derived.progress import Progress
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import BEFORE_ALL
 from stream_jobs.jobs.state_store import SCHEMA, TOMBSTONE, StateEntries
@@ -38,7 +38,7 @@ class StateTable:
         self.job = job
         self._step = step
 
-    def load_states(self, snapshot: Snapshot, checkpoints: Mapping[str, Checkpoint]) -> None:
+    def load_states(self, snapshot: InternalSnapshot, checkpoints: Mapping[str, Checkpoint]) -> None:
         """Read the large states of these checkpoints, which are given by key."""
         wanted = {
             f"state {item.stored} {key}": item
@@ -51,7 +51,7 @@ class StateTable:
                 raise RejectError(f"{JOB_MEMORY} has lost its entry {entry}; run `edgewater jobs rerun`")
             checkpoint.state = values[entry]
 
-    def read(self, snapshot: Snapshot, condition: str, *parameters: object) -> StateEntries:
+    def read(self, snapshot: InternalSnapshot, condition: str, *parameters: object) -> StateEntries:
         """Return the entries that meet a condition."""
         if JOB_MEMORY not in snapshot.tables:
             return {}
@@ -60,12 +60,12 @@ class StateTable:
         rows = snapshot.query(sql, [self.job, self._step, *parameters]).arrow()
         return {entry: value for entry, value in zip(rows[0].to_pylist(), rows[1].to_pylist(), strict=True) if value}
 
-    def has_state_before(self, snapshot: Snapshot, horizon: int) -> bool:
+    def has_state_before(self, snapshot: InternalSnapshot, horizon: int) -> bool:
         """Return True if the state of a key includes a row from before `horizon`."""
         histories = map(_DECODER.decode, self.read(snapshot, "starts_with(entry, 'history ')").values())
         return any(checkpoint.first < horizon for checkpoints, _ in histories for checkpoint in checkpoints)
 
-    def list_entries(self, snapshot: Snapshot) -> list[str]:
+    def list_entries(self, snapshot: InternalSnapshot) -> list[str]:
         """Return the names of the step's entries, without reading their values."""
         if JOB_MEMORY not in snapshot.tables:
             return []
@@ -73,7 +73,7 @@ class StateTable:
             WHERE job = ? AND step = ? AND split_part(entry, ' ', 1) IN ('history', 'state', 'rewound')"""  # noqa: S608
         return [*snapshot.query(sql, [self.job, self._step]).arrow()[0].to_pylist()]
 
-    def build_rows(self, snapshot: Snapshot, entries: StateEntries) -> pa.Table:
+    def build_rows(self, snapshot: InternalSnapshot, entries: StateEntries) -> pa.Table:
         """Return the rows that replace these entries. `snapshot` must include their last change."""
         constants = {"job": self.job, "step": self._step, "version": snapshot.transaction + 1}
         columns = {name: pa.repeat(value, len(entries)) for name, value in constants.items()}

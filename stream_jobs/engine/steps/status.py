@@ -11,7 +11,7 @@ from lake.derived.catalog import CatalogEntry
 from lake.derived.horizons import read_retentions
 from lake.derived.progress import SLOTS, Progress
 from lake.derived.status import TableStatus
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.transaction_log.regions import merge_spans
 
 from .protocol import StepDescription
@@ -45,7 +45,7 @@ def combine_progress(items: Sequence[Progress]) -> Progress:
     )
 
 
-def read_step_status(snapshot: Snapshot, entry: CatalogEntry) -> TableStatus:
+def read_step_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus:
     """Return the state of a table of a `key=` step.
 
     The lake records progress only at checkpoints, so a table that is said to be behind may have all its results.

@@ -23,8 +23,8 @@ from lake.derived.plan import Plan
 from lake.derived.progress import REFRESH, SLOTS, Progress
 from lake.derived.replacement import commit_replacements
 from lake.derived.stored_tables import ERROR_CHARACTERS_MAX
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import to_microseconds
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS
 from stream_jobs.jobs.failing_steps import FailingSteps
@@ -43,7 +43,7 @@ _LOG_INTERVAL_S = 10.0
 _RETRY_INTERVAL_S = 10.0
 
 
-def find_step_owner(snapshot: Snapshot, job: str, step: StepDescription) -> str | None:
+def find_step_owner(snapshot: InternalSnapshot, job: str, step: StepDescription) -> str | None:
     """Return the id of the job named `job`, if the catalog has `step` as it is described. Otherwise return None."""
     owners = find_owners(snapshot.catalog)
     for table in step.tables:
@@ -67,7 +67,7 @@ class StepEngine:
         lake: Commits,
         clock: Clock,
         runner: StepRunner,
-        watermark: Callable[[Snapshot], datetime | None] = lambda _: None,
+        watermark: Callable[[InternalSnapshot], datetime | None] = lambda _: None,
         retention_s: Mapping[str, int] | None = None,
         limits: QueryLimits = DEFAULT_LIMITS,
     ) -> None:
@@ -139,12 +139,12 @@ class StepEngine:
             "failing": [*self._errors.values(), *self._failing.list_entries()],
         }
 
-    def _is_published(self, snapshot: Snapshot, step: StepDescription) -> bool:
+    def _is_published(self, snapshot: InternalSnapshot, step: StepDescription) -> bool:
         """Progress that is ahead of the snapshot would not match its results and checkpoints."""
         name = step.id + REFRESH
         return all(snapshot.progress.get_transaction(name, slot) <= snapshot.transaction for slot in self._slots)
 
-    def _take_turn(self, snapshot: Snapshot, job: str, step: StepDescription) -> bool:
+    def _take_turn(self, snapshot: InternalSnapshot, job: str, step: StepDescription) -> bool:
         try:
             try:
                 return self._run(snapshot, job, step)
@@ -155,7 +155,7 @@ class StepEngine:
             _log.debug("step %s starts again from its checkpoints: %s", step.name, error)
             return True
 
-    def _run(self, snapshot: Snapshot, job: str, step: StepDescription) -> bool:
+    def _run(self, snapshot: InternalSnapshot, job: str, step: StepDescription) -> bool:
         # The shares are put back only if nothing fails, because a failure leaves them ahead of the lake.
         shares = self._shares.pop(step, [])
         source = StepInput(snapshot, step, self._limits, self._schemas.setdefault(step.id, {}))
@@ -175,7 +175,7 @@ class StepEngine:
         self._report_passes(step, reports)
         return any(share.is_behind for share in shares) or any(report.has_committed for report in reports)
 
-    def _update_watermark(self, snapshot: Snapshot) -> None:
+    def _update_watermark(self, snapshot: InternalSnapshot) -> None:
         try:
             watermark = self._watermark(snapshot)
         except RetryError as error:
@@ -184,7 +184,7 @@ class StepEngine:
         if watermark is not None:
             self._watermark_us = max(to_microseconds(watermark), self._watermark_us or 0)
 
-    def _stop(self, snapshot: Snapshot, step: StepDescription, error: str) -> None:
+    def _stop(self, snapshot: InternalSnapshot, step: StepDescription, error: str) -> None:
         """Record why the step cannot go on, and try again later."""
         self._retry_s[step] = self._clock.monotonic_s() + _RETRY_INTERVAL_S
         self._report(step, error)

@@ -19,9 +19,9 @@ from lake.derived.planner import plan_in_snapshot
 from lake.derived.progress import Progress, Retention, find_slot
 from lake.derived.result_types import find_storable_columns
 from lake.derived.slicing import Slicer
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Relation
 from lake.query.relations import SQL_TYPES
-from lake.snapshot import Snapshot
 from lake.tables.row_regions import region_condition
 from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
@@ -39,7 +39,7 @@ HASH = "edgewater hash"
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
 
 
-def plan_step_input(snapshot: Snapshot, step: StepDescription) -> Plan:
+def plan_step_input(snapshot: InternalSnapshot, step: StepDescription) -> Plan:
     return plan_in_snapshot(snapshot, step.id, f"FROM {quote_identifier(step.input)}")
 
 
@@ -79,7 +79,7 @@ class StepInput:
 
     def __init__(
         self,
-        snapshot: Snapshot,
+        snapshot: InternalSnapshot,
         step: StepDescription,
         limits: QueryLimits,
         schemas: dict[Plan, pa.Schema] | None = None,

@@ -24,7 +24,7 @@ from lake.derived.progress import REFRESH, SLOTS, Progress, Retention
 from lake.derived.readers import is_input_backfilling
 from lake.derived.replacement import Replacement, commit_replacements
 from lake.derived.slicing import find_uncommitted_region
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, clip_region, merge_spans
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
@@ -90,7 +90,7 @@ class StepShare:
     def is_behind(self) -> bool:
         return bool(self._pending)
 
-    def is_current(self, snapshot: Snapshot) -> bool:
+    def is_current(self, snapshot: InternalSnapshot) -> bool:
         """Return False if another process has written this step's slots."""
         name = self._step.id + REFRESH
         return all(snapshot.progress.get_transaction(name, slot) == at for slot, at in self._transactions.items())
@@ -230,7 +230,7 @@ class StepShare:
                 applied_from = self._progress.applied_from | {changed: self._progress.horizon}
                 self._progress = replace(self._progress, applied_from=applied_from)
 
-    def _skip_expired(self, snapshot: Snapshot, horizon: int, changed: Region) -> list[Span]:
+    def _skip_expired(self, snapshot: InternalSnapshot, horizon: int, changed: Region) -> list[Span]:
         """Move the horizon past rows that retention has deleted without waiting. Return the rows to count again."""
         progress = self._progress
         recount = []
@@ -322,7 +322,7 @@ class StepShare:
         return sum(len(item.state or b"") for item in checkpoints if item.stored is None)
 
     def _commit_results(
-        self, snapshot: Snapshot, changes: Mapping[str, Replacement], marks: StateEntries, slots: Iterable[int]
+        self, snapshot: InternalSnapshot, changes: Mapping[str, Replacement], marks: StateEntries, slots: Iterable[int]
     ) -> None:
         """Commit results without a checkpoint. The progress notes which of their rows a power loss could take back."""
         now_us = self._clock.time_us()
@@ -335,7 +335,7 @@ class StepShare:
 
     def _commit(
         self,
-        snapshot: Snapshot,
+        snapshot: InternalSnapshot,
         changes: Mapping[str, Replacement],
         entries: StateEntries,
         progress: Mapping[int, Progress],

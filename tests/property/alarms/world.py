@@ -19,9 +19,9 @@ from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import close_alarm
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, Result, run_query
 from lake.query.name_resolution import prepare_query
-from lake.snapshot import Snapshot
 from lake.tables.schema import READINGS
 from tests.support.fakes.ingest_status import build_ingest_status
 
@@ -151,13 +151,13 @@ def open_lake() -> Iterator[tuple[Path, Commits]]:
     with (
         tempfile.TemporaryDirectory(dir=_MEMORY if _MEMORY.is_dir() else None) as folder,
         patch("lake.commits.NEAR", None),  # A thread would make the seed unrepeatable.
-        patch.object(Snapshot, "query", _query_without_new_instance),
+        patch.object(InternalSnapshot, "query", _query_without_new_instance),
         open_commits(Path(folder, "lake"), create=True) as lake,
     ):
         yield Path(folder), lake
 
 
-def _query_without_new_instance(snapshot: Snapshot, sql: str, parameters: Any = None, **limits: Any) -> Result:
+def _query_without_new_instance(snapshot: InternalSnapshot, sql: str, parameters: Any = None, **limits: Any) -> Result:
     """Run a query as `Snapshot.query()` does, which spends most of a seed's time on starting DuckDB instances."""
     return run_query(*prepare_query(snapshot, sql, parameters, QueryLimits(**limits)), is_checked=True)
 

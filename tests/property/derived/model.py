@@ -29,8 +29,8 @@ from lake.derived.planner import _build_plan
 from lake.derived.progress import Progress, ProgressStore, find_slot
 from lake.derived.status import TableStatus
 from lake.derived.stored_tables import INTERVAL_S
+from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
-from lake.snapshot import Snapshot
 from lake.stores import paths
 from lake.transaction_log.regions import BEFORE_ALL
 from lake.user_transactions.transaction import Transaction
@@ -290,7 +290,7 @@ class Model:
     def _step(self, step: op.Step) -> bool:
         engine = self.world.engines[step.engine]
         pending = [step.meanwhile] if step.meanwhile else []
-        seen: list[tuple[Inputs, Snapshot]] = []
+        seen: list[tuple[Inputs, InternalSnapshot]] = []
 
         def commit(real_commit: Callable[[], int]) -> int:
             if pending:
@@ -310,7 +310,7 @@ class Model:
 
     # Horizons
 
-    def _follow_horizons(self, inputs: Inputs, before: Snapshot) -> None:
+    def _follow_horizons(self, inputs: Inputs, before: InternalSnapshot) -> None:
         """Freeze what the engine has just frozen. `inputs` and `before` show the lake as the engine saw it."""
         store = self.world.lake.snapshot(merged=False).progress
         for name, table in self.oracle.tables.items():
@@ -338,7 +338,9 @@ class Model:
             self.oracle.freeze(name, inputs, progress.horizon, progress.keep_from)
             self.outcomes["frozen"] += 1
 
-    def _follow_step_horizons(self, table: Table, inputs: Inputs, before: Snapshot, store: ProgressStore) -> None:
+    def _follow_step_horizons(
+        self, table: Table, inputs: Inputs, before: InternalSnapshot, store: ProgressStore
+    ) -> None:
         name, source = table.definition.name, table.definition.source
         cutoff = before.progress.read_retention(source).cutoff
         for key, slot in _KEY_SLOTS.items():
@@ -368,7 +370,7 @@ class Model:
         limit = max(self._highest_cutoff, self._retention.highest_cutoff) + table.definition.lookback_us
         assert horizon <= limit, f"{table.definition.name} is frozen until {from_us(horizon)}, which is too early"
 
-    def _find_lost_time(self, name: str, snapshot: Snapshot) -> int:
+    def _find_lost_time(self, name: str, snapshot: InternalSnapshot) -> int:
         """Return the time before which results can lack rows that retention has deleted without waiting, or NEVER."""
         table, lost = self.oracle.tables[name], NEVER
         for stream in {*self.oracle.list_reads(name)} & {*STREAMS}:
@@ -377,7 +379,7 @@ class Model:
                 lost = max(lost, cutoff + table.definition.lookback_us)
         return lost
 
-    def _continue_from_remaining_rows(self, table: Table, inputs: Inputs, snapshot: Snapshot) -> None:
+    def _continue_from_remaining_rows(self, table: Table, inputs: Inputs, snapshot: InternalSnapshot) -> None:
         """A table that has missed rows finds its neighbors among those that retention has left."""
         for stream in {*STREAMS} & {*snapshot.tables}:
             cutoff = snapshot.progress.read_retention(stream).cutoff
@@ -385,7 +387,7 @@ class Model:
             rows = tuple(row for row in inputs[stream] if get_time(row) < cutoff and _identify(row) in remaining)
             table.withheld[stream] = cutoff, rows
 
-    def _is_inexact(self, name: str, snapshot: Snapshot) -> bool:
+    def _is_inexact(self, name: str, snapshot: InternalSnapshot) -> bool:
         table, progress = self.oracle.tables[name], snapshot.progress.read_progress(name)
         is_marked = progress is not None and bool(progress.incomplete or progress.error)
         return is_marked or max(table.optional_before, self._find_lost_time(name, snapshot)) > NEVER
@@ -402,7 +404,7 @@ class Model:
                 self.outcomes[self._compare_table(name, statuses[name], snapshot, verified, is_idle)] += 1
 
     def _compare_table(
-        self, name: str, status: TableStatus, snapshot: Snapshot, verified: dict[str, list[Row]], is_idle: bool
+        self, name: str, status: TableStatus, snapshot: InternalSnapshot, verified: dict[str, list[Row]], is_idle: bool
     ) -> str:
         """Return the outcome. `verified` has the rows of the tables that are right, and gets those of this one."""
         table, reads = self.oracle.tables[name], self.oracle.list_reads(name)
@@ -443,7 +445,7 @@ class Model:
         verified[name] = rows
         return "equal outside an incomplete range" if unknown else "equal"
 
-    def _read(self, name: str, snapshot: Snapshot, is_idle: bool) -> list[Row]:
+    def _read(self, name: str, snapshot: InternalSnapshot, is_idle: bool) -> list[Row]:
         if name not in snapshot.tables and self.oracle.tables[name].definition.kind == "keyed":
             return []  # A step's table gets its columns from the first result.
         sql = f"FROM {name}"

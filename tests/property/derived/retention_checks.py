@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from stream_jobs.engine.table_status import describe_tables
 
 from .operations import Definition
@@ -60,7 +60,7 @@ class RetentionChecks:
         )
         return min((time for time, _ in current ^ stored), default=-NEVER)
 
-    def check_start(self, name: str, before: Snapshot) -> None:
+    def check_start(self, name: str, before: InternalSnapshot) -> None:
         """A table that has started in the snapshot `before` must say so if it leaves out rows."""
         for stream in {*STREAMS} & {*before.tables} & {*self._oracle.list_reads(name)}:
             cutoff = before.progress.read_retention(stream).cutoff

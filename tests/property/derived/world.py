@@ -21,8 +21,8 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.progress import SLOTS
+from lake.internal_snapshot import InternalSnapshot
 from lake.maintenance.scheduler import Maintenance
-from lake.snapshot import Snapshot
 from lake.stores import paths
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.lease import LEASE_DURATION_MS
@@ -150,7 +150,7 @@ class Engine:
         self._steps: dict[str, tuple[Job, StepEngine]] = {}
 
     def step(
-        self, mask: int, on_snapshot: Callable[[Snapshot], None], commit: Callable[[Callable[[], int]], int]
+        self, mask: int, on_snapshot: Callable[[InternalSnapshot], None], commit: Callable[[Callable[[], int]], int]
     ) -> bool:
         """Take one turn with the slots in `mask`. Each commit goes through `commit`, which gets the real one."""
         world, real_snapshot, real_commit = self._world, self.lake.snapshot, self.lake.commit
@@ -159,7 +159,7 @@ class Engine:
                 steps = StepEngine(self.lake, world.clock, LocalRunner(job), world.get_watermark, world.retention_s)
                 self._steps[name] = job, steps
 
-        def take_snapshot(**options: Any) -> Snapshot:
+        def take_snapshot(**options: Any) -> InternalSnapshot:
             on_snapshot(snapshot := real_snapshot(**options))
             return snapshot
 
@@ -196,7 +196,7 @@ class World:
     def open_lake(self) -> Commits:
         return open_commits(self.folder, create=True, clock=self.clock)
 
-    def get_watermark(self, _snapshot: Snapshot) -> datetime:
+    def get_watermark(self, _snapshot: InternalSnapshot) -> datetime:
         """Return the present, because the worker reads each record in the moment in which it is sent."""
         return from_us(self.clock.time_us() // 1000 * 1000)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 
 import edgewater
 import lake
+from edgewater import errors
 from tests.repository.sources import ROOT
 from tests.support.wait import DEADLINE_S
 
@@ -67,3 +69,38 @@ def test_open_accepts_the_data_folder_or_the_lake_folder(tmp_path: Path) -> None
     made = lake.open(tmp_path / "edgewater-data" / "lake", create=True)
     for place in ("edgewater-data", "edgewater-data/lake"):
         assert edgewater.open(tmp_path / place).lake_id == made.lake_id
+
+
+LAKE_NAMES = ("ConflictError", "Lake", "Result", "Snapshot", "Table", "Transaction")
+ERROR_NAMES = [name for name in errors.__all__ if name.endswith("Error")]
+
+
+def test_errors_and_lake_types_are_exported_outside_all() -> None:
+    for module, names in ((errors, ERROR_NAMES), (lake, LAKE_NAMES)):
+        for name in names:
+            assert getattr(edgewater, name) is getattr(module, name)
+            assert name in dir(edgewater)
+            assert name not in edgewater.__all__
+
+
+def test_type_checkers_see_the_errors_and_lake_types() -> None:
+    stub = ast.parse(Path(edgewater.__file__).with_suffix(".pyi").read_text())
+    # A stub exports a name that it imports as itself.
+    exported = {node.name for node in ast.walk(stub) if isinstance(node, ast.alias) and node.asname == node.name}
+    assert {*LAKE_NAMES, *ERROR_NAMES} <= exported
+
+
+def test_device_gets_the_errors_and_is_told_which_extra_has_the_lake_types() -> None:
+    result = run(
+        "import sys, edgewater\n"
+        "for name in ('pyarrow', 'deltalake', 'duckdb'): sys.modules[name] = None\n"
+        f"from edgewater import {', '.join(ERROR_NAMES)}\n"
+        "assert 'lake' not in sys.modules\n"
+        f"for name in {LAKE_NAMES}:\n"
+        "    try: getattr(edgewater, name)\n"
+        "    except ModuleNotFoundError as error: print(error)\n"
+    )
+    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stdout.splitlines() == [
+        f"edgewater.{name} needs pyarrow, which is not installed: pip install 'edgewater[lake]'" for name in LAKE_NAMES
+    ]

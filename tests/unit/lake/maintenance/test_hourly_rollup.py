@@ -21,11 +21,11 @@ from edgewater_server.console.device_history import query_series
 from lake.commits import open_commits
 from lake.derived import evaluation
 from lake.devices.period_deletion import DevicePeriod, delete_period
+from lake.internal_snapshot import InternalSnapshot
 from lake.maintenance import hourly_rollup
 from lake.maintenance.scheduler import Maintenance
 from lake.names.checker import check_names
 from lake.names.references import list_query_references, list_retention_references
-from lake.snapshot import Snapshot
 from lake.tables.aggregate import partials_from
 from lake.tables.row_regions import to_datetime
 from lake.tables.schema import STORED_HOURS
@@ -87,7 +87,7 @@ class World:
             rows.append((*key, len(numbers), len(values) - len(numbers), *summary))
         return Answer(COLUMNS, rows)
 
-    def check(self, snapshot: Snapshot | None = None, expected: Answer | None = None) -> None:
+    def check(self, snapshot: InternalSnapshot | None = None, expected: Answer | None = None) -> None:
         actual = (snapshot or self.commits.snapshot()).query("FROM readings_1h").arrow()
         assert describe_difference(to_answer(actual), expected or self.expect()) is None
 

@@ -22,7 +22,7 @@ from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from lake.commits import Commits, open_commits
 from lake.derived.stored_tables import StoredTable
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.slow_tables import SLOW_S
 from stream_jobs.engine.sql_engine import SqlEngine
@@ -134,7 +134,7 @@ def test_other_tables_are_refreshed_while_a_slow_one_has_its_second_attempt(
 ) -> None:
     run, attempts, released = StoredTable.run, [], threading.Event()
 
-    def run_slowly(table: StoredTable, snapshot: Snapshot) -> bool:
+    def run_slowly(table: StoredTable, snapshot: InternalSnapshot) -> bool:
         if table._entry.name != "runaway":
             return run(table, snapshot)
         attempts.append(threading.current_thread().name)

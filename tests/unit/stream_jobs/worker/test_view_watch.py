@@ -11,7 +11,7 @@ import pytest
 
 from edgewater import Job
 from lake.commits import Commits, open_commits
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.default_job import job as default_job
@@ -95,7 +95,7 @@ def test_view_is_pinned_when_its_reading_arrives_and_can_read_the_rival_by_the_r
 
 def test_new_rows_with_the_same_columns_cause_no_query(lake: Commits) -> None:
     watch = watch_views(lake, gross="SELECT net * 1.2 AS price FROM prices")
-    with patch.object(Snapshot, "describe", autospec=True, side_effect=Snapshot.describe) as describe:
+    with patch.object(InternalSnapshot, "describe", autospec=True, side_effect=InternalSnapshot.describe) as describe:
         for _ in range(3):
             lake.write({"prices": pa.table({"net": [1.0]})})
             assert check(watch) == []

@@ -24,7 +24,7 @@ from edgewater_server.console.dashboards.fleet import FleetReader
 from edgewater_server.console.dashboards.view import parse_view
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
-from lake.snapshot import Snapshot
+from lake.internal_snapshot import InternalSnapshot
 from lake.tables.aggregate import partials_from
 from stream_jobs.engine.erasure import erase_device
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
@@ -70,7 +70,7 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def snapshot(template: Path) -> Snapshot:
+def snapshot(template: Path) -> InternalSnapshot:
     return open_commits(template).snapshot()
 
 
@@ -80,7 +80,7 @@ def lake(template: Path, tmp_path: Path) -> Iterator[Commits]:
         yield commits
 
 
-def query(snapshot: Snapshot, *items: dict[str, Any], reader: FleetReader | None = None, **params: Any) -> Any:
+def query(snapshot: InternalSnapshot, *items: dict[str, Any], reader: FleetReader | None = None, **params: Any) -> Any:
     """Return the data of a dashboard with the panels `items`, by default for the 60 days before NOW."""
     dashboard = decode_dashboard(json.dumps({"version": 1, "name": "x", "last_s": 60 * 86_400, "panels": items}))
     view = parse_view({name: str(value) for name, value in params.items()}, dashboard)
@@ -92,7 +92,7 @@ def get_devices(items: list[dict[str, Any]]) -> list[str]:
 
 
 @pytest.mark.parametrize("length_s", [1800, 86_400, 365 * 86_400])
-def test_charts_and_sql_have_the_rows_of_the_range_and_the_site(snapshot: Snapshot, length_s: int) -> None:
+def test_charts_and_sql_have_the_rows_of_the_range_and_the_site(snapshot: InternalSnapshot, length_s: int) -> None:
     data = query(snapshot, CHART, COUNT, site="north", **{"from": START_S + 130, "to": START_S + length_s})
     buckets = defaultdict(list)
     for row in ROWS.to_pylist():
@@ -111,7 +111,7 @@ def test_charts_and_sql_have_the_rows_of_the_range_and_the_site(snapshot: Snapsh
     )
 
 
-def test_values_have_their_unit_and_limits_and_those_outside_come_first(snapshot: Snapshot) -> None:
+def test_values_have_their_unit_and_limits_and_those_outside_come_first(snapshot: InternalSnapshot) -> None:
     north, door = query(snapshot, VALUE, {**VALUE, "device": "door"}, site="north")["panels"]
     assert get_devices(north["values"]) == ["d05", "d01", "d13"]
     assert north["values"][0] == {
@@ -129,7 +129,7 @@ def test_value_from_the_future_hides_no_other_and_has_the_age_of_its_arrival(lak
     assert values == [(0, START_S), (1, START_S)]
 
 
-def test_panels_of_many_devices_say_how_many_they_leave_out(snapshot: Snapshot) -> None:
+def test_panels_of_many_devices_say_how_many_they_leave_out(snapshot: InternalSnapshot) -> None:
     chart, value, count = query(snapshot, CHART, VALUE, COUNT)["panels"]
     assert (len(chart["lines"]), chart["more"], len(value["values"]), value["more"]) == (12, 16, 12, 3)
     assert count["rows"] == [[str(ROWS.num_rows)]]
@@ -140,12 +140,12 @@ def test_panels_of_many_devices_say_how_many_they_leave_out(snapshot: Snapshot) 
 @pytest.mark.parametrize(
     ("params", "numbers"), [({}, [1, 4, 3, 2]), ({"site": "north"}, [1, 4, 2]), ({"device": "d01"}, [1])]
 )
-def test_alarms_are_the_open_ones_of_the_selection(snapshot: Snapshot, params: Any, numbers: list[int]) -> None:
+def test_alarms_are_the_open_ones_of_the_selection(snapshot: InternalSnapshot, params: Any, numbers: list[int]) -> None:
     (panel,) = query(snapshot, {"kind": "alarms"}, **params)["panels"]
     assert [alarm["alarm"] for alarm in panel["alarms"]] == numbers
 
 
-def test_failing_sql_affects_only_its_own_panel_and_cannot_write_or_read_files(snapshot: Snapshot) -> None:
+def test_failing_sql_affects_only_its_own_panel_and_cannot_write_or_read_files(snapshot: InternalSnapshot) -> None:
     failures = {
         "SELEC 1": "syntax error",
         "SELECT 1" + "+1" * 900: "nested too deeply",
@@ -159,33 +159,37 @@ def test_failing_sql_affects_only_its_own_panel_and_cannot_write_or_read_files(s
     assert get_devices(value["values"]) == ["d01"]
 
 
-def test_sql_chart_has_room_for_twelve_complete_lines(snapshot: Snapshot) -> None:
+def test_sql_chart_has_room_for_twelve_complete_lines(snapshot: InternalSnapshot) -> None:
     sql = "SELECT time, line::TEXT, 1 FROM range($from, $to, $step) t(time), range(12) l(line)"
     (panel,) = query(snapshot, {"kind": "sql", "sql": sql}, last=365 * 86_400)["panels"]
     assert panel["chart"]["rows"] == panel["count"] >= 12 * 365
 
 
 @pytest.mark.parametrize(("timezone", "days"), [("UTC", "0"), ("Europe/Berlin", "1")])
-def test_step_has_calendar_days_only_where_their_length_varies(snapshot: Snapshot, timezone: str, days: str) -> None:
+def test_step_has_calendar_days_only_where_their_length_varies(
+    snapshot: InternalSnapshot, timezone: str, days: str
+) -> None:
     sql = {"kind": "sql", "sql": "SELECT day($step), epoch($step)::INT"}
     (panel,) = query(snapshot.with_timezone(timezone), sql, last=365 * 86_400)["panels"]
     assert panel["rows"] == [[days, "86400"]]
 
 
-def test_sql_panels_need_no_slot_of_the_sql_page(snapshot: Snapshot, monkeypatch) -> None:
+def test_sql_panels_need_no_slot_of_the_sql_page(snapshot: InternalSnapshot, monkeypatch) -> None:
     monkeypatch.setattr(query_api, "_query_slots", None)
     assert query(snapshot, COUNT, device="d01")["panels"][0]["rows"] == [["200"]]
 
 
 @pytest.mark.extended
-def test_slow_sql_panels_share_a_time_limit_and_leave_time_for_later_ones(snapshot: Snapshot, monkeypatch) -> None:
-    limits, stream = [], Snapshot.stream
+def test_slow_sql_panels_share_a_time_limit_and_leave_time_for_later_ones(
+    snapshot: InternalSnapshot, monkeypatch
+) -> None:
+    limits, stream = [], InternalSnapshot.stream
 
     def record_limit(*arguments, timeout_s: float, **options):
         limits.append(timeout_s)
         return stream(*arguments, timeout_s=timeout_s if len(limits) < 3 else DEADLINE_S, **options)
 
-    monkeypatch.setattr(Snapshot, "stream", record_limit)
+    monkeypatch.setattr(InternalSnapshot, "stream", record_limit)
     monkeypatch.setattr(panels, "SQL_TOTAL_S", 0.4)
     monkeypatch.setattr(panels, "SQL_RESERVED_S", 0.1)
     endless = {"kind": "sql", "sql": "SELECT sum(range) FROM range(1000000000000)"}
@@ -195,7 +199,7 @@ def test_slow_sql_panels_share_a_time_limit_and_leave_time_for_later_ones(snapsh
     assert (late["rows"], get_devices(value["values"])) == ([["200"]], ["d01"])
 
 
-def test_failure_of_the_charts_query_leaves_the_other_panels(snapshot: Snapshot, monkeypatch) -> None:
+def test_failure_of_the_charts_query_leaves_the_other_panels(snapshot: InternalSnapshot, monkeypatch) -> None:
     def fail(*_: object, **__: object) -> None:
         raise RejectError("out of memory")
 
@@ -204,7 +208,7 @@ def test_failure_of_the_charts_query_leaves_the_other_panels(snapshot: Snapshot,
     assert (chart, get_devices(value["values"])) == ({"kind": "chart", "error": "out of memory"}, ["d01"])
 
 
-def test_unknown_site_selects_no_device(snapshot: Snapshot) -> None:
+def test_unknown_site_selects_no_device(snapshot: InternalSnapshot) -> None:
     data = query(snapshot, CHART, VALUE, COUNT, site="south")
     assert (data["note"], data["sites"]) == ("No device belongs to the site 'south'.", ["north"])
     assert (data["panels"][0]["lines"], data["panels"][1]["values"], data["panels"][2]["rows"]) == ([], [], [["0"]])
@@ -221,7 +225,7 @@ def test_unknown_site_selects_no_device(snapshot: Snapshot) -> None:
         {"device": "a", "site": "b"},
     ],
 )
-def test_invalid_range_or_selection_is_rejected(snapshot: Snapshot, params: Any) -> None:
+def test_invalid_range_or_selection_is_rejected(snapshot: InternalSnapshot, params: Any) -> None:
     with pytest.raises(RejectError):
         query(snapshot, **params)
 

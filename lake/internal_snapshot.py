@@ -1,0 +1,294 @@
+"""The snapshot that Edgewater's own code uses: a snapshot's files, and queries on them. Users get `lake.Snapshot`.
+
+Planning a query runs further queries on the same snapshot, so the snapshot is given its planner and does not import it.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from datetime import datetime
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+import pyarrow as pa
+
+from edgewater.errors import RejectError, quote_value
+from edgewater.system.time_zones import check_timezone
+from lake.snapshot_files import ChangeTracking, SnapshotFiles, TableVersion, TableVersionCache
+from lake.stores.storage import Storage
+from lake.tables.minute_view import VIEW_POSITION
+from lake.tables.schema import (
+    arrow_schema,
+)
+from lake.timestamps import parse_timestamp
+
+if TYPE_CHECKING:
+    from threading import Event
+
+    from lake.derived.merged_table import MergedTable
+    from lake.query.engine import QueryLimits, QueryParameters, Relation, ResultStream
+    from lake.query.result import Result
+    from lake.uncommitted_rows import UncommittedBatch
+
+__all__ = ["InternalSnapshot", "MergedViews", "PreparedQuery", "QueryPlanner", "Table"]
+
+PreparedQuery: TypeAlias = "tuple[list[Relation], str, QueryParameters | None, QueryLimits]"
+"""The arguments with which the engine runs a query."""
+
+
+class MergedViews(Protocol):
+    """The views through which one snapshot reads stored tables (see `derived/merging.py`)."""
+
+    def find_required(self, text: str) -> list[MergedTable]: ...
+
+
+class QueryPlanner(Protocol):
+    """Decides what a query reads. `query/snapshot_planner.py` implements it."""
+
+    def resolve_names(self, snapshot: InternalSnapshot, sql: str) -> list[Relation]: ...
+
+    def prepare_query(
+        self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
+    ) -> PreparedQuery: ...
+
+    def create_merger(self, snapshot: InternalSnapshot) -> MergedViews: ...
+
+
+class InternalSnapshot(SnapshotFiles):
+    """A consistent, read-only view of all tables, as returned by `Commits.snapshot()`.
+
+    Attributes:
+        timezone: The time zone of `query()`, `stream()` and `scan()`, unless they are given another.
+    """
+
+    def __init__(
+        self,
+        storage: Storage,
+        transaction: int,
+        tables: Mapping[str, TableVersion],
+        newest: dict[str, TableVersionCache] | None = None,
+        held: Sequence[UncommittedBatch] = (),
+        tracking: ChangeTracking | None = None,
+        *,
+        planner: QueryPlanner,
+    ) -> None:
+        super().__init__(storage, transaction, tables, newest, held, tracking)
+        self.timezone = "UTC"
+        self.planner = planner
+        self._merger: MergedViews | None = None
+
+    def as_stored(self) -> InternalSnapshot:
+        """Return this snapshot with the files that `readings_1m` itself has, even if it is a view."""
+        positions = {key: position for key, position in self._tracking.positions.items() if key != VIEW_POSITION}
+        tracking = replace(self._tracking, positions=positions)
+        return InternalSnapshot(
+            self._storage,
+            self.transaction,
+            self._tables,
+            self._shared_cache,
+            self._uncommitted,
+            tracking,
+            planner=self.planner,
+        )
+
+    def with_timezone(self, timezone: str | None) -> InternalSnapshot:
+        """Return this snapshot with another default time zone, or unchanged for None. Raise RejectError if the zone is
+        unknown.
+        """
+        if timezone is None or timezone == self.timezone:
+            return self
+        snapshot = copy.copy(self)
+        snapshot.timezone = check_timezone(timezone)
+        return snapshot
+
+    def table(self, table: str) -> Table:
+        """Return `table` as of this snapshot. Raise RejectError if it does not exist."""
+        return Table(self, table)
+
+    def scan(
+        self,
+        table: str,
+        columns: Sequence[str] | None = None,
+        device: str | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        *,
+        timezone: str | None = None,
+    ) -> pa.Table:
+        """Read rows of `table` into a `pyarrow.Table`. See `Table.scan()` for the arguments and errors."""
+        return self.table(table).scan(columns, device, start, end, timezone=timezone).arrow()
+
+    def query(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> Result:
+        """See `lake.Snapshot.query()`."""
+        from lake.query.engine import run_query
+
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        return run_query(*self.planner.prepare_query(self, sql, parameters, limits), keep=True)
+
+    def stream(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        batch_rows: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> AbstractContextManager[ResultStream]:
+        """See `lake.Snapshot.stream()`."""
+        from lake.query.engine import BATCH_ROWS, stream_query
+
+        prepared = self.planner.prepare_query(
+            self, sql, parameters, self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        )
+        return stream_query(*prepared, batch_rows=batch_rows or BATCH_ROWS, keep=True)
+
+    def describe(
+        self,
+        sql: str,
+        parameters: QueryParameters | None = None,
+        *,
+        timeout_s: float | None = None,
+        memory_bytes: int | None = None,
+        timezone: str | None = None,
+        cancel: Event | None = None,
+    ) -> pa.Schema:
+        """See `lake.Snapshot.describe()`."""
+        from lake.query.engine import stream_query
+        from lake.query.syntax_tree import name_macro_inputs
+
+        # The relations are those for UTC, which have the same columns and are never computed in advance.
+        relations = self.planner.resolve_names(self, sql)
+        limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
+        with stream_query(relations, name_macro_inputs(sql), parameters, limits, keep=True, schema_only=True) as result:
+            return pa.Table.from_batches(result, result.schema).schema
+
+    def _make_limits(
+        self, timeout_s: float | None, memory_bytes: int | None, timezone: str | None, cancel: Event | None
+    ) -> QueryLimits:
+        from lake.query.limits import QueryLimits
+
+        return QueryLimits(timeout_s, memory_bytes, cancel=cancel, timezone=self.with_timezone(timezone).timezone)
+
+    def query_with(
+        self,
+        relations: Sequence[Relation],
+        sql: str,
+        reads: Iterable[str],
+        limits: QueryLimits,
+        parameters: Sequence[object] | None = None,
+    ) -> Result:
+        """Run a SELECT that Edgewater has built, on `relations` and on the tables and built-in views in `reads`.
+
+        The SQL must name no file. A plan's SQL does not, because `derived/inlining.py` renames all its tables.
+        """
+        from lake.query.engine import run_query
+
+        relations = [*relations, *self.planner.resolve_names(self, " ".join(reads))]
+        return run_query(relations, sql, parameters, limits, is_checked=True)
+
+    def find_merged_tables(self, text: str) -> list[MergedTable]:
+        """Return the views through which the lower-case SQL `text` reads stored tables (see `derived/merging.py`)."""
+        if not self._tracking.merges or not any(e.kind == "stored" and e.name in text for e in self.catalog):
+            return []
+        if self._merger is None:
+            self._merger = self.planner.create_merger(self)
+        return self._merger.find_required(text)
+
+
+class Table:
+    """One table in a snapshot, as returned by `Lake.table()` and `Snapshot.table()`.
+
+    Attributes:
+        name: The table's name.
+    """
+
+    def __init__(self, snapshot: InternalSnapshot, name: str) -> None:
+        snapshot.columns(name)
+        self.name = name
+        self._snapshot = snapshot
+
+    @property
+    def schema(self) -> pa.Schema:
+        """The names and types of the columns. For a mergeable table, each field's metadata says how it is merged."""
+        return arrow_schema(self._snapshot.columns(self.name))
+
+    def scan(
+        self,
+        columns: Sequence[str] | None = None,
+        device: str | None = None,
+        start: datetime | str | None = None,
+        end: datetime | str | None = None,
+        *,
+        timezone: str | None = None,
+    ) -> Result:
+        """Read rows, skipping the files that cannot match. Partial rows of a mergeable table are merged.
+
+        Args:
+            columns: The columns to return. By default all are returned.
+            device: Return only the rows of this device.
+            start: Return only rows at or after this time, which is a datetime with a time zone or a string such as
+            "2026-01-01T00:00Z". It is compared with `ts`, or else with the table's first timestamp column.
+            end: Return only rows before this time.
+            timezone: The zone in which times are returned. The default is that of `edgewater.open()`, or else UTC.
+
+        Raises:
+            RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
+        """
+        from lake.query.engine import QueryLimits, run_query
+
+        limits = QueryLimits(timezone=self._snapshot.with_timezone(timezone).timezone)
+        is_merged = bool(self._snapshot.find_merged_tables(self.name))
+        return run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_merged)
+
+    def prepare_scan(
+        self,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        limits: QueryLimits,
+    ) -> PreparedQuery:
+        """Return the arguments with which the engine runs `scan()`."""
+        from lake.query.engine import build_select
+
+        schema = self._snapshot.columns(self.name)
+        times = [column.name for column in schema if column.type == "timestamp"]
+        conditions: list[tuple[str, str, object]] = []
+        if device is not None:
+            conditions.append(("device", "=", device))
+        if start is not None:
+            conditions.append((_choose_time_column(times, self.name), ">=", parse_timestamp(start)))
+        if end is not None:
+            conditions.append((_choose_time_column(times, self.name), "<", parse_timestamp(end)))
+        names = {column.name: column for column in schema}
+        for name in [*(columns or ()), *(name for name, _, _ in conditions)]:
+            if name not in names:
+                raise RejectError(
+                    f"table {self.name} has no column {quote_value(name)}; its columns are {', '.join(sorted(names))}"
+                )
+        # In a mergeable table, only key columns can prune files, because the others change when partial rows are
+        # merged.
+        keys = [condition for condition in conditions if names[condition[0]].fold in (None, "key")]
+        sql, parameters = build_select(self.name, columns, conditions)
+        if self._snapshot.find_merged_tables(self.name):
+            return self._snapshot.planner.prepare_query(self._snapshot, sql, parameters, limits)
+        return [self._snapshot.relation(self.name, keys)], sql, parameters, limits
+
+
+def _choose_time_column(times: list[str], table: str) -> str:
+    if not times:
+        raise RejectError(f"table {table} has no timestamp column; leave out start and end")
+    return "ts" if "ts" in times else times[0]

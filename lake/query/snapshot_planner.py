@@ -1,0 +1,32 @@
+"""The planner that every snapshot is given. It loads name resolution and merging only once a query needs them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from lake.internal_snapshot import InternalSnapshot, MergedViews, PreparedQuery
+    from lake.query.engine import QueryLimits, QueryParameters, Relation
+
+__all__ = ["SnapshotPlanner"]
+
+
+class SnapshotPlanner:
+    """Implements `QueryPlanner` with `name_resolution.py` and `derived/merging.py`."""
+
+    def resolve_names(self, snapshot: InternalSnapshot, sql: str) -> list[Relation]:
+        from lake.query.name_resolution import resolve_names
+
+        return resolve_names(snapshot, sql)
+
+    def prepare_query(
+        self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
+    ) -> PreparedQuery:
+        from lake.query.name_resolution import prepare_query
+
+        return prepare_query(snapshot, sql, parameters, limits)
+
+    def create_merger(self, snapshot: InternalSnapshot) -> MergedViews:
+        from lake.derived.merging import Merger
+
+        return Merger(snapshot)
