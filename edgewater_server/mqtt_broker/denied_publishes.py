@@ -11,7 +11,7 @@ from collections import OrderedDict, deque
 from typing import Any
 
 from edgewater.errors import quote_value
-from stream_jobs.bridge.dead_letter_quotas import DeadLetterQuotas
+from stream_jobs.dead_letter_quotas import DeadLetterQuotas
 
 __all__ = ["DenialTracker"]
 

@@ -17,8 +17,7 @@ from typing import Any
 
 from stream_jobs.mqtt_client.broker_log import BrokerLog
 from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
-
-from .topic_filters import list_topic_filters, split_shards
+from stream_jobs.mqtt_client.topic_filters import list_topic_filters, split_shards
 
 __all__ = ["BrokerPool", "MqttConnectionFactory"]
 

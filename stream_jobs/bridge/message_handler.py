@@ -27,11 +27,11 @@ from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.topics import LOG_BATCHES, split_device_topic
 from edgewater.protocol.wire import MULTI_DEVICE_VERSION, Kind, parse_message_header
 from edgewater.system.clock import Clock
+from stream_jobs.dead_letter_quotas import DEAD_LETTER_BURST, DEAD_LETTERS_PER_S, DeadLetterQuotas
 from stream_jobs.presence.tracker import PresenceTracker
 
 from .acknowledgements import AcknowledgementQueue
 from .counters import BridgeCounters
-from .dead_letter_quotas import DEAD_LETTER_BURST, DEAD_LETTERS_PER_S, DeadLetterQuotas
 from .device_hellos import HelloQueue
 from .in_flight import InFlightWindow
 from .log_writer import BridgeLogWriter

@@ -35,6 +35,7 @@ from edgewater.system.status_file import StatusFile
 from edgewater.text.plurals import count_of
 from stream_jobs.mqtt_client.broker_log import BrokerLog
 from stream_jobs.mqtt_client.connection import MqttConnection, Receiver
+from stream_jobs.mqtt_client.topic_filters import FILTER_LIMIT_ADVICE
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 
@@ -48,7 +49,6 @@ from .log_writer import BridgeLogWriter
 from .message_handler import BridgeMessageHandler
 from .settings import BridgeSettings
 from .shard_assignment import ShardAssignment
-from .topic_filters import FILTER_LIMIT_ADVICE
 
 __all__ = ["BridgeService"]
 

@@ -18,13 +18,13 @@ from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
-from stream_jobs.bridge.dead_letter_quotas import DEAD_LETTER_BURST
 from stream_jobs.bridge.in_flight import AppendResult, InFlightWindow
 from stream_jobs.bridge.partition_state import AppendTicket
 from stream_jobs.bridge.service import BridgeService
 from stream_jobs.bridge.settings import parse_shards
 from stream_jobs.checkpoints.records import CHECKPOINTS_KEPT, decode_checkpoint, encode_checkpoint
 from stream_jobs.checkpoints.restore import read_checkpoints, try_decode_header
+from stream_jobs.dead_letter_quotas import DEAD_LETTER_BURST
 from stream_jobs.kafka_client import MessageTooLargeError
 from stream_jobs.kafka_connection import KafkaConnection
 from tests.support.fakes.bridge_world import BridgeWorld, FakeDevice
